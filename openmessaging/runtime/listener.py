@@ -126,11 +126,11 @@ def reason_of(failure: BaseException) -> str:
     return storable(failure.reason if isinstance(failure, Reject | Retry) else failure)
 
 
-def name_of(function: Callable[..., Any]) -> str:
-    """A function's name for logs and errors."""
-    if isinstance(function, partial) and not hasattr(function, "__name__"):
-        return name_of(function.func)
-    return getattr(function, "__name__", None) or type(function).__name__
+def name_of(listener: Callable[..., Any]) -> str:
+    """The name of a listener or of a task's function, for logs and errors."""
+    if isinstance(listener, partial) and not hasattr(listener, "__name__"):
+        return name_of(listener.func)
+    return getattr(listener, "__name__", None) or type(listener).__name__
 
 
 def function_of(callee: Callable[..., Any]) -> Callable[..., Any]:

@@ -14,7 +14,7 @@ import msgspec
 from msgspec.structs import astuple, replace
 
 from openmessaging.app.declare.listener import Listener
-from openmessaging.app.run.pool.protocol import Frame, Progress, Request, Returned, Settle
+from openmessaging.app.run.pool.protocol import Frame, JobRequest, Progress, Request, Returned, Settle
 from openmessaging.app.run.pool.status import STOP, TIMED_OUT, Status
 from openmessaging.app.run.results import is_to_send
 from openmessaging.model.headers import FIELDS
@@ -23,23 +23,34 @@ from openmessaging.runtime.aio.consuming.message import ReceivedMessage
 from openmessaging.runtime.interceptor import for_consumers
 from openmessaging.runtime.lease import MessageReceipt
 from openmessaging.runtime.listener import ListenerContext, Refusal, reason_of
+from openmessaging.tasks.context import JobContext
 from openmessaging.tasks.job import encode_value
+from openmessaging.tasks.worker.claimed import ClaimedJob
 
 PROGRESS_INTERVAL = 0.1
 """Seconds between two reports of progress to the worker."""
 
 
-def request_of(function: str, message: ReceivedMessage, job_id: str | None) -> Request:
-    """In the worker, describe a call. With a `job_id`, it is a plain one."""
-    trace: dict[str, str] | None = None
-    if for_consumers and (propagate := sys.modules.get("opentelemetry.propagate")):
-        propagate.inject(trace := {})
-    if job_id is not None:
-        headers = {"messageId": job_id, "deliveryCount": message.delivery_count}
-        return Request(function, "", Record(message.record.data), headers, trace, True)
+def request_of(function: str, message: ReceivedMessage) -> Request:
+    """In the worker, describe a call that needs its message."""
     headers = {name: message.arrival.header(name, message.position) for name in FIELDS}
     headers["receipt"] = str(message.receipt)
-    return Request(function, message.destination, message.record, headers, trace, False)
+    return Request(function, message.destination, message.record, headers, _current_trace())
+
+
+def job_request_of(function: str, job: ClaimedJob) -> JobRequest:
+    """In the worker, describe a job that needs only its arguments."""
+    return JobRequest(function, job.body, job.id, job.attempt, _current_trace())
+
+
+def _current_trace() -> dict[str, str] | None:
+    propagate = sys.modules.get("opentelemetry.propagate")
+    if propagate is None or not for_consumers:
+        return None
+
+    trace: dict[str, str] = {}
+    propagate.inject(trace)
+    return trace
 
 
 class ChildMessage(ReceivedMessage, eq=False, gc=False):
@@ -54,26 +65,22 @@ class ChildMessage(ReceivedMessage, eq=False, gc=False):
         return self.record
 
 
-class Link:
-    """In a child, what stands for the origin and the lease of one message. It is silent once the call is over."""
+class Reports:
+    """What a child tells its worker during one call. It is silent once the call is over."""
 
     _progress: Progress | None = None
     _reported = -inf
     _is_over = False
 
-    def __init__(self, headers: dict[str, Any], send: Callable[[Frame], object]) -> None:
-        self._headers = headers
+    def __init__(self, send: Callable[[Frame], object]) -> None:
         self._send = send
         self._mutex = threading.RLock()
 
-    def header(self, name: str, _position: int) -> Any:
-        """See `Origin.header`."""
-        return self._headers.get(name)
-
-    def __getattr__(self, method: str) -> Callable[..., None]:
-        if method not in ("ack", "ack_one", "nack", "reject", "extend", "cancel"):
-            raise AttributeError(method)
-        return lambda *arguments: self._say(Settle(method, arguments))
+    def send(self, frame: Frame) -> None:
+        """Send a frame, unless the call is over."""
+        with self._mutex:
+            if not self._is_over:
+                self._send(frame)
 
     def progress(self, how: str, body: bytes) -> None:
         """Report progress, now or soon."""
@@ -95,19 +102,47 @@ class Link:
         with self._mutex, suppress(OSError):  # in a job's own fork
             newest, self._progress, self._reported = self._progress, None, monotonic()
             if newest is not None:
-                self._say(newest)
+                self.send(newest)
 
-    def _say(self, frame: Frame) -> None:
-        with self._mutex:
-            if not self._is_over:
-                self._send(frame)
+
+class ChildJob(JobContext):
+    """The context of a job that a child runs without its message."""
+
+    def __init__(self, request: JobRequest, reports: Reports, status: Status) -> None:
+        self.id = request.job_id
+        self.attempt = request.attempt
+        self._report = reports.progress
+        self._status = status
+
+    @property
+    def cancelled(self) -> bool:
+        """See `JobContext.cancelled`."""
+        return bool(self._status.flags[STOP])
+
+
+class _Link:
+    """In a child, what stands for the origin and the lease of one message."""
+
+    def __init__(self, headers: dict[str, Any], reports: Reports) -> None:
+        self._headers = headers
+        self._reports = reports
+
+    def header(self, name: str, _position: int) -> Any:
+        """See `Origin.header`."""
+        return self._headers.get(name)
+
+    def __getattr__(self, method: str) -> Callable[..., None]:
+        if method not in ("ack", "ack_one", "nack", "reject", "extend", "cancel"):
+            raise AttributeError(method)
+        return lambda *arguments: self._reports.send(Settle(method, arguments))
 
 
 class ChildContext(ListenerContext):
     """The context of a call in a child."""
 
-    def __init__(self, request: Request, link: Any, status: Status) -> None:
-        offset = 0 if request.is_plain else MessageReceipt.parse(request.headers["receipt"]).offset
+    def __init__(self, request: Request, reports: Reports, status: Status) -> None:
+        link: Any = _Link(request.headers, reports)
+        offset = MessageReceipt.parse(request.headers["receipt"]).offset
         self.message = ChildMessage(request.record, request.queue, link, 0, link, offset, link)
         super().__init__((self.message,), {})
         self._link = link

@@ -17,7 +17,7 @@ from openmessaging.app.declare.callee import Handler
 from openmessaging.app.declare.declared import Declared, key_of
 from openmessaging.app.declare.listener import Listener
 from openmessaging.app.run.limits import Limits
-from openmessaging.app.run.pool.calls import request_of, result_of
+from openmessaging.app.run.pool.calls import job_request_of, request_of, result_of
 from openmessaging.app.run.pool.child import EXIT_TIMEOUT, Child, Launcher
 from openmessaging.app.run.pool.protocol import Raised, Returned, Setup, TaskReturned
 from openmessaging.app.run.pool.starting import StartMethod
@@ -33,7 +33,6 @@ from openmessaging.system.greenlets import is_patched
 from openmessaging.system.heap import keep_buffers_on_heap
 from openmessaging.system.loops import settle
 from openmessaging.system.threads import in_thread
-from openmessaging.tasks.context import job_context
 from openmessaging.tasks.definition import TaskDefinition
 from openmessaging.tasks.worker.execution import Execution
 
@@ -128,14 +127,16 @@ class Pool:
         is_plain = isinstance(callee, TaskDefinition) and not (app.middlewares or has_handlers)
 
         async def handle(message: ReceivedMessage, call: Any) -> Any:
-            request = request_of(key, message, job_context(call).id if is_plain else None).framed()
+            request = job_request_of(key, call.job) if is_plain else request_of(key, message)
+            data = request.framed()
+
             answer = None
             while answer is None:
                 child = self._idle.pop() if self._idle else await self._wait_for(call)
                 try:
                     if isinstance(call, Execution):
                         await call.count_attempt()
-                    answer = await child.call(request, call)
+                    answer = await child.call(data, call)
                     child.is_leaving |= answer is not None and answer.is_spent
                 finally:
                     self._offer(child)

@@ -35,15 +35,23 @@ class Setup(Frame):
 
 
 class Request(Frame):
-    """A call to make."""
+    """A call to make with a whole message."""
 
     function: str
     queue: str
     record: Record
     headers: dict[str, Any]
     trace: dict[str, str] | None
-    is_plain: bool
-    """Whether it is a task whose message no middleware or exception handler sees. It needs no loop and few headers."""
+
+
+class JobRequest(Frame):
+    """A job whose message no middleware or exception handler sees, so that it needs neither that nor an event loop."""
+
+    function: str
+    call: bytes
+    job_id: str
+    attempt: int
+    trace: dict[str, str] | None
 
 
 class Ready(Frame):
@@ -132,5 +140,5 @@ _VERDICTS: dict[str, type[Exception]] = {
     "Retry": Retry,
 }
 read_setup = msgspec.msgpack.Decoder(Setup).decode
-read_request = msgspec.msgpack.Decoder(Request).decode
+read_request = msgspec.msgpack.Decoder(Request | JobRequest).decode
 read_from_child = msgspec.msgpack.Decoder(Ready | Progress | Settle | Logged | Returned | TaskReturned | Raised).decode

@@ -32,13 +32,14 @@ from openmessaging.app.run import orm
 from openmessaging.app.run.handler import apply_rules, handler, with_rules
 from openmessaging.app.run.injection import own_thread
 from openmessaging.app.run.pool import importing, logs, windows
-from openmessaging.app.run.pool.calls import ChildContext, ChildMessage, Link, returned
+from openmessaging.app.run.pool.calls import ChildContext, ChildJob, Reports, returned
 from openmessaging.app.run.pool.inherited import Inherited
 from openmessaging.app.run.pool.posix import flush_streams
 from openmessaging.app.run.pool.protocol import (
     LENGTH,
     Answer,
     Frame,
+    JobRequest,
     Raised,
     Ready,
     Request,
@@ -59,7 +60,6 @@ from openmessaging.system.machine import used_memory
 from openmessaging.system.pipes import write_utf8
 from openmessaging.system.signals import SIGNALS, Signals
 from openmessaging.system.threads import Job
-from openmessaging.tasks.arguments.parameters import TaskResult
 from openmessaging.tasks.context import ATTRIBUTE, JobContext, current
 from openmessaging.tasks.definition import TaskDefinition
 
@@ -221,33 +221,37 @@ class _Server:
                 _flush_reports()
             channel.send(answer)
 
-    def _answer(self, request: Request) -> Answer:
-        link = Link(request.headers, self._channel.send)
+    def _answer(self, request: Request | JobRequest) -> Answer:
+        reports = Reports(self._channel.send)
         try:
-            context = ChildContext(request, link, self._status)
-            job = context.attributes[ATTRIBUTE] = JobContext(context.message, context, link.progress)
             if request.trace:
-                from opentelemetry import context as tracing
-                from opentelemetry import propagate
-
-                tracing.attach(propagate.extract(request.trace))
-            callee = self._functions[request.function]
-            if isinstance(callee, TaskDefinition) and request.is_plain:
-                current.set(job)
-                context.attributes.clear()  # a cycle would keep the arguments until a collection
-                return TaskReturned(False, self._call_plainly(callee, context.message))
-            result = _in_loop(lambda: self._handler(callee)(context.message, context))
-            return returned(callee, result) if isinstance(callee, Listener) else TaskReturned(False, result)
+                _continue_trace(request.trace)
+            if isinstance(request, JobRequest):
+                return self._run_job(request, reports)
+            return self._run_handler(request, reports)
         except BaseException as failure:
             exit_if_forked(self._pid, failure)
             return Raised.of(failure)
         finally:
-            link.end()
+            reports.end()
 
-    def _call_plainly(self, task: TaskDefinition, message: ChildMessage) -> TaskResult:
+    def _run_handler(self, request: Request, reports: Reports) -> Answer:
+        """Call a function inside its middleware and rules."""
+        callee = self._functions[request.function]
+        context = ChildContext(request, reports, self._status)
+        context.attributes[ATTRIBUTE] = JobContext(context.message, context, reports.progress)
+
+        result = _in_loop(lambda: self._handler(callee)(context.message, context))
+        return returned(callee, result) if isinstance(callee, Listener) else TaskReturned(False, result)
+
+    def _run_job(self, request: JobRequest, reports: Reports) -> TaskReturned:
         """Do what `task_handler` does, without the event loop unless a rule has to be applied."""
+        task = self._functions[request.function]
+        assert isinstance(task, TaskDefinition)
+        current.set(ChildJob(request, reports, self._status))
+
         try:
-            given = arguments_of(task, read_call(message.data or b"{}"))
+            given = arguments_of(task, read_call(request.call or b"{}"))
             made = orm.with_fresh_connections(partial(task.function, *given.args, **given.kwargs))
             exit_if_forked(self._pid, None)
             result = _in_loop(lambda: made) if is_awaitable(made) else made
@@ -255,14 +259,20 @@ class _Server:
             exit_if_forked(self._pid, failure)
             if isinstance(failure, Reject | Retry) or not any(rules := (task.rules, self._app.rules)):
                 raise
-            result = _in_loop(partial(apply_rules, rules, failure, message))
-        return written_result(task, result)
+            result = _in_loop(partial(apply_rules, rules, failure, message=None))
+        return TaskReturned(False, written_result(task, result))
 
     def _build(self, callee: TaskDefinition | Listener) -> Handler:
         app = self._app
         if isinstance(callee, TaskDefinition):
             return task_handler(callee, app, unwatched)
         return with_rules(handler(callee, app, app.dependency_overrides, unwatched), callee, app)
+
+
+def _continue_trace(trace: dict[str, str]) -> None:
+    from opentelemetry import context, propagate
+
+    context.attach(propagate.extract(trace))
 
 
 def _in_loop(call: Callable[[], Awaitable[Any]]) -> Any:
