@@ -16,7 +16,7 @@ from pathlib import Path
 
 from measurements import postgresql_peers as peers
 from measurements.common import MIN_SECONDS, Table, folder, log_row, main, scaled
-from measurements.postgresql_peers import BACKLOG, BATCH, BATCH_SIZE, CONCURRENCY, DONE, HELD, SENT
+from measurements.postgresql_peers import BACKLOG, BATCH, BATCH_SIZE, CONCURRENCY, DONE, SENT
 from measurements.tasks import PYTHON, version
 from openmessaging.testing.servers import Postgresql
 
@@ -152,9 +152,8 @@ def measure(scale: float) -> list[Table]:
         f"Jobs a second of an empty `async def` on PostgreSQL {release} with stock settings, each rate over "
         f"{seconds:g} s. One sender and one worker run on uvloop. Enqueuing is measured without the worker; a batch "
         f"of OpenMessaging is concurrent calls. For *done*, the sender's batches keep up to {backlog:,} jobs waiting, "
-        f"and the worker runs {CONCURRENCY} at a time. With its prefetch OpenMessaging holds up to {HELD}, so that is "
-        f"PgQueuer's limit, with fetches of {HELD // 2}. Procrastinate fetches one by one. Both peers record the "
-        "states of jobs, but no results."
+        f"and the worker runs {CONCURRENCY} at a time. PgQueuer fetches up to {CONCURRENCY // 2} at once, and "
+        "Procrastinate one. Both peers record the states of jobs, but no results."
     )
     columns = "library", "enqueued one by one", f"in batches of {BATCH}", "done", "queries a second of an idle worker"
     aged = (

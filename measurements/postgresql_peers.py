@@ -12,8 +12,7 @@ from typing import NamedTuple
 import uvloop
 
 CONCURRENCY = 64
-HELD = CONCURRENCY + 32
-"""The most jobs that our worker holds, with its prefetch. PgQueuer gets the same limit, and may fetch half at once."""
+"""The most jobs that a worker holds. PgQueuer may fetch half of its limit at once."""
 BATCH = 100
 SENT, DONE, BATCH_SIZE, BACKLOG = range(4)
 """Indexes of the shared counters. The last two are the sender's settings."""
@@ -69,7 +68,7 @@ async def pgqueuer(url: str, role: str, counts: memoryview) -> AsyncIterator[Lib
 
     yield Library(
         lambda count: queries.enqueue(["job"] * count, [b"%d" % number for number in range(count)], [0] * count),
-        partial(app.run, batch_size=HELD // 2, max_concurrent_tasks=HELD),
+        partial(app.run, batch_size=CONCURRENCY // 2, max_concurrent_tasks=CONCURRENCY),
     )
 
 

@@ -56,6 +56,7 @@ PROGRAMS = (
     Section("lone_send", "A lone send"),
     Section("kafka_perf_test", "Kafka's protocol beside Kafka"),
     Section("tasks", "Tasks beside other task queues"),
+    Section("jobs", "Asking about one job in a million"),
     Section("postgresql", "Tasks on PostgreSQL"),
     Section("rate_limit", "A shared rate limit"),
     Section("cluster", "Fail-over and changes of a cluster"),

@@ -27,7 +27,9 @@ CONTENDERS = (
 VARIANTS = (Contender("openmessaging", "a directory", "thread"), Contender("openmessaging", "Redis", "process"))
 """These are only measured back to back."""
 
-ROUNDS = 3
+ROUNDS = 9
+"""One contender's rounds differ by a fifth on a virtual machine, so the median of a few would be luck."""
+TURN_SECONDS = MIN_SECONDS / 3
 WARM_UP = 0.2
 """The size of a workload's uncounted first round, as a share of a counted one."""
 BACKLOG = 500
@@ -57,7 +59,7 @@ def back_to_back(deployment: Deployment, scale: float) -> Figures:
     deployment.resume()
 
     began = time.monotonic()
-    jobs = deployment.send("send_for", MIN_SECONDS / ROUNDS * scale)
+    jobs = deployment.send("send_for", TURN_SECONDS * scale)
     deployment.wait_for_jobs()
     elapsed = time.monotonic() - began
 
@@ -130,7 +132,7 @@ def compare(workload: Workload, deployments: dict[Contender, Deployment], scale:
         deployment.suspend()
 
     rounds: dict[Contender, list[Figures]] = defaultdict(list)
-    for _ in range(ROUNDS):
+    for _ in range(scaled(ROUNDS, min(scale, 1))):
         for contender, deployment in deployments.items():
             figures = workload(deployment, scale)
             deployment.suspend()
@@ -166,13 +168,14 @@ def version(library: str) -> str:
 
 def caption(scale: float) -> str:
     """What was measured, and how the contenders differ."""
+    rounds = scaled(ROUNDS, min(scale, 1))
     return (
         f"One sender enqueues calls of an empty `def` one by one, and one worker runs {SLOTS} at a time. Jobs and "
         "results are synced: Redis has `appendfsync always`, and SQLite `fsync=True`. All acknowledge after the job "
         "but Huey, which loses the job of a killed worker. Huey looks for a result every millisecond on SQLite, and "
         "has `notify_result` on Redis.\n\n"
         "CPU time is for one job, in the sender, the worker, its children and the broker together. Draining leaves out "
-        f"the enqueueing of its {scaled(BACKLOG, scale):,} jobs. The figures are medians of {ROUNDS} alternating "
+        f"the enqueueing of its {scaled(BACKLOG, scale):,} jobs. The figures are medians of {rounds} alternating "
         "rounds, with the ratio to Huey on SQLite in brackets. Each contender is suspended between its turns, so that "
         "its background work, such as indexing jobs and saving that index, falls into them."
     )

@@ -26,7 +26,6 @@ BY_HAND = [
     "delays",
     "filtering",
     "http_front",
-    "jobs",
     "languages",
     "ledger",
     "neighbour",
