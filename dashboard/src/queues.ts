@@ -13,7 +13,7 @@ export const useQueues = (seconds?: number): Loaded<Queue[]> => useLoaded("queue
 
 /** Whether the library keeps a queue for itself or beside another. */
 export const isInternal = (name: string): boolean =>
-  /\.(dead-letter|answers|job-states|job-notes|job-cancellations|schedule-owners)$|^oms\.system:|:\/\/(oms-connect-|rpc\.mailbox\.)|\.(oms-|rpc-service\.)/.test(name);
+  /\.(dead-letter|answers|job-states|job-notes|job-cancellations|schedule-owners)$|^oms\.system:|:\/\/(app\.task-queues$|oms-connect-|rpc\.mailbox\.)|\.(oms-|rpc-service\.)/.test(name);
 
 export interface Backlogged extends Queue {
   /** What its slowest group has yet to settle. Without a group all of it, unless it is kept only to be read. */

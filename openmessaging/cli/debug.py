@@ -91,6 +91,7 @@ async def _handle(app: App, message: Message) -> Outcome:
     from openmessaging.model.jobs.records import CANCELLATIONS, NOTES, STATES
     from openmessaging.model.message import Record
     from openmessaging.model.spi import OutgoingBatch
+    from openmessaging.tasks.directory import TABLE
     from openmessaging.testing import TestApp
 
     record = message.record
@@ -114,7 +115,7 @@ async def _handle(app: App, message: Message) -> Outcome:
                     outcome.failures.append(call.error)
                     outcome.calls.append(f"{callee.name} raised {_describe_error(call.error)}")
         for name in sorted(await app.access_point.resource_manager().list_queues()):
-            if name.endswith((STATES, CANCELLATIONS, NOTES, f"://{OWNERS}")):  # the library's own
+            if name.endswith((STATES, CANCELLATIONS, NOTES, f"://{OWNERS}", f"://{TABLE}")):  # the library's own
                 continue
             for found in test.messages(name):
                 reason = found.properties.get(f"{PREFIX}reason")

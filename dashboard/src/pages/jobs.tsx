@@ -83,6 +83,10 @@ export function JobsPage() {
                 <button type="button" onClick={() => setLimit(Math.min(4 * limit, MOST))}>
                   Show more
                 </button>
+              ) : data.jobs.length === MOST ? (
+                <p class="empty">
+                  These are the newest jobs. Narrow the search, or page through the others with <code>oms job list</code>.
+                </p>
               ) : (
                 <p class="empty">
                   Only the newest jobs were searched. Give an id, or search further with <code>oms job list --scan</code>.

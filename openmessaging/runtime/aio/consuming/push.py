@@ -93,8 +93,8 @@ class PushConsumer(Consumer):
         block. Binding again replaces the listener. If the consumer is not started, this takes effect when it starts.
 
         `*` in a name matches any characters, and new matching queues are picked up within seconds. Queues ending in
-        `.dead-letter`, `.answers`, `.job-states`, `.job-notes`, `.job-cancellations` or `.schedule-owners` match only
-        a pattern with the same ending.
+        `.dead-letter`, `.answers`, `.job-states`, `.job-notes`, `.job-cancellations`, `.schedule-owners` or
+        `app.task-queues` match only a pattern with the same ending.
 
         Raises OMSDestinationException 1404 for a missing queue that may not be created, OMSRuntimeException 1418 for an
         invalid name or a listener that yields; OMSUnsupportException for a pattern if the system cannot list queues.

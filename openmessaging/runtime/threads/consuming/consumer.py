@@ -33,6 +33,7 @@ _AUXILIARY_SUFFIXES = (
     ".job-notes",
     ".job-cancellations",
     ".schedule-owners",
+    "app.task-queues",
 )
 """Suffixes of auxiliary queues. A pattern matches these only if it ends with the same suffix."""
 Bind = Callable[[str], Any]

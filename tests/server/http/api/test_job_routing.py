@@ -4,6 +4,8 @@ import pytest
 
 import openmessaging as oms
 from openmessaging import blocking
+from openmessaging.runtime.aio.consuming.consumer import matches
+from openmessaging.tasks.directory import TABLE
 from tests.endpoint.security.helpers import add_user
 from tests.server.http.clients import CLIENT
 from tests.servers import memory, serving
@@ -73,6 +75,11 @@ def test_a_worker_is_told_the_whole_grant_that_lets_it_publish(tmp_path, caplog)
 
         office.work(greet_queue="payroll", attributes={"ACCOUNT_KEY": limited})
         assert advised in caplog.text
+
+
+def test_a_listener_with_a_pattern_does_not_get_the_table_of_queues():
+    assert not matches("default://app.*", f"default://{TABLE}")
+    assert matches("default://app.*", "default://app.events")
 
 
 def test_a_deploy_changes_the_queue(office):
