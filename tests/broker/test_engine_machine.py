@@ -95,7 +95,12 @@ class EngineMachine(RuleBasedStateMachine):
                 assert isinstance(operation, Retry)
                 base = 1000 * 2 ** (held.attempt - 1)
                 waits = operation.visible_ms - now
-                assert waits == delay_ms if delay_ms is not None else base * 0.5 <= waits <= base * 1.5
+                if delay_ms is None:
+                    assert base * 0.5 <= waits <= base * 1.5
+                elif delay_ms == 0:
+                    assert operation.visible_ms == 0, "it keeps its place ahead of new messages"
+                else:
+                    assert waits == delay_ms
                 self.leave(lease_id, offsets, deliveries=held.attempt, visible_ms=operation.visible_ms)
                 continue
             assert isinstance(operation, Settle)
