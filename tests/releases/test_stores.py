@@ -23,8 +23,11 @@ from openmessaging import blocking, connect, schemas
 from openmessaging.benchmark import read_result
 from openmessaging.benchmark.results.result_file import to_document
 from openmessaging.ledger import Ledger
+from openmessaging.simulation.clock import SimulatedClock
 from openmessaging.storage.inspect import verify
 from openmessaging.testing.servers import LocalCluster
+from tests.broker.receiving.test_downtime import HOLDER, lease_one
+from tests.broker.stores import killed, open_client
 from tests.released import FIRST, FOURTH, ROOT, SECOND, THIRD, environment, oms, released, run, server, since
 from tests.releases.test_programs import assert_kept
 from tests.server.http.binding.requests import consuming, produce
@@ -36,7 +39,7 @@ PATIENT = {"OPERATION_TIMEOUT": int(PATIENCE * 1000)}
 since_second = pytest.mark.parametrize("then", since(SECOND), indirect=True)
 older_ones_at_night = pytest.mark.parametrize("then", since(SECOND, costly=True), indirect=True)
 
-ADDED_AFTER_FOURTH: list[str] = []
+ADDED_AFTER_FOURTH = ["Lease.holder", "Select.holder", "_Lease.holder"]  # 0.4.0 may pass over these, as tested below
 """Structs and fields that a store keeps and 0.4.0 does not know."""
 ADDED_IN_FOURTH = ["RecordDeduplication.metadata", "Recent.metadata"]  # 0.3.0 may pass over these, as tested below
 ADDED_IN_THIRD = [
@@ -76,6 +79,30 @@ def test_a_release_passes_over_a_mirrors_history_and_keeps_its_position(tmp_path
             shutil.rmtree(target / "snapshots")
     with blocking.connect(target) as mq:
         assert [each.text for each in mq.resource_manager().browse("q")] == ["0", "1", "2"]
+
+
+RECEIVE_ONE = """
+import sys
+import openmessaging.blocking as oms
+
+with oms.connect(sys.argv[1]) as mq, mq.create_pull_consumer("orders", group="billing") as consumer:
+    message = consumer.receive(timeout=60)
+    print(message.text, message.delivery_count)
+"""
+
+
+@pytest.mark.parametrize("from_log", [False, True])
+@pytest.mark.parametrize("settings", [{}, {"filter": "color IS NULL"}], ids=["plain", "filtered"])
+def test_a_release_passes_over_the_holder_and_keeps_the_lease(tmp_path: Path, settings: dict, from_log: bool) -> None:
+    """A higher format would stop a cluster's older nodes as soon as a new leader delivered a message."""
+    with closing(open_client(tmp_path / "store", clock=SimulatedClock())) as client:
+        lease_one(client, HOLDER, name="billing", **settings)
+        if not from_log:
+            client.store.maintenance.snapshot()
+        copy = killed(client, tmp_path / "store", tmp_path / "copy")
+
+    # The second delivery shows that the release has read the lease, and then let it expire.
+    assert run(released(FOURTH), "-c", RECEIVE_ONE, str(copy)) == "a 2\n"
 
 
 STUCK = """
