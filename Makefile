@@ -90,7 +90,7 @@ simulate: venv ## seeded fault simulations: SEEDS=1000 from FIRST=0, or SEED=n t
 conformance: venv ## the kit against each system, its real server started for it; writes docs/reference/conformance.md: SYSTEMS="embedded redis"
 	$(PY) scripts/conformance.py $(SYSTEMS)
 
-bench: setup ## about an hour of measurements, which write measurements/results.md; SECTIONS="systems tasks" for some
+bench: setup ## over an hour of measurements, which write measurements/results.md; SECTIONS="systems tasks" for some
 	$(PY) -m measurements $(SECTIONS)
 
 docs: venv ## run every code block of README.md and docs/, and every example
