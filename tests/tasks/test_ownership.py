@@ -55,9 +55,9 @@ class Kitchen:
         self.cook = cook
         self.apologize = apologize
 
-    async def end_leases(self):
+    async def end_leases(self, queue="tasks"):
         """Take the running jobs from the worker without telling it."""
-        await self.app.access_point.resource_manager().seek_group("tasks", "default", "earliest")
+        await self.app.access_point.resource_manager().seek_group(queue, "default", "earliest")
 
 
 @pytest.mark.slow

@@ -11,8 +11,10 @@ import pytest
 import openmessaging as oms
 from openmessaging.jobs import current_job, group
 from openmessaging.model.arguments.url_options import with_options
+from openmessaging.model.jobs.records import STATES, report_of
 from openmessaging.tasks.store.queues import CANCELLATION_AGE
 from openmessaging.testing.servers.oms import child_environment
+from tests.tasks.test_ownership import Kitchen
 from tests.waiting import ENDLESS, PATIENCE, until_async
 
 ALL, STREAMS = {"emulate": "all"}, {"streams": True}
@@ -235,6 +237,36 @@ async def test_the_attempt_of_a_killed_worker_counts(url, queue):
     async with shop.app:
         await until_async(lambda: (3, 3) in shop.calls, seconds=2 * PATIENCE)
     assert shop.calls == [(3, 2), (3, 3)]
+
+
+@on(WITH_RESULTS)
+async def test_the_records_of_a_job_say_where_its_message_is(url, queue):
+    """Lookups and lists tell by that place whether a job has begun, and whether it is still in its queue."""
+    shop = shop_on(url, queue)
+    async with shop.app:
+        await shop.held.aenqueue(1)
+        await until_async(lambda: shop.calls)
+        browse = shop.app.access_point.resource_manager().browse
+        [message] = [each async for each in browse(queue)]
+        reports = [report_of(each.record) async for each in browse(f"{queue}.{queue}{STATES}")]
+        shop.gate.set()
+
+    assert {(each.partition, each.offset) for each in reports} == {(message.partition, message.offset)}
+
+
+@on([("redis", {}), ("postgresql", {})])
+async def test_a_run_is_stopped_before_its_worker_starts_the_same_job_again(url, queue):
+    kitchen = Kitchen(url, tasks={"queue": queue})
+    async with kitchen.app:
+        handle = await kitchen.cook.aenqueue("soup")
+        await until_async(lambda: kitchen.events)
+        await kitchen.end_leases(queue)
+        await until_async(lambda: kitchen.events.count("start soup") == 2)
+
+        kitchen.ready.set()
+        assert await handle.aresult(PATIENCE) == "soup"
+
+    assert kitchen.events == ["start soup", "stop soup", "start soup"]
 
 
 @on([("rocketmq", {})])

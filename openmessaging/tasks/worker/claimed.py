@@ -36,6 +36,8 @@ class ClaimedJob(msgspec.Struct):
     """What `call` was decoded from."""
     id: str
     task: str | None
+    offset: int
+    """Where its message is stored. If the system does not tell, a negative number that only this delivery has."""
     attempt: int
     keep: float | None
     """Seconds for which it is kept after its end; None if it gets no records."""
@@ -56,16 +58,23 @@ class ClaimedJob(msgspec.Struct):
         """Return the job of a message, whose call is not decoded yet."""
         redrives = redrives_of(message)
         deliveries = message.arrival.delivery.attempt or 1
+        headers = message.record.headers or {}
+
+        offset = message.leased_offset
+        if offset < 0:  # The drivers of other systems number their deliveries, and put the offset into a header.
+            offset = headers.get("offset", offset)
+
         return cls(
             message=message,
             body=message.record.data,
             id=job_id_of(message),
             task=task,
+            offset=offset,
             attempt=1 if redrives and is_parked(message) else deliveries,
             keep=keep,
             redrives=redrives,
             enqueued_ms=message.get_header("bornTimestamp") or 0,
-            expires_ms=(message.record.headers or {}).get("expireTime") or 0,
+            expires_ms=headers.get("expireTime") or 0,
         )
 
     @property
@@ -81,7 +90,7 @@ class ClaimedJob(msgspec.Struct):
             task=self.task,
             lease_id=message.lease.id if is_pending(message) else 0,
             partition=message.arrival.delivery.partition,
-            offset=message.leased_offset,
+            offset=self.offset,
             attempt=self.attempt,
             redrives=self.redrives,
             enqueued_ms=self.enqueued_ms,

@@ -41,7 +41,7 @@ class Execution(Call):
     def __init__(self, job: ClaimedJob, attributes: dict[str, Any], limit: float) -> None:
         super().__init__([job.message], attributes)
         self.job = job
-        self.key = (job.id, job.message.leased_offset)
+        self.key = (job.id, job.offset)
         """Equal for two deliveries of one message."""
         self.limit = limit
         self.is_timed = False

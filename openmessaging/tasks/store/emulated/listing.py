@@ -185,8 +185,9 @@ class Scan:
         """By partition, the highest offset whose first attempt was seen to begin."""
         for each in reversed(self._states.items):
             records[each.id].append(each)
-            if (report := each.report).worker and report.attempt == 1:
-                self._begun[report.partition] = max(report.offset or 0, self._begun.get(report.partition, 0))
+            report = each.report
+            if report.worker and report.attempt == 1 and report.offset is not None:
+                self._begun[report.partition] = max(report.offset, self._begun.get(report.partition, 0))
         notes, queued, letters = (_by_id(tail.items) for tail in (self._notes, self._backlog, self._letters))
         for job_id in reversed({**notes, **queued, **letters, **records}):
             note, message, letter = notes.get(job_id), queued.get(job_id), letters.get(job_id)
