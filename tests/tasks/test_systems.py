@@ -251,7 +251,9 @@ async def test_the_records_of_a_job_say_where_its_message_is(url, queue):
         reports = [report_of(each.record) async for each in browse(f"{queue}.{queue}{STATES}")]
         shop.gate.set()
 
-    assert {(each.partition, each.offset) for each in reports} == {(message.partition, message.offset)}
+    # On RabbitMQ a group has a queue of its own beside the stream, and deliveries from that have no offset.
+    offset = None if "rabbitmq" in url else message.offset
+    assert {(each.partition, each.offset) for each in reports} == {(message.partition, offset)}
 
 
 @on([("redis", {}), ("postgresql", {})])
