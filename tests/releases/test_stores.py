@@ -39,7 +39,7 @@ PATIENT = {"OPERATION_TIMEOUT": int(PATIENCE * 1000)}
 since_second = pytest.mark.parametrize("then", since(SECOND), indirect=True)
 older_ones_at_night = pytest.mark.parametrize("then", since(SECOND, costly=True), indirect=True)
 
-ADDED_AFTER_FOURTH = ["Lease.holder", "Select.holder", "_Lease.holder"]  # 0.4.0 may pass over these, as tested below
+ADDED_AFTER_FOURTH = ["Lease.holder", "Select.holder", "_Lease.holder"]  # 0.4.0 ignores these, as tested below
 """Structs and fields that a store keeps and 0.4.0 does not know."""
 ADDED_IN_FOURTH = ["RecordDeduplication.metadata", "Recent.metadata"]  # 0.3.0 may pass over these, as tested below
 ADDED_IN_THIRD = [
@@ -94,7 +94,10 @@ with oms.connect(sys.argv[1]) as mq, mq.create_pull_consumer("orders", group="bi
 @pytest.mark.parametrize("from_log", [False, True])
 @pytest.mark.parametrize("settings", [{}, {"filter": "color IS NULL"}], ids=["plain", "filtered"])
 def test_a_release_passes_over_the_holder_and_keeps_the_lease(tmp_path: Path, settings: dict, from_log: bool) -> None:
-    """A higher format would stop a cluster's older nodes as soon as a new leader delivered a message."""
+    """Version 0.4.0 can read a lease that names its consumer, although it does not know that field.
+
+    We did not raise the format version for the field, because older nodes would then stop during a rolling upgrade.
+    """
     with closing(open_client(tmp_path / "store", clock=SimulatedClock())) as client:
         lease_one(client, HOLDER, name="billing", **settings)
         if not from_log:

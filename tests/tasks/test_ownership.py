@@ -84,18 +84,22 @@ async def test_a_running_job_stays_with_its_worker_through_a_restart_of_the_serv
     assert first.events + second.events == ["start soup"]
 
 
-async def test_a_run_is_stopped_before_its_worker_starts_the_same_job_again(each_job_store):
-    kitchen = Kitchen(memory())
+async def check_that_a_redelivery_stops_the_first_run(url, queue):
+    kitchen = Kitchen(url, tasks={"queue": queue})
     async with kitchen.app:
         handle = await kitchen.cook.aenqueue("soup")
         await until_async(lambda: kitchen.events)
-        await kitchen.end_leases()
+        await kitchen.end_leases(queue)
         await until_async(lambda: kitchen.events.count("start soup") == 2)
 
         kitchen.ready.set()
         assert await handle.aresult(PATIENCE) == "soup"
 
     assert kitchen.events == ["start soup", "stop soup", "start soup"]
+
+
+async def test_a_run_is_stopped_before_its_worker_starts_the_same_job_again(each_job_store):
+    await check_that_a_redelivery_stops_the_first_run(memory(), "tasks")
 
 
 async def test_a_heartbeat_stops_a_run_that_has_lost_its_lease():

@@ -14,7 +14,7 @@ from openmessaging.model.arguments.url_options import with_options
 from openmessaging.model.jobs.records import STATES, report_of
 from openmessaging.tasks.store.queues import CANCELLATION_AGE
 from openmessaging.testing.servers.oms import child_environment
-from tests.tasks.test_ownership import Kitchen
+from tests.tasks.test_ownership import check_that_a_redelivery_stops_the_first_run
 from tests.waiting import ENDLESS, PATIENCE, until_async
 
 ALL, STREAMS = {"emulate": "all"}, {"streams": True}
@@ -241,7 +241,10 @@ async def test_the_attempt_of_a_killed_worker_counts(url, queue):
 
 @on(WITH_RESULTS)
 async def test_the_records_of_a_job_say_where_its_message_is(url, queue):
-    """Lookups and lists tell by that place whether a job has begun, and whether it is still in its queue."""
+    """Each state record of a job contains the partition and the offset of the job's message.
+
+    Lookups and lists use them to decide whether a job has started, and whether it is still in its queue.
+    """
     shop = shop_on(url, queue)
     async with shop.app:
         await shop.held.aenqueue(1)
@@ -251,24 +254,14 @@ async def test_the_records_of_a_job_say_where_its_message_is(url, queue):
         reports = [report_of(each.record) async for each in browse(f"{queue}.{queue}{STATES}")]
         shop.gate.set()
 
-    # On RabbitMQ a group has a queue of its own beside the stream, and deliveries from that have no offset.
+    # On RabbitMQ, a consumer group reads from a queue rather than the stream, so its deliveries have no offset.
     offset = None if "rabbitmq" in url else message.offset
     assert {(each.partition, each.offset) for each in reports} == {(message.partition, offset)}
 
 
 @on([("redis", {}), ("postgresql", {})])
 async def test_a_run_is_stopped_before_its_worker_starts_the_same_job_again(url, queue):
-    kitchen = Kitchen(url, tasks={"queue": queue})
-    async with kitchen.app:
-        handle = await kitchen.cook.aenqueue("soup")
-        await until_async(lambda: kitchen.events)
-        await kitchen.end_leases(queue)
-        await until_async(lambda: kitchen.events.count("start soup") == 2)
-
-        kitchen.ready.set()
-        assert await handle.aresult(PATIENCE) == "soup"
-
-    assert kitchen.events == ["start soup", "stop soup", "start soup"]
+    await check_that_a_redelivery_stops_the_first_run(url, queue)
 
 
 @on([("rocketmq", {})])

@@ -37,7 +37,10 @@ class ClaimedJob(msgspec.Struct):
     id: str
     task: str | None
     offset: int
-    """Where its message is stored. If the system does not tell, a negative number that only this delivery has."""
+    """The offset of the job's message in its partition.
+
+    Some brokers, such as RabbitMQ, report no offset. It is then a negative number that identifies this delivery.
+    """
     attempt: int
     keep: float | None
     """Seconds for which it is kept after its end; None if it gets no records."""
@@ -58,11 +61,10 @@ class ClaimedJob(msgspec.Struct):
         """Return the job of a message, whose call is not decoded yet."""
         redrives = redrives_of(message)
         deliveries = message.arrival.delivery.attempt or 1
-        headers = message.record.headers or {}
 
-        offset = message.leased_offset
-        if offset < 0:  # The drivers of other systems number their deliveries, and put the offset into a header.
-            offset = headers.get("offset", offset)
+        offset = message.offset
+        if offset is None:
+            offset = message.leased_offset
 
         return cls(
             message=message,
@@ -74,7 +76,7 @@ class ClaimedJob(msgspec.Struct):
             keep=keep,
             redrives=redrives,
             enqueued_ms=message.get_header("bornTimestamp") or 0,
-            expires_ms=headers.get("expireTime") or 0,
+            expires_ms=(message.record.headers or {}).get("expireTime") or 0,
         )
 
     @property

@@ -42,7 +42,7 @@ class Execution(Call):
         super().__init__([job.message], attributes)
         self.job = job
         self.key = (job.id, job.offset)
-        """Equal for two deliveries of one message."""
+        """Identifies the message across redeliveries, if the broker reports offsets."""
         self.limit = limit
         self.is_timed = False
         self.result: TaskResult | None = None
