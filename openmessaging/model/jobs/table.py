@@ -1,0 +1,218 @@
+"""`JobTable`: what a driver offers if its system can keep one indexed row for each job, as PostgreSQL and Redis can.
+
+A job is still a message in its queue, and its owner is that message's lease. The row is what the system knows of it.
+`spec/job-table.md` has the rules by which rows change. Queues have their full names, and times are the server's.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from enum import StrEnum
+from typing import Protocol
+
+import msgspec
+
+from openmessaging.model.jobs.call import SecretPaths
+from openmessaging.model.jobs.operations import JobConditions
+from openmessaging.model.jobs.records import Report
+from openmessaging.model.jobs.types import AttemptRecord, ClaimStatus, JobCount, JobState
+from openmessaging.model.message import Record
+from openmessaging.model.spi import SubscriptionSpec
+
+GRACE_SHARE = 1 / 3
+"""The last part of a lease, which begins only when a claim finds the first part over. No outage can use it up."""
+
+
+class MessageWrite(msgspec.Struct, frozen=True, gc=False):
+    """A job or a dead letter to store. Its headers have `messageId`, `bornTimestamp` and any `priority`."""
+
+    queue: str
+    record: Record
+    delay_ms: int = 0
+
+
+class RecordWrite(msgspec.Struct, frozen=True, gc=False):
+    """A change of one job's state. The body is its call, progress, result or traceback, as in `spec/tasks.md`."""
+
+    queue: str
+    job_id: str
+    report: Report
+    body: bytes = b""
+
+
+class NoteWrite(msgspec.Struct, frozen=True, gc=False):
+    """A unique lock, a pending step or an entry of a group, with the key that `spec/tasks.md` gives it."""
+
+    queue: str
+    key: str
+    body: bytes = b""
+    task: str | None = None
+
+
+class JobWrites(msgspec.Struct):
+    """What is stored together, in the order of these fields."""
+
+    notes: list[NoteWrite] = []
+    messages: list[MessageWrite] = []
+    records: list[RecordWrite] = []
+    deleted_notes: list[NoteWrite] = []
+
+
+class Conflict(msgspec.Struct, frozen=True):
+    """The job because of which an enqueue has stored nothing."""
+
+    job_id: str
+    state: JobState | None = None
+    """The job's state if it has one of the chosen ids. None if it holds the unique key."""
+
+
+class LeasedJob(msgspec.Struct, frozen=True, gc=False):
+    """A message that a worker has claimed. Its headers also have `offset` and `storeTimestamp`."""
+
+    record: Record
+    partition: int
+    attempt: int
+    is_cancelled: bool
+    receipt: object
+    """The driver's proof of this lease."""
+
+
+class LeaseAction(StrEnum):
+    """What becomes of a leased message."""
+
+    RENEW = "renew"
+    REDELIVER = "redeliver"
+    ACKNOWLEDGE = "acknowledge"
+
+
+class JobUpdate(msgspec.Struct, frozen=True):
+    """A worker's heartbeat or outcome. It takes effect as a whole, and only while the lease holds."""
+
+    job_id: str
+    receipt: object
+    """None if the message was settled before. Then nothing is checked, and only the writes are stored."""
+    action: LeaseAction
+    attempts: int
+    """How many of the message's deliveries count from now on."""
+    delay_ms: int = 0
+    """The time until a message is redelivered."""
+    writes: JobWrites | None = None
+
+
+class StoredJob(msgspec.Struct):
+    """The row of a job. A list leaves out `call`, `attempts` and long values."""
+
+    id: str
+    state: JobState
+    """`retrying` or `cancelled` if the worker of a running job has gone silent, and `unknown` after a move."""
+    since_ms: int
+    task: str | None = None
+    attempt: int = 0
+    worker: str | None = None
+    started_ms: int = 0
+    """When the attempt that has not ended began, or 0 if there is none."""
+    enqueued_ms: int = 0
+    due_ms: int | None = None
+    call: bytes | None = None
+    encoding: str = ""
+    value: bytes = b""
+    """The progress while it runs, and the result once it is done."""
+    secrets: SecretPaths = []
+    error: str | None = None
+    attempts: list[AttemptRecord] = []
+    """Those that are over. One whose worker was lost has no `ended_ms`."""
+    moved_to: str | None = None
+
+
+class Adoption(StrEnum):
+    """How far a group is with taking charge of a queue's rows."""
+
+    DONE = "done"
+    IMPORTING = "importing"
+    """There is more to read of what was stored without the table."""
+    REFUSED = "refused"
+    """The rows belong to another group."""
+
+
+class JobSource(Protocol):
+    """A worker's membership in the group that runs a queue's jobs."""
+
+    async def wait_for_jobs(self) -> None:
+        """Return when a claim may find a job, which is at once after a full claim. This may be cancelled."""
+
+    async def claim(self, limit: int, worker: str) -> list[LeasedJob]:
+        """Lease up to `limit` due jobs and mark them as running, without waiting.
+
+        The jobs of a claim whose answer is lost are given back, uncounted, by the next claim or by `close`.
+        """
+
+    async def update(self, updates: Sequence[JobUpdate]) -> list[ClaimStatus]:
+        """Store updates in order. A renewal is answered with `cancelled` if someone has cancelled its job.
+
+        A call is repeated after a lost answer. If it raises an error that is no outage, it has changed nothing.
+        """
+
+    async def wait_for_cancellation(self, timeout: float) -> bool:
+        """Return True as soon as a running job may have been cancelled, or False after `timeout` seconds."""
+
+    async def probe(self) -> None:
+        """Raise OMSRuntimeException 1503 or 1410 while the system is away. This is called every few seconds."""
+
+    async def close(self) -> None:
+        """Leave the group."""
+
+
+class JobTable(Protocol):
+    """The rows of all jobs of one system. Calls raise as `Driver.send` does."""
+
+    async def adopt(self, queue: str, group: str, *, is_worker: bool) -> Adoption:
+        """Make a group the owner of a queue's rows, and import a bounded part of what is stored without them.
+
+        A worker takes over from an owner that is no consumer group of the queue.
+        """
+
+    async def owners(self) -> dict[str, str | None]:
+        """Return the owner of each queue whose adoption is done, and None for the other queues that have rows."""
+
+    async def enqueue(
+        self, queue: str, group: str, writes: Sequence[JobWrites], conditions: JobConditions
+    ) -> Conflict | None:
+        """Store writes once, even if the call has to be repeated. Calls without conditions come one at a time.
+
+        With a unique key, the lock on it is the first note. Without writes, this only checks the conditions.
+        """
+
+    async def subscribe(self, spec: SubscriptionSpec) -> JobSource:
+        """Join a consumer group, creating it and its queue if necessary."""
+
+    async def get(self, queue: str, job_id: str, wait: float) -> StoredJob | None:
+        """Return a job, after up to `wait` seconds for its end. An unknown or moved job is not waited for."""
+
+    async def page(
+        self, queue: str, state: JobState | None, task: str | None, before: tuple[int, str] | None, limit: int
+    ) -> list[StoredJob]:
+        """List jobs by `since_ms` and id in descending order, beginning below `before`."""
+
+    async def count(self, queue: str) -> list[JobCount]:
+        """Count the jobs by task and state."""
+
+    async def completed_group(self, queue: str, key: str) -> dict[str, bytes] | None:
+        """Return a group's entries, the oldest first, if the one with this key was the first to complete it.
+
+        Without a plan, return that entry alone, or no entry if it is gone too. Otherwise return None.
+        """
+
+    async def cancel(self, queue: str, job_id: str) -> bool:
+        """Cancel a job. Returns False if it is done, failed or unknown."""
+
+    async def dead_letter(self, queue: str, job_id: str) -> Record | None:
+        """Return the dead letter of a failed job, if it has one."""
+
+    async def retry(self, queue: str, job_id: str, writes: JobWrites, unique_key: str) -> Conflict | bool:
+        """Replace a failed job's dead letter with writes, as `enqueue` stores them. Returns False if it has none.
+
+        Raises OMSRuntimeException 1502 while a redrive holds the letter.
+        """
+
+    async def delete(self, queue: str, job_id: str) -> None:
+        """Forget a failed job and its dead letter. Raises as `retry`."""
