@@ -8,7 +8,7 @@ from importlib.resources import files
 
 from openmessaging.model.errors import bad_argument
 
-VERSION = 1
+VERSION = 2
 DEFAULT_SCHEMA = "openmessaging"
 COMMAND = "python -m openmessaging.drivers.postgresql"
 
@@ -36,6 +36,7 @@ END $migration$;"""
 _GRANT = """
 GRANT USAGE ON SCHEMA "{schema}" TO "{role}";
 GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA "{schema}" TO "{role}";
+GRANT USAGE, SELECT, UPDATE ON ALL SEQUENCES IN SCHEMA "{schema}" TO "{role}";
 GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA "{schema}" TO "{role}";"""
 
 
