@@ -22,7 +22,7 @@ class Poller:
 
     def __init__(self, poll: Poll | None = None) -> None:
         self.is_notified = False
-        """Set this if the driver calls `wake` for other clients' messages too. Otherwise a busy client polls often."""
+        """Set this if the driver calls `wake` for other clients' messages too. A busy client then polls less."""
         self._poll = poll
         self._loop = asyncio.get_running_loop()
         self._watches: dict[str, set[Watch]] = {}
@@ -42,7 +42,9 @@ class Poller:
         """Have the watches of a queue look again."""
         for watch in self._watches.get(queue, ()):
             watch.wake()
-        self._note_activity()
+
+        if queue in self._watches or not self.is_notified:
+            self._note_activity()
 
     async def probe(self) -> None:
         """Implement `Source.probe`. It costs no request while the polls are answered."""
@@ -60,11 +62,16 @@ class Poller:
         return [watch for watches in self._watches.values() for watch in watches]
 
     def _note_activity(self) -> None:
-        if not self.is_notified:
-            self._active.set()
+        self._active.set()
 
     async def _run(self) -> None:
-        pause = _SHORTEST
+        shortest = _SHORTEST
+        growth = 1.5
+        if self.is_notified:  # Of several concurrent senders only one may notify, so a few early polls remain.
+            shortest = INTERVAL / 20
+            growth = 5.0
+
+        pause = INTERVAL if self.is_notified else shortest
         while watches := self._all():
             delays: Sequence[float | None] = [0.0] * len(watches)
             if self._poll is not None:
@@ -73,9 +80,11 @@ class Poller:
                     self._answered_at = self._loop.time()
             for watch, delay in zip(watches, delays, strict=True):
                 watch.wake(delay)
-            pause = INTERVAL if self.is_notified else min(1.5 * pause, INTERVAL)
+
+            pause = min(growth * pause, INTERVAL)
             if await _is_set(self._active, pause):
-                await asyncio.sleep(pause := _SHORTEST)
+                pause = shortest
+                await asyncio.sleep(pause)
                 self._active.clear()
 
 

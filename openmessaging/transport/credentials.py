@@ -12,7 +12,7 @@
 from __future__ import annotations
 
 import ssl
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
 from typing import Any
 
 from openmessaging.model.access_point import is_loopback
@@ -25,14 +25,41 @@ ATTRIBUTES = ("ACCOUNT_KEY", "TLS", *_FILES, "ALLOW_CLEARTEXT")
 
 
 def key_of(attributes: Mapping[str, Any]) -> Callable[[], str]:
-    """Return a function that gives the account's key, or an empty string. Call it for each connection."""
+    """Return a function that gives the account's key, or an empty string. Call it for each connection.
+
+    That raises OMSRuntimeException 1418 if ACCOUNT_KEY is an async function.
+    """
     given = attributes.get("ACCOUNT_KEY") or ""
 
     def key() -> str:
-        value = revealed(given() if callable(given) else given)
-        return value.decode() if isinstance(value, bytes) else str(value)
+        value = given() if callable(given) else given
+        if not isinstance(value, Awaitable):
+            return _as_text(value)
+
+        if isinstance(value, Coroutine):
+            value.close()
+        step = "Give a plain function that returns the key"
+        raise bad_argument("this driver cannot await the function in ACCOUNT_KEY", next_step=step, field="ACCOUNT_KEY")
 
     return key
+
+
+def async_key_of(attributes: Mapping[str, Any]) -> Callable[[], Awaitable[str]]:
+    """Return a function like that of `key_of` for a driver that can await it, so that ACCOUNT_KEY may be async."""
+    given = attributes.get("ACCOUNT_KEY") or ""
+
+    async def key() -> str:
+        value = given() if callable(given) else given
+        if isinstance(value, Awaitable):
+            value = await value
+        return _as_text(value)
+
+    return key
+
+
+def _as_text(key: object) -> str:
+    value = revealed(key)
+    return value.decode() if isinstance(value, bytes) else str(value)
 
 
 def bearer(token: str) -> str:

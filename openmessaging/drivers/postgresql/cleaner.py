@@ -80,9 +80,15 @@ class Cleaner:
         began = self._loop.time()
         with suppress(OMSRuntimeException):  # autovacuum does it later
             if (tables := await self._pool.query(_BLOATED, DEAD_ROWS)) and not await self._is_held_back():
-                for table in (name for name, is_owner in tables if is_owner):
-                    await self._pool.query(f"VACUUM (SKIP_LOCKED, TRUNCATE false) {table}", repeat=False)
+                await self._vacuum_tables([name for name, is_owner in tables if is_owner])
         await asyncio.sleep(4 * (self._loop.time() - began))
+
+    async def _vacuum_tables(self, tables: list[str]) -> None:
+        if self._pool.size == 1:  # Sends and lease renewals would have to wait for it.
+            return
+
+        for table in tables:
+            await self._pool.query(f"VACUUM (SKIP_LOCKED, TRUNCATE false) {table}", repeat=False)
 
     async def _is_held_back(self) -> bool:
         """Whether the oldest transaction is still that of the last vacuum, so that another would be in vain."""

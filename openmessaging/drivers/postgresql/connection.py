@@ -1,47 +1,58 @@
-"""Connections to one database. Each statement is a transaction of its own, and needs nothing of a session."""
+"""The pool of connections to one database. Each statement is a transaction of its own."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections import deque
+from functools import lru_cache
 from typing import Any
 
 import asyncpg
 
 from openmessaging.drivers.partial import closed
-from openmessaging.drivers.postgresql.failures import FAILURES, translate_error
-from openmessaging.model.errors import Code, OMSRuntimeException, error
-from openmessaging.system.attempts import Attempts
+from openmessaging.drivers.postgresql.database import LOCK_TIMEOUT, Database
+from openmessaging.drivers.postgresql.failures import is_refusal, is_temporary, unreachable
+from openmessaging.drivers.postgresql.liveness import Address, is_silent
+from openmessaging.drivers.postgresql.retries import Retries
+from openmessaging.drivers.postgresql.session import Notified, Outcome, Session, Statement
+from openmessaging.model.errors import Code, OMSRuntimeException
 
-Dial = Callable[..., Awaitable[asyncpg.Connection]]
-"""Opens a connection. It takes `statement_cache_size` and `server_settings`, as `asyncpg.connect` does."""
-Notified = Callable[[str], None]
-CONNECTIONS = 4
-IDLE_TIMEOUT, SPARE_TIMEOUT = 50.0, 5.0
-"""Seconds after which an unused connection is closed: the last before a load balancer can drop it in silence, and the
-others soon, since a server has few."""
-_MAX_RETRY_TIME = 1800.0
-"""The longest time to retry, in seconds. The server deduplicates a repeated send for an hour."""
+IDLE_TIMEOUT = 50.0
+"""Seconds after which the last unused connection is closed, before a load balancer can drop it in silence."""
+SPARE_TIMEOUT = 5.0
+"""Seconds after which the other unused connections are closed, since a server has few."""
+_SLOW = 1.25
+"""Seconds without an answer after which the pool checks that the server is alive. A wait for a lock ends sooner."""
+_TICK = 0.5
+"""Seconds between the checks of all time limits. They share a timer, so that a statement needs none."""
 
 
 class Pool:
-    """Runs statements on a few connections, and repeats them through an outage of up to `timeout` seconds."""
+    """Runs statements on at most `size` connections, and repeats them through an outage of up to `timeout` seconds.
 
-    def __init__(self, dial: Dial, schema: str, timeout: float) -> None:
-        self.schema = schema
+    Statements that wait for an application's locks cannot starve the others. Different SQL texts take turns, none gets
+    all of several connections, and a statement gives its connection up after `LOCK_TIMEOUT` and is repeated.
+    """
+
+    def __init__(self, database: Database, timeout: float) -> None:
+        self.schema = database.schema
         self.timeout = timeout
-        self._dial = dial
+        self.size = database.dialer.max_connections
+        self._database = database
         self._loop = asyncio.get_running_loop()
-        self._slots = asyncio.Semaphore(CONNECTIONS)
-        self._idle: dict[asyncpg.Connection, asyncio.TimerHandle] = {}
-        self._running: set[asyncio.Task[Any]] = set()
-        self._listener: asyncpg.Connection | None = None
+        self._retries = Retries(timeout)
+        self._sessions: list[Session] = []
+        self._waiting: dict[str, deque[Statement]] = {}
+        """The statements without a connection by their SQL, in the order of their turns."""
+        self._answered_at: dict[Address, float] = {}
+        self._timer: asyncio.TimerHandle | None = None
+        self._checking: asyncio.Task[None] | None = None
         self._closed = False
 
     async def call(self, function: str, *arguments: object, repeat: bool = True) -> list[asyncpg.Record]:
         """Call a function of the schema, and return its rows. Otherwise as `query`."""
-        places = ", ".join(f"${number}" for number in range(1, len(arguments) + 1))
-        return await self.query(f"SELECT * FROM {{schema}}.{function}({places})", *arguments, repeat=repeat)  # noqa: S608
+        sql = _call_of(function, len(arguments), self._database.is_pooled)
+        return await self.query(sql, *arguments, repeat=repeat)
 
     async def value(self, function: str, *arguments: object, repeat: bool = True) -> Any:
         """Call a function that returns one value."""
@@ -57,91 +68,178 @@ class Pool:
 
         Raises OMSRuntimeException 1503 if it has not run, 1410 or 1504 if it may have.
         """
-        sql = sql.replace("{schema}", f'"{self.schema}"')
-        attempts = Attempts(min(self.timeout, _MAX_RETRY_TIME), longest=1.0)
+        sql = _in_schema(sql, self.schema)
+        began = self._loop.time()
+        outcome = await self._submit(sql, arguments, listen)
+        if isinstance(outcome, list):
+            return outcome
+
+        pause = self._retries.begin(began)
         in_doubt = None
-        while True:
-            await self._slots.acquire()
-            # Shielded, because a cancelled statement costs a connection, and may hit another one behind a pooler.
-            task = self._loop.create_task(self._attempt(sql, arguments, listen))
-            self._running.add(task)
-            task.add_done_callback(self._running.discard)
-            outcome = await asyncio.shield(task)
-            if isinstance(outcome, list):
-                return outcome
-            may_retry = outcome.code in (Code.STORAGE_SERVICE_BUSY, Code.SERVICE_NOT_AVAILABLE)
+        while not isinstance(outcome, list):
+            if is_refusal(outcome):  # An attempt whose answer was lost has got the same.
+                raise outcome
+
+            may_retry = is_temporary(outcome)
             if outcome.indefinite:
-                in_doubt, may_retry = outcome, repeat and outcome.code != Code.REQUEST_TIMEOUT
-            if not may_retry or self._closed or not await attempts.pause():
-                is_refusal = Code.FORBIDDEN < outcome.code < Code.SERVER_ERROR  # which the first attempt got too
-                raise outcome if is_refusal else in_doubt or outcome
+                in_doubt = outcome
+                may_retry = repeat and outcome.code != Code.REQUEST_TIMEOUT
+            if not may_retry or self._closed or not await pause(outcome):
+                raise in_doubt or outcome
 
-    async def _attempt(
-        self, sql: str, arguments: tuple[object, ...], listen: Notified | None
-    ) -> list[asyncpg.Record] | OMSRuntimeException:
-        connection, is_usable = None, False
-        try:
-            async with asyncio.timeout(self.timeout):
-                connection = await self._take(listener=listen is not None)
-                if listen is not None and (self._listener is None or self._listener.is_closed()):
-                    await connection.add_listener(self.schema, lambda *notice: listen(notice[-1]))
-                    self._listener = connection
-                rows: list[asyncpg.Record] = await connection.fetch(sql, *arguments)
-            is_usable = True
-            return rows
-        except OMSRuntimeException as failure:
-            return failure
-        except asyncio.CancelledError:
-            return closed() if connection is None else _in_doubt("the access point was closed")
-        except FAILURES as cause:
-            translated = translate_error(cause)
-            is_usable = translated.code != Code.SERVICE_NOT_AVAILABLE
-            if is_usable or connection is None:
-                return translated
-            self._drop(*self._idle)  # they lead to the same server
-            is_late = isinstance(cause, TimeoutError)
-            return _in_doubt(f"PostgreSQL did not answer within {self.timeout:g} s" if is_late else translated.reason)
-        finally:
-            self._slots.release()
-            if connection is not None:
-                self._idle[connection] = self._loop.call_later(SPARE_TIMEOUT, self._drop_spare, connection)
-                if not is_usable:
-                    self._drop(connection)
-
-    async def _take(self, listener: bool) -> asyncpg.Connection:
-        if self._closed:
-            raise closed()
-        while self._idle:
-            connection = max(reversed(self._idle), key=lambda each: (each is self._listener) == listener)
-            self._idle.pop(connection).cancel()
-            if not connection.is_closed():
-                return connection
-        return await self._dial()
-
-    def _drop_spare(self, connection: asyncpg.Connection) -> None:
-        if len(self._idle) > 1 and connection is not self._listener:
-            self._drop(connection)
-        else:
-            self._idle[connection] = self._loop.call_later(IDLE_TIMEOUT - SPARE_TIMEOUT, self._drop, connection)
-
-    def _drop(self, *connections: asyncpg.Connection) -> None:
-        for connection in connections:
-            self._idle.pop(connection).cancel()
-            connection.terminate()
+            outcome = await self._submit(sql, arguments, listen)
+        return outcome
 
     async def close(self) -> None:
-        """Close all connections. Running statements fail."""
+        """Close all connections. Running and waiting statements fail."""
         self._closed = True
-        await asyncio.sleep(0)  # a task that is cancelled before its start cannot report that
-        for task in self._running:
-            task.cancel()
-        await asyncio.gather(*self._running, return_exceptions=True)
-        self._drop(*self._idle)
+        for statements in self._waiting.values():
+            for statement in statements:
+                statement.finish(closed())
+        self._waiting.clear()
+
+        tasks = [session.task for session in self._sessions]
+        self._drop(self._sessions)
+
+        if self._timer is not None:
+            self._timer.cancel()
+        if self._checking is not None:
+            self._checking.cancel()
+            tasks.append(self._checking)
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+    # Sharing the connections
+
+    def _submit(self, sql: str, arguments: tuple[object, ...], listen: Notified | None) -> asyncio.Future[Outcome]:
+        statement = Statement(sql, arguments, listen, self._loop.create_future())
+        if self._closed:
+            statement.finish(closed())
+        elif sql in self._waiting or not self._try_start(statement):
+            self._waiting.setdefault(sql, deque()).append(statement)
+        return statement.outcome
+
+    def _try_start(self, statement: Statement) -> bool:
+        session = self._session_for(statement)
+        if session is None:
+            return False
+
+        if statement.listen is not None and any(each.is_listener for each in self._sessions):
+            statement.listen = None
+        session.start(statement)
+
+        if self._timer is None:
+            self._timer = self._loop.call_later(_TICK, self._tick)
+        return True
+
+    def _session_for(self, statement: Statement) -> Session | None:
+        """Return an idle or new session, or None if the statement has to wait."""
+        chosen = None
+        running_alike = 0
+        for session in self._sessions.copy():
+            if session.statement is not None:
+                running_alike += session.statement.sql == statement.sql
+            elif session.is_closed:
+                self._drop([session])
+            elif chosen is None or (session.is_listener and statement.listen is not None):
+                chosen = session
+
+        if running_alike >= max(self.size - 1, 1):
+            return None
+
+        if chosen is None and len(self._sessions) < self.size:
+            chosen = Session(self._database, self._on_idle, self._on_lost)
+            self._sessions.append(chosen)
+        return chosen
+
+    def _start_waiting(self) -> None:
+        while self._waiting and any(map(self._take_turn, list(self._waiting))):
+            pass
+
+    def _take_turn(self, sql: str) -> bool:
+        """Start the first statement with this SQL, or discard it if its caller has left. Return False if it waits."""
+        statements = self._waiting[sql]
+        if not statements[0].outcome.cancelled() and not self._try_start(statements[0]):
+            return False
+
+        statements.popleft()
+        del self._waiting[sql]
+        if statements:
+            self._waiting[sql] = statements
+        return True
+
+    def _on_idle(self, session: Session) -> None:
+        self._answered_at[session.address] = session.since
+        self._start_waiting()
+
+    def _on_lost(self, session: Session) -> None:
+        self._drop([session])
+        if session.connection is not None:
+            self._drop(self._idle())  # They lead to the same server.
+        self._start_waiting()
+
+    def _idle(self) -> list[Session]:
+        return [session for session in self._sessions if session.statement is None]
+
+    def _drop(self, sessions: list[Session], failure: OMSRuntimeException | None = None) -> None:
+        self._sessions = [session for session in self._sessions if session not in sessions]
+        for session in sessions:
+            session.close(failure)
+
+    # Time limits
+
+    def _tick(self) -> None:
+        for session in self._sessions[::-1]:
+            self._check_time(session)
+        self._start_waiting()
+
+        self._timer = None
+        if self._sessions:
+            self._timer = self._loop.call_later(_TICK, self._tick)
+
+    def _check_time(self, session: Session) -> None:
+        elapsed = self._loop.time() - session.since
+
+        if session.statement is None:
+            is_spare = len(self._idle()) > 1 and not session.is_listener
+            if elapsed > IDLE_TIMEOUT or (is_spare and elapsed > SPARE_TIMEOUT):
+                self._drop([session])
+        elif elapsed > self.timeout:
+            self._drop([session, *self._idle()], unreachable(f"no answer within {self.timeout:g} s"))
+        elif elapsed > _SLOW and (self._checking is None or self._checking.done()):
+            self._checking = self._loop.create_task(self._check_server(session.address))
+
+    async def _check_server(self, address: Address) -> None:
+        """Tell a long statement from a silent server, and leave the latter's connections once new ones can be made.
+
+        They are kept until then, because a server that was only frozen still runs the statements that it was sent.
+        """
+        began = self._loop.time()
+        if not await is_silent(address) or self._answered_at.get(address, began) > began:
+            await asyncio.sleep(_TICK)
+            return
+
+        has_returned = False
+        while not has_returned and not await self._database.dialer.find_other_primary(address):
+            has_returned = not await is_silent(address)
+
+        recovered_at = self._loop.time()
+        if has_returned:
+            await asyncio.sleep(_SLOW)
+
+        stale = [each for each in self._sessions if each.address == address and each.since <= recovered_at]
+        self._drop(stale, unreachable("the server stopped answering"))
+        self._start_waiting()
 
 
-def _in_doubt(reason: str) -> OMSRuntimeException:
-    return error(
-        Code.FLUSH_TO_DISK_TIMED_OUT,
-        reason,
-        next_step="The call may have taken effect. Check that PostgreSQL is running",
-    )
+@lru_cache(maxsize=1024)
+def _in_schema(sql: str, schema: str) -> str:
+    return sql.replace("{schema}", f'"{schema}"')
+
+
+@lru_cache(maxsize=1024)
+def _call_of(function: str, arguments: int, is_pooled: bool) -> str:
+    places = ", ".join(f"${number}" for number in range(1, arguments + 1))
+    sql = f"SELECT * FROM {{schema}}.{function}({places})"  # noqa: S608 - our own names
+    if is_pooled:  # A pooler keeps no settings. This condition is evaluated once, before the function.
+        sql += f" WHERE (SELECT set_config('lock_timeout', '{LOCK_TIMEOUT}', true)) IS NOT NULL"
+    return sql

@@ -78,7 +78,7 @@ class PostgresDriver(Admin, PartialDriver):
         self._default_partitions = default_partitions
         self._queues = {}
         self._subscriptions: WeakSet[ForeignSubscription] = WeakSet()
-        self._pool = Pool(database.dial, database.schema, timeout)
+        self._pool = Pool(database, timeout)
         self._poller = Poller(self._poll)
         self._poller.is_notified = not database.is_pooled
         self._cleaner = Cleaner(self._pool)

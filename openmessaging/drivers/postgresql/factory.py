@@ -24,11 +24,11 @@ class PostgresFactory(FactoryDefaults):
             from openmessaging.drivers.postgresql.database import open_database
             from openmessaging.drivers.postgresql.dialer import Dialer
             from openmessaging.drivers.postgresql.driver import PostgresDriver
-        dial, schema = Dialer(access_point, attributes).dial, str(attributes.get("schema", DEFAULT_SCHEMA))
+        dialer, schema = Dialer(access_point, attributes), str(attributes.get("schema", DEFAULT_SCHEMA))
         if schema == "public":  # Prisma's URLs name it, for the application's own tables
             schema = DEFAULT_SCHEMA
         timeout, partitions = operation_timeout(attributes), default_partitions(attributes)
-        database = await open_database(dial, schema, timeout)
+        database = await open_database(dialer, schema, timeout)
         return PostgresDriver(database, timeout, partitions)
 
 

@@ -25,16 +25,18 @@ _BY_STATE = {
     ("53", "58", "XX001", "XX002"): (Code.STORAGE_SERVICE_ERROR, "Check the server's disk, memory and log"),
     ("22", "54"): (Code.BAD_PARAMETER, "Check the arguments and their size"),
     ("57014",): (Code.REQUEST_TIMEOUT, "Raise the role's statement_timeout"),
-    ("08", "55000", "57P", "25006"): _UNREACHABLE,
+    ("25006",): (Code.SERVICE_NOT_AVAILABLE, "Check that this is the primary, and that its disk or quota is not full"),
+    ("08", "55000", "57P"): _UNREACHABLE,
 }
 
 
 def translate_error(failure: Exception) -> OMSRuntimeException:
     """Translate one of `FAILURES`. After 1503 the connection is of no use."""
+    if isinstance(failure, asyncpg.TargetServerAttributeNotMatched):
+        return unreachable("each host that answers is read-only")
     if not isinstance(failure, asyncpg.PostgresError):
-        return error(
-            Code.SERVICE_NOT_AVAILABLE, f"PostgreSQL: {str(failure) or 'no answer in time'}", next_step=_UNREACHABLE[1]
-        )
+        return unreachable(str(failure) or "no answer in time")
+
     state, text = failure.sqlstate or "", failure.message or str(failure)
     if state.startswith("O1"):  # from the function `refuse`
         return error(int(state[1:]), text, next_step=failure.hint, field=failure.column_name or None)
@@ -48,3 +50,19 @@ def translate_error(failure: Exception) -> OMSRuntimeException:
         (_BY_STATE[each] for each in _BY_STATE if state.startswith(each)), (Code.SERVER_ERROR, "Check its log")
     )
     return error(code, f"PostgreSQL: {text}", next_step=step)
+
+
+def unreachable(reason: str) -> OMSRuntimeException:
+    """Return error 1503 for a server that cannot be reached."""
+    code, step = _UNREACHABLE
+    return error(code, f"PostgreSQL: {reason}", next_step=step)
+
+
+def is_temporary(failure: OMSRuntimeException) -> bool:
+    """Return whether a statement has not run, and may succeed later."""
+    return failure.code in (Code.STORAGE_SERVICE_BUSY, Code.SERVICE_NOT_AVAILABLE)
+
+
+def is_refusal(failure: OMSRuntimeException) -> bool:
+    """Return whether the server has refused a statement because of its arguments."""
+    return Code.FORBIDDEN < failure.code < Code.SERVER_ERROR and not failure.indefinite

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from openmessaging.drivers.partial import unexpected
 from openmessaging.drivers.postgresql.codec import Batch, Receipt, Stored, to_batch, to_json, to_runs
 from openmessaging.drivers.postgresql.connection import Pool
+from openmessaging.drivers.postgresql.failures import is_refusal
 from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.model.spi import Durability, OutgoingBatch, Placement
 
@@ -90,7 +91,7 @@ class Sender:
                 )
         except Exception as cause:
             failure = unexpected(cause)
-            if len(steps) > 1 and Code.FORBIDDEN < failure.code < Code.SERVER_ERROR and not failure.indefinite:
+            if len(steps) > 1 and is_refusal(failure):
                 await self._store(steps[: len(steps) // 2])  # only the step that is refused may fail
                 await self._store(steps[len(steps) // 2 :])
             for step in steps:

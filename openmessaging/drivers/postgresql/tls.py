@@ -8,6 +8,8 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
 
+import msgspec
+
 from openmessaging.drivers.connecting import flag
 from openmessaging.model.access_point import is_loopback
 from openmessaging.model.errors import OMSRuntimeException, bad_argument
@@ -15,7 +17,15 @@ from openmessaging.transport.credentials import wants_tls
 from openmessaging.transport.reloading import ReloadingContext
 
 _OPTIONAL = ("disable", "allow", "prefer")
+_VERSIONS = {
+    "TLSv1": ssl.TLSVersion.TLSv1,
+    "TLSv1.1": ssl.TLSVersion.TLSv1_1,
+    "TLSv1.2": ssl.TLSVersion.TLSv1_2,
+    "TLSv1.3": ssl.TLSVersion.TLSv1_3,
+}
 _CHOICES = {
+    "ssl_min_protocol_version": tuple(_VERSIONS),
+    "ssl_max_protocol_version": tuple(_VERSIONS),
     "sslmode": (*_OPTIONAL, "require", "verify-ca", "verify-full"),
     "channel_binding": ("disable", "prefer", "require"),
     "sslaccept": ("strict", "accept_invalid_certs"),
@@ -29,33 +39,65 @@ _FILES = (
     ("TLS_KEY", "sslkey", "postgresql.key"),
     ("sslcrl", "sslcrl", "root.crl"),
 )
-Tls = Callable[[], ssl.SSLContext | str]
-"""Returns asyncpg's argument `ssl` for a new connection."""
 
 
-def tls_for(host: str, options: Mapping[str, str], attributes: Mapping[str, Any], has_password: bool) -> Tls:
-    """Choose the encryption for a host. Raises OMSRuntimeException 1418 for options that cannot be met."""
-    files = [str(attributes.get(ours) or options[theirs] or _in_home(name)) for ours, theirs, name in _FILES]
-    mode, given = _mode(options, files[0]), attributes.get("TLS")
+class Tls(msgspec.Struct, frozen=True):
+    """The encryption of the connections to one host."""
+
+    argument: Callable[[], ssl.SSLContext | str]
+    """Returns asyncpg's argument `ssl` for a new connection."""
+    is_optional: bool = False
+    """Whether to do without the context if the server has no TLS."""
+
+
+class _NamedContext(ssl.SSLContext):
+    """A context that asks for the host's name and checks it, also if the connection goes to a `hostaddr`."""
+
+    name: str
+
+    def wrap_bio(self, incoming: ssl.MemoryBIO, outgoing: ssl.MemoryBIO, *_: Any, **__: Any) -> ssl.SSLObject:
+        return super().wrap_bio(incoming, outgoing, server_hostname=self.name)
+
+
+def tls_for(host: str, name: str, options: Mapping[str, str], attributes: Mapping[str, Any], has_password: bool) -> Tls:
+    """Choose the encryption for a host, whose certificate has `name`.
+
+    Raises OMSRuntimeException 1418 for options that cannot be met.
+    """
+    files = [str(attributes.get(ours) or options[theirs] or _in_home(file)) for ours, theirs, file in _FILES]
+    mode = _mode(options, files[0])
+    has_files = options["sslrootcert"] or options["sslcert"]
+    has_versions = options["ssl_min_protocol_version"] or options["ssl_max_protocol_version"]
+
     if host.startswith("/"):
         if options["channel_binding"] == "require":
             raise _refusal("channel_binding=require needs TLS, which a Unix socket has not", "Leave it out")
-        return lambda: "disable"
+        return Tls(lambda: "disable")
+
     if wants_tls(attributes) and mode == "disable":
         raise _refusal("sslmode=disable contradicts the TLS attributes", "Leave out one of them")
-    if isinstance(given, ssl.SSLContext):
-        if {"verify-full": not given.check_hostname, "verify-ca": given.verify_mode == ssl.CERT_NONE}.get(mode):
-            raise _refusal(f"the options need {mode}, but the context in TLS checks less", "Give one that verifies")
-        return lambda: given
+
+    if isinstance(given := attributes.get("TLS"), ssl.SSLContext):
+        _check_context(given, mode, options["ssl_min_protocol_version"])
+        return Tls(lambda: given)
+
     if wants_tls(attributes) and mode != "verify-ca":
         mode = "verify-full"
     is_exposed = has_password and not is_loopback(host) and not flag(attributes, "ALLOW_CLEARTEXT", False)
-    if mode != "disable" and (options["sslrootcert"] or options["sslcert"]) and mode in ("", *_OPTIONAL):
-        mode = "require"  # asyncpg would not use the files otherwise
-    mode = mode or ("require" if is_exposed else "prefer")
-    if mode in _OPTIONAL:
-        return lambda: mode
-    return ReloadingContext(files, partial(_context, mode, files, options["sslpassword"]))
+    if not mode:
+        mode = "require" if is_exposed or has_files else "prefer"
+
+    is_optional = mode in _OPTIONAL
+    if mode == "disable" or (is_optional and not has_files and not has_versions):
+        return Tls(lambda: mode)
+    return Tls(ReloadingContext(files, partial(_context, name, mode, files, options)), is_optional)
+
+
+def _check_context(given: ssl.SSLContext, mode: str, oldest: str) -> None:
+    if {"verify-full": not given.check_hostname, "verify-ca": given.verify_mode == ssl.CERT_NONE}.get(mode):
+        raise _refusal(f"the options need {mode}, but the context in TLS checks less", "Give one that verifies")
+    if oldest and given.minimum_version < _VERSIONS[oldest]:
+        raise _refusal(f"the options need {oldest}, but the context in TLS allows less", "Set its minimum_version")
 
 
 def _mode(options: Mapping[str, str], authority: str) -> str:
@@ -75,14 +117,23 @@ def _mode(options: Mapping[str, str], authority: str) -> str:
     return "verify-full" if mode == "verify-ca" and not authority else mode
 
 
-def _context(mode: str, files: list[str], password: str) -> ssl.SSLContext:
+def _context(name: str, mode: str, files: list[str], options: Mapping[str, str]) -> ssl.SSLContext:
     authority, certificate, key, revoked = files
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context = _NamedContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.name = name
     context.check_hostname = mode == "verify-full"
+
+    if oldest := options["ssl_min_protocol_version"]:
+        context.minimum_version = max(_VERSIONS[oldest], context.minimum_version)
+    if newest := options["ssl_max_protocol_version"]:
+        if _VERSIONS[newest] < context.minimum_version:
+            raise _refusal(f"ssl_max_protocol_version={newest} is below the oldest version allowed", "Raise it")
+        context.maximum_version = _VERSIONS[newest]
+
     try:
         if authority not in ("", "system"):
             context.load_verify_locations(authority)
-        elif mode == "require":
+        elif not mode.startswith("verify"):
             context.verify_mode = ssl.CERT_NONE
         else:
             context.load_default_certs()
@@ -90,7 +141,7 @@ def _context(mode: str, files: list[str], password: str) -> ssl.SSLContext:
             context.load_verify_locations(revoked)
             context.verify_flags |= ssl.VERIFY_CRL_CHECK_CHAIN
         if certificate:
-            context.load_cert_chain(certificate, key or None, lambda: password)
+            context.load_cert_chain(certificate, key or None, lambda: options["sslpassword"])
     except OSError as cause:
         raise _refusal(f"TLS: {', '.join(filter(None, files))}: {cause}", "Give PEM files") from cause
     return context

@@ -24,12 +24,14 @@ VARIABLES = {
     "options": "PGOPTIONS",
     "passfile": "PGPASSFILE",
     "require_auth": "PGREQUIREAUTH",
+    "ssl_max_protocol_version": "PGSSLMAXPROTOCOLVERSION",
+    "ssl_min_protocol_version": "PGSSLMINPROTOCOLVERSION",
     "sslcert": "PGSSLCERT",
     "sslcrl": "PGSSLCRL",
     "sslkey": "PGSSLKEY",
     "sslmode": "PGSSLMODE",
     "sslrootcert": "PGSSLROOTCERT",
-    **dict.fromkeys(("ssl", "sslaccept", "sslpassword"), ""),
+    **dict.fromkeys(("hostaddr", "max_connections", "ssl", "sslaccept", "sslpassword"), ""),
 }
 """The options of a connection, each with the environment variable that gives its default."""
 _PLACE = ("host", "port", "user", "password", "dbname")
@@ -39,6 +41,7 @@ _IGNORED = re.compile(
     r"pgbouncer|supa|workaround|connection_limit|pool(_\w+)?|max_(idle_)?connection_lifetime|conn_max_age|max_overflow"
     r"|(prepared_)?statement_cache_size|prepare_threshold|socket_timeout|keepalives\w*|tcp_user_timeout|uselibpqcompat"
     r"|(client_)?encoding|target_session_attrs|load_balance_hosts|sslnegotiation|sslsni|fallback_application_name"
+    r"|sslcompression"
 )
 """Options that tune other clients. This one detects a pooler by itself, and always needs the primary."""
 _URL = re.compile(r"(?:oms:)?\w+(\+\w+)?://(?:([^/?]*)@)?([^/?@]*)(/[^/?@]*)?/?(?:\?(.*))?")
@@ -90,6 +93,8 @@ def _options(query: str) -> tuple[dict[str, str], str, str]:
         elif not _IGNORED.fullmatch(name):  # before connecting, since it may be a mistyped sslmode or schema
             what = "an unknown option" if "@" in query or "password" in place else f"the unknown option {name}"
             raise _invalid(f"has {what}", f"There are schema, emulate, partitions, {', '.join(VARIABLES)}")
+        if name == "hostaddr":
+            place[name] = value
         if name != "password":
             shown.append(part)
     return place, "&".join(shown), "&".join(options.values())
@@ -98,7 +103,7 @@ def _options(query: str) -> tuple[dict[str, str], str, str]:
 def _addresses(written: str, place: dict[str, str]) -> tuple[tuple[str, int], ...]:
     """Each host, or directory of a socket, with its port."""
     own = list(map(_address, written.split(",")))
-    other = place.get("host") or ("" if own[0][0] else os.environ.get("PGHOST"))
+    other = place.get("host") or ("" if own[0][0] else os.environ.get("PGHOST") or place.get("hostaddr"))
     hosts = list(map(_address, other.split(","))) if other else own
     if not hosts[0][0] and (os.environ.get("PGSERVICE") or os.environ.get("PGHOSTADDR")):
         raise _invalid("has no host", "Name it: PGSERVICE and PGHOSTADDR are not read")

@@ -92,7 +92,7 @@ async def test_a_lost_answer_neither_doubles_a_send_nor_hides_a_message(server, 
     # Only the call under test may lose its answer, on a connection that has prepared it.
     monkeypatch.setattr(cleaner, "BUSY_INTERVAL", ENDLESS)
     monkeypatch.setattr(polling, "INTERVAL", ENDLESS)
-    monkeypatch.setattr("openmessaging.drivers.postgresql.connection.CONNECTIONS", 1)
+    monkeypatch.setattr("openmessaging.drivers.postgresql.dialer.MAX_CONNECTIONS", 1)
 
     async def unanswered(call, effect):
         proxy.drops_responses = True

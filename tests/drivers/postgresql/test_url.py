@@ -99,7 +99,7 @@ def test_a_mirror_resumes_after_a_new_password_but_not_in_another_schema():
 
 def encryption(rest, **attributes):
     point = resolve(f"postgres://{rest}")
-    chosen = Dialer(point, point.attributes(attributes))._tls[point.hosts[0][0]]()
+    chosen = Dialer(point, point.attributes(attributes))._tls[point.hosts[0][0]].argument()
     return chosen if isinstance(chosen, str) else "verify-full" if chosen.check_hostname else "require"
 
 
