@@ -258,6 +258,8 @@ class DriverDefaults(Protocol):
     nothing is deduplicated."""
     compacts: bool = False
     """Whether queues take the setting `compact`, even without TABLE."""
+    job_table: object = None
+    """The `JobTable` of a system that keeps a row for each job. That interface is not public."""
 
     def recent_partition_count(self, destination: str) -> int | None:  # noqa: ARG002 - the default knows none
         """Return a queue's number of partitions if it is cached, else None. Thread-safe, and never waits."""

@@ -182,6 +182,11 @@ def partition_of(message: Message, count: int) -> int | None:
     return partition_of_key(key, count)
 
 
+def process_name() -> str:
+    """Return `host:pid`, by which this process is known as a sender and as a worker."""
+    return f"{socket.gethostname()}:{os.getpid()}"
+
+
 class Packer:
     """Resolves queue names, assigns ids and encodes batches for one producer. Thread-safe."""
 
@@ -193,7 +198,7 @@ class Packer:
         self.namespace = namespace
         self.producer_id = secrets.randbits(PRODUCER_BITS)
         self._compression = kind_of(compression)
-        self.born_host = f"{socket.gethostname()}:{os.getpid()}"
+        self.born_host = process_name()
         self._shared = encode_shared({"bornHost": self.born_host})
         self._sequence = 0
         self._mutex = threading.Lock()

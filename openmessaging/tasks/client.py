@@ -38,15 +38,17 @@ class JobClient:
         self.access_point = access_point
         self.full_name = lru_cache(256)(access_point.full)
         self.capabilities: frozenset[Capability] = frozenset()
-        """Those of the system, once the store is open. Any thread may read them."""
+        """What the system can do with jobs, once the store is open. Any thread may read them."""
         self._producer = producer
         self._store: JobStore | None = None
 
     async def store(self) -> JobStore:
-        """Return the system's job store: the broker's own if it has one, and otherwise the emulation."""
+        """Return the system's job store: its own if it has one, and otherwise the emulation."""
         if self._store is None:
             driver = await self.access_point.get_driver()
             self.capabilities = driver.capabilities
+            if driver.job_table is not None:
+                self.capabilities |= {Capability.DELAY, Capability.PRIORITY}
             self._store = self._store or open_store(self.access_point, driver, self._producer)
         return self._store
 
@@ -77,8 +79,8 @@ class JobClient:
         queue, changes = self._begin(tasks, request)
         return self._store.enqueue_directly(queue, changes)
 
-    async def messages(self, tasks: TaskRegistry, request: EnqueueRequest) -> list[Message]:
-        """Check a request and return its messages, without storing anything. Raises as `enqueue`."""
+    async def messages(self, tasks: TaskRegistry, request: EnqueueRequest) -> list[Message] | None:
+        """Check a request without storing anything, and return as `JobStore.messages`. Raises as `enqueue`."""
         store = await self.store()
         queue, changes = self._begin(tasks, request)
         if request.chosen_ids:

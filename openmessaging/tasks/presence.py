@@ -7,8 +7,6 @@ name, which writes nothing to the store and ends with its connection. So idle wo
 from __future__ import annotations
 
 import asyncio
-import os
-import socket
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 
@@ -21,6 +19,7 @@ from openmessaging.model.jobs.types import JobState
 from openmessaging.runtime.aio.access_point import AccessPoint
 from openmessaging.runtime.aio.primitives import call
 from openmessaging.runtime.aio.requesting.mailboxes import mailboxes_of
+from openmessaging.runtime.packer import process_name
 from openmessaging.tasks.catalog import Catalog, ListedJob
 from openmessaging.tasks.store.interface import JobFilter
 from openmessaging.tasks.store.queues import stem_of
@@ -43,17 +42,12 @@ class WorkerInfo(msgspec.Struct):
     last_job_ms: int | None = None
 
 
-def worker_name() -> str:
-    """Return the name of this process as a worker."""
-    return f"{socket.gethostname()}:{os.getpid()}"
-
-
 @asynccontextmanager
 async def present(access_point: AccessPoint, queue: str, group: str) -> AsyncIterator[None]:
     """Be listed as a worker of a queue, if the system and the account's rights allow it."""
     mailboxes, address = mailboxes_of(await access_point.get_driver()), None
     if access_point.is_own:
-        serves = f"{access_point.full(queue)}.{group}{STATES}", f"{WORKER}{worker_name()}"
+        serves = f"{access_point.full(queue)}.{group}{STATES}", f"{WORKER}{process_name()}"
         with suppress(OMSSecurityException):
             address = await call(mailboxes.open_mailbox, lambda _: None, serves)
     try:

@@ -17,6 +17,7 @@ from openmessaging.tasks.definition import TaskRegistry
 from openmessaging.tasks.handle import JobHandle
 from openmessaging.tasks.request import EnqueueRequest
 from openmessaging.tasks.steps import Step
+from openmessaging.tasks.workflow import jobs_in
 
 R = TypeVar("R")
 ORDERS = "/tasks (needs a relay after 0.3.0)"
@@ -59,8 +60,15 @@ async def messages_of(body: bytes, tasks: TaskRegistry, connection: Connection, 
         raise error(Code.DESTINATION_ALREADY_EXISTS, f"an earlier row has the job {min(twice)}", field="job_id")
     taken |= row.order.chosen_ids
 
-    steps = _since(row.order.steps, min(row.written_ms, now_ms()))
-    return await connection.jobs.messages(tasks, replace(row.order, steps=steps))
+    request = replace(row.order, steps=_since(row.order.steps, min(row.written_ms, now_ms())))
+    messages = await connection.jobs.messages(tasks, request)
+    if messages is not None:
+        return messages
+
+    # These jobs cannot join the relay's transaction. If the row comes again, the id of its last job refuses it.
+    *_, last_job = jobs_in(request.steps)
+    await connection.jobs.enqueue(tasks, replace(request, chosen_ids=request.chosen_ids | {last_job.id}))
+    return []
 
 
 def _since(steps: Steps, at_ms: int) -> Steps:

@@ -26,11 +26,11 @@ from openmessaging.runtime.aio.primitives import Future
 from openmessaging.runtime.failures import class_and_traceback
 from openmessaging.runtime.interceptor import ConsumerInterceptor, InterceptContext
 from openmessaging.runtime.listener import ListenerContext, Refusal, Reject, Retry, reason_of
+from openmessaging.runtime.packer import process_name
 from openmessaging.runtime.sending import is_pending, send_and_ack, send_in_order
 from openmessaging.tasks.arguments.masking import WHOLE_VALUE
 from openmessaging.tasks.context import ATTRIBUTE, PROGRESS_INTERVAL, JobContext
 from openmessaging.tasks.job import encode_value
-from openmessaging.tasks.presence import worker_name
 from openmessaging.tasks.store.base import state_message
 from openmessaging.tasks.store.emulated.cancellations import Cancellations
 from openmessaging.tasks.store.queues import extend_retention
@@ -84,7 +84,7 @@ class Tracker(ConsumerInterceptor):
         self._call = call
         self._cancellations = Cancellations(driver, self._stem)
         self._loop = asyncio.get_running_loop()
-        self._worker = worker_name()
+        self._worker = process_name()
         self._runs: set[_Run] = set()
         self._watcher: asyncio.Task[None] | None = None
 

@@ -17,9 +17,17 @@ from openmessaging.broker.runner import Runner
 from openmessaging.model import dead_letter
 from openmessaging.model.batch import encode_own
 from openmessaging.model.errors import Code, error
-from openmessaging.model.jobs.call import read_call, stored_ms
-from openmessaging.model.jobs.operations import JobConditions
-from openmessaging.model.jobs.records import LOCK_SECONDS, NO_TIME, Report, new_record, subject_of, waiting_key
+from openmessaging.model.jobs.call import stored_ms
+from openmessaging.model.jobs.operations import JobConditions, id_in_use, key_in_use
+from openmessaging.model.jobs.records import (
+    LOCK_SECONDS,
+    NO_TIME,
+    Report,
+    digest_of,
+    new_record,
+    unique_locks_of,
+    waiting_key,
+)
 from openmessaging.model.jobs.types import JobState
 from openmessaging.model.spi import Backoff, GroupConfig, OutgoingBatch
 
@@ -141,9 +149,7 @@ def _free_id(draft: Draft, index: GroupIndex, job_id: str) -> None:
         is_known = status.state is not JobState.UNKNOWN
         is_on_record = status.anchor == job.record and not index.queues.is_past_retention(status.anchor, index.now_ms)
         if is_known or is_on_record:
-            text = f"there is a job {job_id}, which is {status.state if is_known else 'over, but still on record'}"
-            step = "Choose another id. To send a job only while no such job waits or runs, use unique="
-            raise error(Code.DESTINATION_ALREADY_EXISTS, text, next_step=step, field="job_id")
+            raise id_in_use(job_id, status.state if is_known else "over, but still on record")
 
         if _is_cancelled(index, job):
             index.queues.set_cancelled(draft, job_id, False)
@@ -171,15 +177,9 @@ def _free_key(draft: Draft, index: GroupIndex, digest: str) -> str | None:
 
 def _take_key_back(draft: Draft, index: GroupIndex, job_id: str, body: bytes) -> None:
     """Have a failed job hold its unique key again, if it had one. Raises 1406 if another job has that now."""
-    try:
-        locks = [key for key in read_call(body).notes if key.startswith("unique:")]
-    except (ValueError, RecursionError):
-        return
-
-    for lock in locks:
-        if holder := _free_key(draft, index, subject_of(lock).removeprefix("unique:")):
-            text = f"the job {job_id} is unique, and the job {holder} with the same key waits or runs"
-            raise error(Code.DESTINATION_ALREADY_EXISTS, text, next_step="Wait for that job, or cancel it")
+    for lock in unique_locks_of(body):
+        if holder := _free_key(draft, index, digest_of(lock)):
+            raise key_in_use(job_id, holder)
         index.queues.put_note(draft, lock, b"{}")
 
 

@@ -10,7 +10,7 @@ from openmessaging.broker.jobs.queues import partition_for
 from openmessaging.broker.jobs.states import IndexedJob, Pointer, Status
 from openmessaging.model import dead_letter
 from openmessaging.model.errors import Code, bad_argument, error
-from openmessaging.model.jobs.operations import LARGEST_PAGE, NotePage
+from openmessaging.model.jobs.operations import LARGEST_PAGE, NotePage, invalid_cursor
 from openmessaging.model.jobs.records import add_history, add_message, report_of
 from openmessaging.model.jobs.types import (
     EXPIRED,
@@ -164,8 +164,7 @@ def _bound_of(cursor: str, stem: str) -> tuple[int, int]:
 
     parts = _CURSOR.fullmatch(cursor)
     if parts is None:
-        step = "Give the cursor of the last job of the previous page"
-        raise bad_argument(f"invalid cursor {cursor!r:.80}", next_step=step, field="before")
+        raise invalid_cursor(cursor)
 
     tie = int(parts[2], 16)
     return int(parts[1], 16), tie + 1 if stem < parts[3] else tie

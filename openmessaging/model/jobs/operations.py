@@ -6,6 +6,7 @@ from typing import Protocol
 
 import msgspec
 
+from openmessaging.model.errors import Code, OMSRuntimeException, bad_argument, error
 from openmessaging.model.jobs.types import (
     ClaimStatus,
     JobClaim,
@@ -102,3 +103,22 @@ class JobOperations(Protocol):
 
     async def list_job_notes(self, queue: str, group: str, subject: str, after: int = -1) -> NotePage:
         """List up to 1,000 of a subject's notes whose offsets are greater than `after`."""
+
+
+def id_in_use(job_id: str, state: str) -> OMSRuntimeException:
+    """Return the error for a new job whose chosen id another job has."""
+    text = f"there is a job {job_id}, which is {state}"
+    step = "Choose another id. To send a job only while no such job waits or runs, use unique="
+    return error(Code.DESTINATION_ALREADY_EXISTS, text, next_step=step, field="job_id")
+
+
+def key_in_use(job_id: str, holder: str) -> OMSRuntimeException:
+    """Return the error for retrying a failed job while another holds its unique key."""
+    text = f"the job {job_id} is unique, and the job {holder} with the same key waits or runs"
+    return error(Code.DESTINATION_ALREADY_EXISTS, text, next_step="Wait for that job, or cancel it")
+
+
+def invalid_cursor(cursor: str) -> OMSRuntimeException:
+    """Return the error for a cursor that no list has given out."""
+    step = "Give the cursor of the last job of the previous page"
+    return bad_argument(f"invalid cursor {cursor!r:.80}", next_step=step, field="before")

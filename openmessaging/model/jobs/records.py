@@ -11,7 +11,7 @@ import msgspec
 from msgspec.structs import replace
 
 from openmessaging.model import dead_letter
-from openmessaging.model.jobs.call import SecretPaths, stored_ms, task_name_of
+from openmessaging.model.jobs.call import SecretPaths, read_call, stored_ms, task_name_of
 from openmessaging.model.jobs.types import (
     ENDED,
     LOST,
@@ -103,17 +103,25 @@ def new_record(job_id: str, report: Report, body: bytes = b"") -> Record:
 
 def heartbeat_record(heartbeat: JobHeartbeat, lasts: float) -> Record:
     """Return the record that says for `lasts` seconds that a job runs."""
-    claim = heartbeat.claim
-    report = _report(claim, JobState.RUNNING, lasts)
+    return new_record(heartbeat.claim.job_id, *heartbeat_report(heartbeat, lasts))
+
+
+def heartbeat_report(heartbeat: JobHeartbeat, lasts: float) -> tuple[Report, bytes]:
+    """Return the report and the body of a `heartbeat_record`."""
+    report = _report(heartbeat.claim, JobState.RUNNING, lasts)
     report = replace(report, worker=heartbeat.worker, body=heartbeat.progress.encoding)
-    return new_record(claim.job_id, report, heartbeat.call or heartbeat.progress.data)
+    return report, heartbeat.call or heartbeat.progress.data
 
 
 def outcome_record(claim: JobClaim, outcome: JobOutcome) -> Record:
     """Return the record that ends an attempt."""
+    return new_record(claim.job_id, *outcome_report(claim, outcome))
+
+
+def outcome_report(claim: JobClaim, outcome: JobOutcome) -> tuple[Report, bytes]:
+    """Return the report and the body of an `outcome_record`."""
     if outcome.moved_to:  # It hides the job in the old queue, and leads lookups to the new one.
-        report = Report(JobState.FAILED, NO_TIME, claim.attempt, claim.redrives, moved_to=outcome.moved_to)
-        return new_record(claim.job_id, report)
+        return Report(JobState.FAILED, NO_TIME, claim.attempt, claim.redrives, moved_to=outcome.moved_to), b""
 
     report = replace(
         _report(claim, outcome.state, claim.keep or 0.0),
@@ -122,7 +130,7 @@ def outcome_record(claim: JobClaim, outcome: JobOutcome) -> Record:
         error=outcome.error,
         exception=outcome.exception,
     )
-    return new_record(claim.job_id, report, outcome.result.data or outcome.traceback.encode())
+    return report, outcome.result.data or outcome.traceback.encode()
 
 
 def _report(claim: JobClaim, state: JobState, lasts: float) -> Report:
@@ -147,6 +155,19 @@ def waiting_key(job_id: str) -> str:
 def unique_lock_key(digest: str, job_id: str) -> str:
     """The key of the note by which a job holds a unique key."""
     return f"unique:{digest}/{job_id}"
+
+
+def digest_of(lock: str) -> str:
+    """Return the digest of the unique key in the key of its lock."""
+    return subject_of(lock).removeprefix("unique:")
+
+
+def unique_locks_of(body: bytes) -> list[str]:
+    """Return the keys of the unique locks that a job's call names, or none if it cannot be read."""
+    try:
+        return [key for key in read_call(body).notes if key.startswith("unique:")]
+    except (ValueError, RecursionError):
+        return []
 
 
 def subject_of(key: str) -> str:

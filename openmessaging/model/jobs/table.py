@@ -177,7 +177,7 @@ class JobTable(Protocol):
     async def enqueue(
         self, queue: str, group: str, writes: Sequence[JobWrites], conditions: JobConditions
     ) -> Conflict | None:
-        """Store writes once, even if the call has to be repeated. Calls without conditions come one at a time.
+        """Store writes once, even if the call has to be repeated. Calls may overlap.
 
         With a unique key, the lock on it is the first note. Without writes, this only checks the conditions.
         """

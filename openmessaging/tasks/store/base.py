@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
@@ -11,7 +12,7 @@ import msgspec
 from msgspec.structs import replace
 
 from openmessaging.model.dead_letter import TRACEBACK_MARK, end_of
-from openmessaging.model.errors import OMSDestinationException
+from openmessaging.model.errors import ErrorKind, OMSDestinationException, OMSRuntimeException
 from openmessaging.model.jobs.call import (
     JOB_ID,
     REQUEUES,
@@ -23,7 +24,16 @@ from openmessaging.model.jobs.call import (
     requeues_of,
 )
 from openmessaging.model.jobs.records import CANCELLATIONS, NOTES, STATES, Report, new_record, subject_of, waiting_key
-from openmessaging.model.jobs.types import TAGGED, ClaimStatus, JobClaim, JobHeartbeat, JobOutcome, JobState
+from openmessaging.model.jobs.types import (
+    ENDED,
+    TAGGED,
+    ClaimStatus,
+    JobClaim,
+    JobHeartbeat,
+    JobOutcome,
+    JobRecord,
+    JobState,
+)
 from openmessaging.model.message import Message, Record, body_too_large, partition_of_key
 from openmessaging.model.spi import Capability, Driver, SubscriptionSpec
 from openmessaging.runtime.listener import Reject
@@ -45,6 +55,8 @@ if TYPE_CHECKING:
 
 _RECHECK_NOTES = 1.0
 """Seconds after which a queue of notes is looked up again. If it was deleted, a send would create it uncompacted."""
+_OUTAGE_PAUSE = 1.0
+"""Seconds between two tries of a waiter while the system is away."""
 _CROWDED = 24 << 10
 """Bytes of properties from which a dead letter gets no traceback, so that it fits the smallest limit of any system."""
 
@@ -84,7 +96,7 @@ class QueueJobStore(ABC):
         from openmessaging.tasks.store.subscription import QueueSubscription  # A sender needs none of it.
 
         subscription = await self._driver.subscribe(spec)
-        return QueueSubscription(self._driver, subscription, queue, self._access_point.intervals)
+        return QueueSubscription(self._driver, subscription, queue, self._access_point)
 
     # ---- changes as messages -----------------------------------------------------------------------------------------
 
@@ -133,30 +145,19 @@ class QueueJobStore(ABC):
             body = _encode(entry.value)
             messages.append(self._note(queue.beside(entry.queue), entry.key, body))
 
-        messages.extend(map(self._job_message, changes.jobs))
+        for job in changes.jobs:
+            message = job_message(job)
+            self._check_size(message.record.data)
+            messages.append(message)
         for ended in changes.ended:
-            messages.append(self._state_message(queue.beside(ended.queue), _record_of(ended)))
+            record = new_record(ended.id, *report_of_end(ended))
+            messages.append(self._state_message(queue.beside(ended.queue), record))
             if ended.outcome.state is JobState.CANCELLED:
                 messages += self._forget_cancellation(queue.beside(ended.queue), ended.id)
 
         for name, key in changes.freed:
             messages.append(self._note(queue.beside(name), key, b""))
         return messages
-
-    def _job_message(self, job: NewJob) -> Message:
-        properties = {TASK: job.task}
-        if job.id is not None:
-            properties[JOB_ID] = job.id
-
-        body = _encode(job.call)
-        self._check_size(body)
-
-        message = Message(Record(body, None, properties), job.queue)
-        if job.delay_ms is not None:
-            message.set_header("delayTime", job.delay_ms)
-        if job.priority is not None:
-            message.set_header("priority", job.priority)
-        return message
 
     def _check_size(self, body: bytes) -> None:
         if len(body) > self._producer._max_body:
@@ -206,20 +207,7 @@ class QueueJobStore(ABC):
         return await self._finish(queue, message, claim, outcome, following)
 
     async def _requeue(self, queue: JobQueue, message: ReceivedMessage, claim: JobClaim) -> ClaimStatus:
-        """Replace a job's message with a copy, whose deliveries count from 1. This parks a job, or ends its parking.
-
-        A job that its worker cannot run waits as a marked copy, whose age tells for how long it has done so. The worker
-        that can run it replaces that with a fresh one, because most systems count every delivery.
-        """
-        body = message.data
-        with suppress(ValueError):  # A call of a later format is left as it is.
-            call = read_call(body)
-            if call.ttl and call.version == 1:
-                body = _encode(replace(call, due_ms=due_ms_of(message, call)))
-
-        properties = {**message.properties, JOB_ID: claim.job_id, REQUEUES: requeues_of(message) + 1}
-        copy = self._producer.create_message(queue.name, body, properties=properties)
-        copy.set_header("priority", priority_of(message))
+        copy = requeued_copy(self._producer, queue, message, claim.job_id)
         return await self._finish(queue, message, replace(claim, keep=None), JobOutcome(JobState.DONE), [copy])
 
     @abstractmethod
@@ -231,6 +219,38 @@ class QueueJobStore(ABC):
         self, queue: JobQueue, message: ReceivedMessage, claim: JobClaim, outcome: JobOutcome, following: list[Message]
     ) -> ClaimStatus:
         """Store an outcome together with the messages that follow from it."""
+
+
+def job_message(job: NewJob) -> Message:
+    """Return the message that calls a job's task."""
+    properties = {TASK: job.task}
+    if job.id is not None:
+        properties[JOB_ID] = job.id
+
+    message = Message(Record(_encode(job.call), None, properties), job.queue)
+    if job.delay_ms is not None:
+        message.set_header("delayTime", job.delay_ms)
+    if job.priority is not None:
+        message.set_header("priority", job.priority)
+    return message
+
+
+def requeued_copy(producer: Producer, queue: JobQueue, message: Message, job_id: str) -> Message:
+    """Return the copy that replaces a job's message to park it, or to end its parking. Its deliveries count from 1.
+
+    A job that its worker cannot run waits as a marked copy, whose age tells for how long it has done so. The worker
+    that can run it replaces that with a fresh one, because most systems count every delivery.
+    """
+    body = message.data
+    with suppress(ValueError):  # A call of a later format is left as it is.
+        call = read_call(body)
+        if call.ttl and call.version == 1:
+            body = _encode(replace(call, due_ms=due_ms_of(message, call)))
+
+    properties = {**message.properties, JOB_ID: job_id, REQUEUES: requeues_of(message) + 1}
+    copy = producer.create_message(queue.name, body, properties=properties)
+    copy.set_header("priority", priority_of(message))
+    return copy
 
 
 def state_message(producer: Producer, stem: str, record: Record) -> Message:
@@ -247,12 +267,31 @@ def dead_letter_traceback(message: Message, outcome: JobOutcome) -> str:
     return TRACEBACK_MARK + end_of(outcome.traceback)
 
 
-def _record_of(job: EndedJob) -> Record:
+def report_of_end(job: EndedJob) -> tuple[Report, bytes]:
+    """Return the report and the body of the record of a job that ends without running."""
     outcome = job.outcome
     report = Report(outcome.state, job.keep, task=job.task)
     if outcome.state is JobState.DONE:
-        return new_record(job.id, replace(report, body=TAGGED, secrets=outcome.secrets), bytes(outcome.result))
+        return replace(report, body=TAGGED, secrets=outcome.secrets), bytes(outcome.result)
 
     if outcome.state is JobState.FAILED:
         report = replace(report, error=f"the step {outcome.job_id} has failed: {outcome.error}")
-    return new_record(job.id, report)
+    return report, b""
+
+
+async def wait_for_end(get: Callable[[float], Awaitable[JobRecord]], wait: float) -> JobRecord:
+    """Ask for a job until it has ended or `wait` seconds are over. `get` takes the seconds that it may wait."""
+    loop = asyncio.get_running_loop()
+    deadline = loop.time() + wait
+    while True:
+        try:
+            job = await get(max(wait, 0.0))
+        except OMSRuntimeException as failure:  # A long wait outlasts an outage.
+            if not failure.retryable or failure.kind == ErrorKind.CLOSED or loop.time() + _OUTAGE_PAUSE >= deadline:
+                raise
+            await asyncio.sleep(_OUTAGE_PAUSE)
+        else:
+            if job.state in ENDED or job.state is JobState.UNKNOWN or loop.time() >= deadline:
+                return job
+
+        wait = deadline - loop.time()

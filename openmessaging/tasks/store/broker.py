@@ -12,7 +12,6 @@ from msgspec.structs import replace
 
 from openmessaging.model.errors import (
     Code,
-    ErrorKind,
     OMSDestinationException,
     OMSRuntimeException,
     OMSSecurityException,
@@ -21,7 +20,6 @@ from openmessaging.model.errors import (
 from openmessaging.model.jobs.operations import LARGEST_PAGE, LONGEST_WAIT, FinishedJob, JobConditions, JobOperations
 from openmessaging.model.jobs.records import NOTES, subject_of, unique_lock_key
 from openmessaging.model.jobs.types import (
-    ENDED,
     ClaimStatus,
     JobClaim,
     JobCount,
@@ -37,7 +35,7 @@ from openmessaging.model.spi import Driver
 from openmessaging.runtime.direct import call_direct, send_direct
 from openmessaging.runtime.positions import messages_of
 from openmessaging.runtime.sending import send_in_order
-from openmessaging.tasks.store.base import QueueJobStore, dead_letter_traceback
+from openmessaging.tasks.store.base import QueueJobStore, dead_letter_traceback, wait_for_end
 from openmessaging.tasks.store.batching import Batcher
 from openmessaging.tasks.store.changes import Changes, CompletedGroup
 from openmessaging.tasks.store.groups import GroupReader
@@ -54,7 +52,7 @@ F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, Any]])
 _ASK_AGAIN = 10.0
 """Seconds after which a broker that lacked the operations is asked again. It may have been upgraded meanwhile."""
 _PAUSE = 1.0
-"""Seconds between two tries of a waiter, while the broker is away or no worker has ever run."""
+"""Seconds between two tries of a waiter, while no worker has ever run."""
 _REMEMBERED_GROUPS = 256
 
 
@@ -62,7 +60,14 @@ def open_store(access_point: AccessPoint, driver: Driver, producer: Producer) ->
     """Return the job store for a driver."""
     if has_job_store(access_point, driver):
         return BrokerJobStore(access_point, driver, producer)
-    return _emulated_store(access_point, driver, producer)
+
+    open_emulation = partial(_emulated_store, access_point, driver, producer)
+    if driver.job_table is None:
+        return open_emulation()
+
+    from openmessaging.tasks.store.native.store import NativeJobStore  # Our own broker needs none of it.
+
+    return NativeJobStore(access_point, driver, producer, open_emulation)
 
 
 def _emulated_store(access_point: AccessPoint, driver: Driver, producer: Producer) -> JobStore:
@@ -246,26 +251,10 @@ class BrokerJobStore(QueueJobStore):
         """See `JobStore.get`."""
         found = {}
         for queue in queues:
-            job = await self._wait_for(queue, job_id, wait)
+            job = await wait_for_end(partial(self._ask_for, queue, job_id), wait)
             if job.state is not JobState.UNKNOWN or job.moved_to:
                 found[queue] = job
         return found
-
-    async def _wait_for(self, queue: JobQueue, job_id: str, wait: float) -> JobRecord:
-        loop = asyncio.get_running_loop()
-        deadline = loop.time() + wait
-        while True:
-            try:
-                job = await self._ask_for(queue, job_id, max(wait, 0.0))
-            except OMSRuntimeException as failure:  # A long wait outlasts an outage.
-                if not failure.retryable or failure.kind == ErrorKind.CLOSED or loop.time() + _PAUSE >= deadline:
-                    raise
-                await asyncio.sleep(_PAUSE)
-            else:
-                if job.state in ENDED or job.state is JobState.UNKNOWN or loop.time() >= deadline:
-                    return job
-
-            wait = deadline - loop.time()
 
     async def _ask_for(self, queue: JobQueue, job_id: str, wait: float) -> JobRecord:
         try:

@@ -67,6 +67,9 @@ class JobFilter(msgspec.Struct, frozen=True):
 class JobSubscription(Protocol):
     """A worker's connection to one queue."""
 
+    gives_back_uncounted: bool
+    """Whether a claimed job can be given back without losing an attempt. Some systems count every delivery."""
+
     async def claim(self, limit: int) -> list[ReceivedMessage]:
         """Lease up to `limit` due jobs. This waits for a while if there is none, and may then return nothing."""
 
@@ -78,9 +81,6 @@ class JobSubscription(Protocol):
 
     def on_revoke(self, callback: Callable[[frozenset[int]], None]) -> None:
         """Report the partitions that go to another worker. Their jobs should be given back unless they have started."""
-
-    async def seconds_per_claim(self) -> float:
-        """Return the time between two jobs under the queue's rate limit, or 0 without one."""
 
     async def wait_for_cancellation(self, timeout: float) -> bool:
         """Return True as soon as a job may have been cancelled since the last call, or False after `timeout`."""
@@ -118,8 +118,11 @@ class JobStore(Protocol):
         Without changes, this only checks the conditions. Raises OMSDestinationException 1406 for an id in use.
         """
 
-    async def messages(self, queue: JobQueue, changes: Changes) -> list[Message]:
-        """Return the messages that make these changes, for a caller that sends them in a transaction of its own."""
+    async def messages(self, queue: JobQueue, changes: Changes) -> list[Message] | None:
+        """Check changes and return the messages that make them, for a caller that sends them in its own transaction.
+
+        Returns None if only `enqueue` can make them.
+        """
 
     # ---- working -----------------------------------------------------------------------------------------------------
 

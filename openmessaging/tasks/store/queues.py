@@ -171,13 +171,18 @@ async def outline(driver: Driver, name: str) -> QueueInfo:
     return info
 
 
-async def find_queues(driver: Driver, wanted: str | None, job_id: str) -> list[JobQueue]:
-    """See `JobStore.queues`. A group is known by the name of its queue of states."""
+async def find_queues(
+    driver: Driver, wanted: str | None, job_id: str, with_rows: Collection[JobQueue] = ()
+) -> list[JobQueue]:
+    """See `JobStore.queues`. A group is known by the name of its queue of states, or from a job table."""
     namespaces = [split_name(wanted)[0]] if wanted else await driver.list_namespaces()
     names = {name for namespace in namespaces for name in await driver.list_queues(namespace)}
 
     stems = [name.removesuffix(STATES) for name in sorted(names) if name.endswith(STATES)]
     found = [queue for stem in stems if (queue := await _split_stem(driver, stem, names))]
+
+    emulated = {queue.name for queue in found}
+    found += [queue for queue in with_rows if queue not in found and (queue.group or queue.name not in emulated)]
     served = {queue.name for queue in found}
 
     candidates = {wanted} if wanted else {name for name in names | served if job_id.startswith(id_prefix(name))}

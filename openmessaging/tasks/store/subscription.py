@@ -11,11 +11,11 @@ from openmessaging.drivers.interface import complete_subscription
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.jobs.records import CANCELLATIONS
 from openmessaging.model.spi import Delivery, Driver, Subscription
+from openmessaging.runtime.aio.access_point import AccessPoint
 from openmessaging.runtime.aio.consuming.message import ReceivedMessage, flush_and_close, release
 from openmessaging.runtime.aio.consuming.reception import Reception
 from openmessaging.runtime.aio.primitives import Fetcher
 from openmessaging.runtime.failures import text_of
-from openmessaging.runtime.intervals import Intervals
 from openmessaging.runtime.lease import leased, offsets_of
 from openmessaging.runtime.positions import READ_MESSAGES, end_of
 from openmessaging.tasks.store.interface import JobQueue
@@ -30,14 +30,14 @@ _MAX_BYTES = 8 << 20
 class QueueSubscription:
     """A `JobSubscription` over a driver's subscription."""
 
-    def __init__(self, driver: Driver, subscription: Subscription, queue: JobQueue, intervals: Intervals) -> None:
+    def __init__(self, driver: Driver, subscription: Subscription, queue: JobQueue, access_point: AccessPoint) -> None:
+        self.gives_back_uncounted = access_point.is_own
         self._driver = driver
         self._subscription = complete_subscription(subscription)
-        self._queue = queue
-        self._intervals = intervals
+        self._intervals = access_point.intervals
         self._fetcher = Fetcher(self._decode)
         self._claimed: list[ReceivedMessage] = []
-        self._reception = Reception(self._subscription, queue.name, queue.group_name, intervals)
+        self._reception = Reception(self._subscription, queue.name, queue.group_name, self._intervals)
         self._cancellations = stem_of(queue) + CANCELLATIONS
         self._cancellations_end: int | None = None
 
@@ -68,14 +68,6 @@ class QueueSubscription:
                 logger.error("jobs of %s cannot be read, and are tried again later: %s", delivery.destination, failure)
                 with suppress(OMSRuntimeException):  # The lease expires instead.
                     lease.nack(offsets_of(delivery), None, text_of(failure))
-
-    async def seconds_per_claim(self) -> float:
-        """See `JobSubscription.seconds_per_claim`."""
-        try:
-            group = await self._driver.describe_group(self._queue.name, self._queue.group_name)
-        except OMSRuntimeException:  # The right to receive may not include this.
-            return 0.0
-        return 1 / group.rate_limit if group.rate_limit else 0.0
 
     async def wait_for_cancellation(self, timeout: float) -> bool:
         """See `JobSubscription.wait_for_cancellation`."""

@@ -21,10 +21,10 @@ from openmessaging.runtime.aio.consuming.message import ReceivedMessage, release
 from openmessaging.runtime.aio.primitives import Heartbeat
 from openmessaging.runtime.lease import Lease
 from openmessaging.runtime.membership import Membership
+from openmessaging.runtime.packer import process_name
 from openmessaging.runtime.slots import PATIENCE, Share, Slots
 from openmessaging.tasks.client import JobClient
 from openmessaging.tasks.definition import GROUP_RETRY, TaskDefinition, TaskRegistry
-from openmessaging.tasks.presence import worker_name
 from openmessaging.tasks.store.interface import LEASE_SECONDS
 from openmessaging.tasks.worker.attempt import JobAttempt, WorkerServices
 from openmessaging.tasks.worker.execution import Executions, TaskHandler
@@ -160,19 +160,28 @@ class Worker(Consumer):
         self._changed.set()
 
     async def _wait_for_slot(self) -> None:
-        if not self._access_point.is_own:  # Other systems may count a delivery that is given back.
+        if not self._subscription.gives_back_uncounted:
             await self._changed.wait()
             return
 
         time_left = self._claimed_at + PATIENCE - self._loop.time()
         if time_left <= 0:  # Under a rate limit, a job that is given back would wait for another turn.
-            time_left = self._claimed_at + await self._subscription.seconds_per_claim() - self._loop.time()
+            time_left = self._claimed_at + await self._seconds_per_claim() - self._loop.time()
 
         if time_left > 0:
             await self._wait_for_change(min(time_left, LEASE_SECONDS / 3))
         elif self._claimed:
             self._release_claimed()
             self._share.keep_place()
+
+    async def _seconds_per_claim(self) -> float:
+        """Return the time between two jobs under the queue's rate limit, or 0 without one."""
+        driver = await self._access_point.get_driver()
+        try:
+            group = await driver.describe_group(self._queue.name, self._queue.group_name)
+        except OMSRuntimeException:  # The right to receive may not include this.
+            return 0.0
+        return 1 / group.rate_limit if group.rate_limit else 0.0
 
     async def _wait_for_change(self, timeout: float) -> None:
         timer = self._loop.call_later(timeout, self._changed.set)
@@ -241,7 +250,7 @@ class Worker(Consumer):
             heartbeats=Heartbeats(store, self._queue, self._subscription, self._executions),
             outages=Outages(self._queue, intervals.retry),
             log=FailureLog(self._queue, intervals.log_summary),
-            worker_name=worker_name(),
+            worker_name=process_name(),
         )
 
         self._renewals = Heartbeat(LEASE_SECONDS / 3, self._renew_leases, self._renew_leases_from_thread)

@@ -12,8 +12,8 @@ from contextlib import asynccontextmanager
 
 import msgspec
 
-from openmessaging.model.errors import Code, error
 from openmessaging.model.jobs.call import stored_ms
+from openmessaging.model.jobs.operations import id_in_use
 from openmessaging.model.jobs.records import LOCK_SECONDS, subject_of
 from openmessaging.model.jobs.types import JobState
 from openmessaging.runtime.clock import now_ms
@@ -89,9 +89,7 @@ async def require_unused(lookup: JobLookup, job_id: str) -> None:
         state = "over, but still on record"
 
     if state is not JobState.UNKNOWN:
-        step = "Choose another id. To send a job only while no such job waits or runs, use unique="
-        text = f"there is a job {job_id}, which is {state}"
-        raise error(Code.DESTINATION_ALREADY_EXISTS, text, next_step=step, field="job_id")
+        raise id_in_use(job_id, state)
 
     await lookup.forget_cancellation(job_id)  # It would be that of an earlier job which was purged.
 

@@ -1,0 +1,170 @@
+"""`TableSubscription`: claims the jobs of one queue from a job table, and batches what their leases report."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Collection, Coroutine
+from itertools import count
+from typing import Any, TypeVar, cast
+
+from openmessaging.drivers.mapping import is_expired
+from openmessaging.model import dead_letter
+from openmessaging.model.jobs.table import JobSource, JobUpdate, LeasedJob
+from openmessaging.model.jobs.types import ClaimStatus
+from openmessaging.model.spi import SubscriptionSpec
+from openmessaging.runtime.aio.consuming.message import ReceivedMessage
+from openmessaging.runtime.aio.consuming.reception import Reception
+from openmessaging.runtime.aio.primitives import Interrupted, Interruptible, Subscription
+from openmessaging.runtime.clock import now_ms
+from openmessaging.runtime.intervals import Intervals
+from openmessaging.runtime.packer import process_name
+from openmessaging.tasks.store.batching import Batcher
+from openmessaging.tasks.store.interface import JobQueue
+from openmessaging.tasks.store.native.lease import JobLease
+from openmessaging.tasks.store.native.writes import size_of
+from openmessaging.tasks.worker.outages import Outages
+
+logger = logging.getLogger("openmessaging.app")
+
+T = TypeVar("T")
+
+_START_WITHIN = 0.05
+"""Seconds after its claim from which a job that has not started is no longer charged an attempt."""
+_CLOSE_TIMEOUT = 5.0
+"""Seconds for which a stopping worker tries to give jobs back. After that, their leases expire."""
+
+
+class TableSubscription:
+    """A `JobSubscription` over a driver's `JobSource`."""
+
+    gives_back_uncounted = True
+
+    def __init__(self, source: JobSource, queue: JobQueue, spec: SubscriptionSpec, intervals: Intervals) -> None:
+        self.spec = spec
+        self.worker = process_name()
+        self.outages = Outages(queue, intervals.retry)
+        self.wait_for_cancellation = source.wait_for_cancellation
+
+        self._source = source
+        self._intervals = intervals
+        self._loop = asyncio.get_running_loop()
+        self._lease_ids = count(1)
+        self._updates = Batcher[JobUpdate, ClaimStatus](source.update)
+        self._background: set[asyncio.Task[Any]] = set()
+        self._waiting: Interruptible | None = None
+        self._has_claimed_several = False
+        self._on_lost: Callable[[Collection[int]], None] | None = None
+
+        self._unstarted: dict[JobLease, float] = {}
+        """The jobs that count as running although they have not started, with the times of their claims."""
+        self._unstarted_timer: asyncio.TimerHandle | None = None
+
+        self._reception = Reception(cast(Subscription, source), queue.name, queue.group_name, intervals)
+        self.problems = self._reception.problems
+
+    # ---- claiming ----------------------------------------------------------------------------------------------------
+
+    async def claim(self, limit: int) -> list[ReceivedMessage]:
+        """See `JobSubscription.claim`. A failure is logged, and shows in `problems`."""
+        self._waiting = Interruptible()
+        try:
+            await self._waiting.run(self._source.wait_for_jobs())
+            jobs = await self._source.claim(limit, self.worker)
+        except Interrupted:
+            return []
+        except Exception as failure:
+            self._reception.fetch_failed(failure)
+            await asyncio.sleep(self._intervals.retry)
+            return []
+
+        self._has_claimed_several = len(jobs) > 1
+        return [message for job in jobs if (message := self._deliver(job)) is not None]
+
+    def _deliver(self, job: LeasedJob) -> ReceivedMessage | None:
+        """Return the message of a claimed job, or settle it if no consumer of this group would get it."""
+        lease = JobLease(self, next(self._lease_ids), job)
+
+        properties = job.record.properties or {}
+        if dead_letter.is_for_another(properties, self.spec.destination, self.spec.group):
+            lease.ack(lease.id, None)
+            return None
+        properties.pop(dead_letter.ONLY_FOR, None)
+        properties.pop(dead_letter.ONLY_IN, None)
+
+        if is_expired(job.record, now_ms()):
+            lease.expire()
+            return None
+
+        self._unstarted[lease] = self._loop.time()
+        self._watch_unstarted()
+        return lease.deliver()
+
+    def _watch_unstarted(self) -> None:
+        if self._unstarted and self._unstarted_timer is None:
+            oldest = next(iter(self._unstarted.values()))
+            self._unstarted_timer = self._loop.call_at(oldest + _START_WITHIN, self._take_back_attempts, oldest)
+
+    def _take_back_attempts(self, claimed_by: float) -> None:
+        for lease, claimed_at in list(self._unstarted.items()):
+            if claimed_at <= claimed_by:
+                del self._unstarted[lease]
+                self.in_background(lease.take_back_attempt())
+
+        self._unstarted_timer = None
+        self._watch_unstarted()
+
+    def interrupt(self) -> None:
+        """See `JobSubscription.interrupt`."""
+        if self._waiting is not None:
+            self._waiting.interrupt()
+
+    def on_lost(self, callback: Callable[[Collection[int]], None]) -> None:
+        """See `JobSubscription.on_lost`."""
+        self._on_lost = callback
+
+    def on_revoke(self, callback: Callable[[frozenset[int]], None]) -> None:
+        """Do nothing, since all workers share all partitions."""
+
+    def obstacle(self) -> str | None:
+        """Return None, since a dead letter is stored together with its job's outcome."""
+        return None
+
+    async def close(self) -> None:
+        """See `JobSubscription.close`."""
+        self._reception.stop()
+        self._unstarted.clear()
+        try:
+            if self._background:
+                await asyncio.wait(self._background, timeout=_CLOSE_TIMEOUT)
+        finally:
+            for task in self._background:
+                task.cancel()
+            await self._source.close()
+
+    # ---- for the leases ----------------------------------------------------------------------------------------------
+
+    async def update(self, update: JobUpdate) -> ClaimStatus:
+        """Store an update in one call with those of other jobs, and in the order in which they were made."""
+        return await self._updates.submit(update, size_of(update.writes), gather=self._has_claimed_several)
+
+    def stop_watching(self, lease: JobLease) -> None:
+        """Take note that a claimed job has started, or has ended without that."""
+        self._unstarted.pop(lease, None)
+
+    def report_lost(self, lease_id: int) -> None:
+        """Have the worker stop the job of a lease."""
+        if self._on_lost is not None:
+            self._on_lost([lease_id])
+
+    def in_background(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+        """Run a call that nobody awaits. Its failure is logged."""
+        task = self._loop.create_task(work)
+        self._background.add(task)
+        task.add_done_callback(self._end_of_background)
+        return task
+
+    def _end_of_background(self, task: asyncio.Task[Any]) -> None:
+        self._background.discard(task)
+        if not task.cancelled() and (failure := task.exception()) is not None:
+            logger.warning("the lease of a job of %s could not be changed: %s", self.spec.destination, failure)
