@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, TypeVar, overload
 
+from openmessaging.app import joined
 from openmessaging.app.declare.listener import job_queue, task_queues
-from openmessaging.app.joined import send_joined, send_joined_sync
 from openmessaging.app.sender import Sender
 from openmessaging.model.errors import bad_argument
 from openmessaging.model.formats.codec import Codec
@@ -173,11 +173,11 @@ class JobMethods(Sender):
     def _await_job(self, find: Callable[..., Awaitable[T]], wait: float) -> Awaitable[T]:
         return self._connection().await_job(find, wait)
 
-    async def _enqueue_joined(self, connection: object, request: EnqueueRequest) -> None:
-        await send_joined(self, connection, lambda own: own.jobs.messages(self._task_registry(), request))
+    async def _enqueue_joined(self, connection: object, request: EnqueueRequest) -> str | None:
+        return await joined.run(self, connection, joined.enqueuing(self, request))
 
-    def _enqueue_joined_sync(self, connection: object, request: EnqueueRequest) -> None:
-        send_joined_sync(self, connection, lambda own: own.jobs.messages(self._task_registry(), request))
+    def _enqueue_joined_sync(self, connection: object, request: EnqueueRequest) -> str | None:
+        return joined.run_sync(self, connection, joined.enqueuing(self, request))
 
 
 def _checked(job_id: object) -> str:

@@ -1,67 +1,72 @@
-"""An app's sends in the caller's database transaction.
+"""An app's sends and enqueues in the caller's database transaction.
 
-Interceptors and the driver run in the app's event loop. The statement runs in between, in the caller's own thread or
-task, since Django and scoped sessions would have another transaction anywhere else.
+All of the work is done in the caller's thread or task, except that a running app's interceptors stay in its event loop.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, TypeVar
 
+from openmessaging.drivers.postgresql.exchange import Exchange
+from openmessaging.model.arguments.keywords import settings_for
 from openmessaging.model.message import Message
 from openmessaging.runtime.aio.primitives import call
-from openmessaging.runtime.interceptor import SendHooks
-from openmessaging.runtime.joined import JoinedSend, executor_of, explaining_other_database
+from openmessaging.runtime.aio.producing import joined_send
+from openmessaging.runtime.joined import ProducerCall, run_awaiting, run_blocking
 from openmessaging.runtime.result import SendResult
+from openmessaging.tasks.request import EnqueueRequest
 
 if TYPE_CHECKING:
-    from openmessaging.app.sender import Connection, Sender
+    from openmessaging.app.sender import Sender
+    from openmessaging.drivers.postgresql.joined import Declaration
 
-    Messages = Callable[[Connection], Sequence[Message] | Awaitable[Sequence[Message]]]
-
-
-async def send_joined(app: Sender, connection: object, messages: Messages) -> Sequence[SendResult]:
-    """Send on a database connection for asyncio. Raises as `Producer.send`."""
-    execute = executor_of(connection, awaits=True)
-    results, statement, hooks = await _encode(app, messages)
-    try:
-        if statement:
-            with explaining_other_database():
-                await execute(connection, *statement)
-    except BaseException as failure:
-        if hooks:
-            await _finish(app, hooks, failure)
-        raise
-    if hooks:
-        await _finish(app, hooks, None)
-    return results
+T = TypeVar("T")
 
 
-def send_joined_sync(app: Sender, connection: object, messages: Messages) -> Sequence[SendResult]:
-    """`send_joined` for a connection that blocks."""
-    execute = executor_of(connection, awaits=False)
-    results, statement, hooks = app._block(partial(_encode, app, messages))
-    try:
-        if statement:
-            with explaining_other_database():
-                execute(connection, *statement)
-    except BaseException as failure:
-        if hooks:
-            app._block(partial(_finish, app, hooks, failure))
-        raise
-    if hooks:
-        app._block(partial(_finish, app, hooks, None))
-    return results
+async def run(app: Sender, connection: object, exchange: Exchange[T]) -> T:
+    """Run an exchange on a database connection for asyncio."""
+    return await run_awaiting(exchange, connection, partial(_call_producer, app))
 
 
-def _encode(app: Sender, messages: Messages) -> Awaitable[JoinedSend]:
-    async def encode(own: Connection) -> JoinedSend:
-        return await own.producer._encode_joined(await call(messages, own))
-
-    return app._connection().run(encode)
+def run_sync(app: Sender, connection: object, exchange: Exchange[T]) -> T:
+    """Run an exchange on a database connection that blocks."""
+    return run_blocking(exchange, connection, partial(_call_producer_sync, app))
 
 
-def _finish(app: Sender, hooks: SendHooks, failure: BaseException | None) -> Awaitable[None]:
-    return app._connection().run(lambda _: call(hooks.finish, failure))
+def sending(app: Sender, messages: Sequence[Message]) -> Exchange[Sequence[SendResult]]:
+    """Return the exchange that sends messages. It raises as `Producer.send`."""
+    return joined_send.sending(app._connection().producer, messages, _declared_queues(app))
+
+
+def enqueuing(app: Sender, request: EnqueueRequest) -> Exchange[str | None]:
+    """Return the exchange that stores jobs. It returns and raises as `JobClient.enqueue`."""
+    own = app._connection()
+    messages = yield ProducerCall(partial(own.jobs.messages, app._declared().tasks, request), needs_driver=True)
+    yield from sending(app, messages)
+    return None
+
+
+def _declared_queues(app: Sender) -> dict[str, Declaration]:
+    access_point = app._connection().access_point
+    return {
+        access_point.full(name): (partitions, settings_for(access_point.system, settings))
+        for name, (partitions, settings) in app._declared().queues.items()
+    }
+
+
+async def _call_producer(app: Sender, request: ProducerCall) -> Any:
+    if _may_run_here(app, request):
+        return request.call()
+    return await app._connection().run(lambda _: call(request.call))
+
+
+def _call_producer_sync(app: Sender, request: ProducerCall) -> Any:
+    if _may_run_here(app, request):
+        return request.call()
+    return app._block(partial(_call_producer, app, request))
+
+
+def _may_run_here(app: Sender, request: ProducerCall) -> bool:
+    return not request.needs_driver and app._own_loop() is None

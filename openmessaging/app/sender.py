@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Gener
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar, Unpack, overload
 
+from openmessaging.app import joined
 from openmessaging.app.compat.call_site import (
     in_place_of,
     is_discarded,
@@ -16,14 +17,13 @@ from openmessaging.app.compat.call_site import (
     wants_coroutine,
     warn_of_sync_call,
 )
-from openmessaging.app.joined import send_joined, send_joined_sync
 from openmessaging.app.mistakes import check_message, refuse_function
 from openmessaging.model.arguments.keywords import MessageFields, Properties, SendHeaders
 from openmessaging.model.errors import bad_argument
 from openmessaging.model.formats.codec import Codec, decoder, encode
 from openmessaging.model.message import Message
 from openmessaging.runtime.arguments import NO_BODY, messages_of
-from openmessaging.runtime.joined import executor_of
+from openmessaging.runtime.executors import executor_of
 from openmessaging.runtime.result import SendResult
 from openmessaging.runtime.state import ServiceState, not_started
 from openmessaging.system.greenlets import is_patched
@@ -201,7 +201,7 @@ class Sender:
         """
         queue = self._outgoing(queue, value, key, properties, codec, headers)
         if connection is not None:
-            results = await send_joined(self, connection, lambda _: messages_of(queue))
+            results = await joined.run(self, connection, joined.sending(self, messages_of(queue)))
             return results[0] if isinstance(queue, Message) else results
         sent: SendResult | Sequence[SendResult] = await self._connection().run(lambda its: its.producer.send(queue))
         return sent
@@ -239,7 +239,7 @@ class Sender:
         """
         if connection is not None:
             queue = self._outgoing(queue, value, key, properties, codec, headers)
-            results = send_joined_sync(self, connection, lambda _: messages_of(queue))
+            results = joined.run_sync(self, connection, joined.sending(self, messages_of(queue)))
             return results[0] if isinstance(queue, Message) else results
         body = self._body(value, codec)
         return self._block(lambda: self.send(queue, body, key=key, properties=properties, codec=codec, **headers))

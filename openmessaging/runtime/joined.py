@@ -1,139 +1,126 @@
-"""Runs a send on the application's own database connection, so that it joins the transaction there.
+"""Runs exchanges on the application's own database connection, so that they join the transaction there.
 
-No database library is imported here: a connection can only be of one that the application has imported.
+Statements run in the caller's thread or task, since Django and scoped sessions have another transaction anywhere else.
 """
 
 from __future__ import annotations
 
-import sys
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
-from inspect import iscoroutinefunction
-from typing import Any, NamedTuple
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, cast
 
-from openmessaging.model.errors import OMSRuntimeException, bad_argument
-from openmessaging.runtime.interceptor import SendHooks
-from openmessaging.runtime.result import SendResult
+from openmessaging.drivers.postgresql.exchange import Exchange, InBackground, Locate, Statement
+from openmessaging.model.access_point import AccessPoint
+from openmessaging.model.message import Message
+from openmessaging.runtime.drivers import find_factory
+from openmessaging.runtime.executors import executor_of
+from openmessaging.runtime.interceptor import ProducerInterceptor, SendHooks
 
-_OTHER_DATABASE = ("O1418", "3F000", "42883")
-"""The SQLSTATEs of the statement's own check, of a missing schema and of a missing function."""
-_USE_THEIRS = "Use a connection to their database, or the outbox"
+if TYPE_CHECKING:
+    from concurrent.futures import Future
 
+    from openmessaging.drivers.postgresql.joined import JoinedDatabase
 
-class JoinedSend(NamedTuple):
-    """A send that is encoded, and waits for its statement to be run."""
-
-    results: Sequence[SendResult]
-    statement: tuple[str, str] | None = None
-    """The SQL and its parameter; None if there is nothing to run."""
-    hooks: SendHooks | None = None
-    """To be finished after the statement, in the producer's event loop."""
+T = TypeVar("T")
 
 
-def executor_of(connection: object, *, awaits: bool) -> Callable[[Any, str, str], Any]:
-    """Return the function that runs a statement on a connection; with `awaits`, a coroutine function.
+class ProducerCall(NamedTuple):
+    """A request to make a call where the producer lives, which for an app is its event loop."""
 
-    Raises OMSRuntimeException 1418 for what is no connection, and for one of the other kind.
-    """
-    name = type(connection).__name__
-    for module, kind, execute in _EXECUTORS:
-        library = sys.modules.get(module)
-        if not isinstance(connection, getattr(library, kind, ())):
-            continue
-        if iscoroutinefunction(execute) == awaits:
-            return execute
-        if awaits:
-            step = "Call `app.send_sync`, `task.enqueue` or `oms.blocking` in the thread that has the transaction"
-            raise _refusal(f"this {name} is for sync code, but the send is awaited", step)
-        step = "Await `app.send`, `task.aenqueue` or the `send` of `oms.connect`"
-        raise _refusal(f"this {name} is for asyncio, but the send blocks", step)
-    step = (
-        "Give the connection or session that has your transaction, not an engine, a pool or a cursor: "
-        "one of psycopg, psycopg2, asyncpg or SQLAlchemy, or django.db.connection"
-    )
-    raise _refusal(f"a database connection is wanted, not {name}", step)
+    call: Callable[[], Any]
+    needs_driver: bool = False
+    """Whether the producer has to be started first."""
 
 
-@contextmanager
-def explaining_other_database() -> Iterator[None]:
-    """Raise 1418 if a statement has run in another database. Other errors pass, for the caller's retries."""
+def joined_database(access_point: AccessPoint, attributes: Mapping[str, Any]) -> JoinedDatabase | None:
+    """Return the queues of a URL as applications' connections reach them, or None if that takes an open driver."""
+    factory = find_factory(access_point.driver, str(attributes.get("DRIVER_IMPL", "")), access_point.url)
+    join = getattr(factory, "join", None)
+    return None if join is None else cast("JoinedDatabase", join(access_point, attributes))
+
+
+def intercepted(
+    interceptors: Sequence[ProducerInterceptor], messages: Sequence[Message], exchange: Exchange[T]
+) -> Exchange[T]:
+    """Run an exchange that stores messages between the hooks of interceptors."""
+    if not interceptors:
+        return (yield from exchange)
+
+    hooks = yield ProducerCall(partial(SendHooks, interceptors, messages))
     try:
-        yield
-    except Exception as failure:
-        for database_error in (failure, failure.__cause__):  # SQLAlchemy and Django wrap it
-            state = getattr(database_error, "sqlstate", None) or getattr(database_error, "pgcode", None)
-            if state in _OTHER_DATABASE:
-                raise _refusal("it leads to another database than the queues are in", _USE_THEIRS) from failure
+        result = yield from exchange
+    except GeneratorExit:
+        raise
+    except BaseException as failure:
+        yield ProducerCall(partial(hooks.finish, failure))
         raise
 
-
-def _refusal(reason: str, step: str) -> OMSRuntimeException:
-    return bad_argument(f"connection: {reason}", next_step=step, field="connection")
-
-
-def _require_postgresql(vendor: str) -> None:
-    if vendor != "postgresql":
-        raise _refusal(f"it leads to {vendor}, another database than the queues are in", _USE_THEIRS)
+    yield ProducerCall(partial(hooks.finish, None))
+    return result
 
 
-def _with_percent(sql: str) -> str:
-    return sql.replace("%", "%%").replace("$1", "%s")
+def run_blocking(exchange: Exchange[T], connection: object, call_producer: Callable[[ProducerCall], Any]) -> T:
+    """Run an exchange on a connection that blocks, and return its result. Raises as it does, and as `executor_of`."""
+    executor = executor_of(connection, awaits=False)
+
+    def answer(request: Any) -> Any:
+        match request:
+            case Statement():
+                return executor.execute(connection, request)
+            case Locate():
+                return executor.locate(connection)
+            case InBackground():
+                return _start(request).result()
+        return call_producer(request)
+
+    resume = partial(exchange.send, None)
+    while True:
+        try:
+            request = resume()
+        except StopIteration as end:
+            return cast(T, end.value)
+
+        try:
+            resume = partial(exchange.send, answer(request))
+        except BaseException as failure:
+            resume = partial(exchange.throw, failure)
 
 
-def _psycopg(connection: Any, sql: str, parameter: str) -> None:
-    # Not the connection's own cursor class, which may have other placeholders. Not prepared, because of poolers.
-    sys.modules["psycopg"].Cursor(connection).execute(_with_percent(sql), [parameter], prepare=False)
+async def run_awaiting(
+    exchange: Exchange[T], connection: object, call_producer: Callable[[ProducerCall], Awaitable[Any]]
+) -> T:
+    """Run an exchange on a connection for asyncio. Otherwise as `run_blocking`."""
+    import asyncio  # The blocking API starts without it.
+
+    executor = executor_of(connection, awaits=True)
+
+    async def answer(request: Any) -> Any:
+        match request:
+            case Statement():
+                return await executor.execute(connection, request)
+            case Locate():
+                address = executor.locate(connection)
+                return await address if isinstance(address, Awaitable) else address
+            case InBackground():
+                return await asyncio.wrap_future(_start(request))
+        return await call_producer(request)
+
+    resume = partial(exchange.send, None)
+    while True:
+        try:
+            request = resume()
+        except StopIteration as end:
+            return cast(T, end.value)
+
+        try:
+            resume = partial(exchange.send, await answer(request))
+        except BaseException as failure:
+            resume = partial(exchange.throw, failure)
 
 
-async def _async_psycopg(connection: Any, sql: str, parameter: str) -> None:
-    await sys.modules["psycopg"].AsyncCursor(connection).execute(_with_percent(sql), [parameter], prepare=False)
+def _start(request: InBackground) -> Future[Any]:
+    import asyncio
 
+    from openmessaging.runtime.bridge import bridge_loop
 
-def _psycopg2(connection: Any, sql: str, parameter: str) -> None:
-    if connection.async_:
-        raise _refusal("psycopg2 would not wait for the send in its async mode", "Use psycopg 3 or asyncpg")
-    with connection.cursor() as cursor:
-        cursor.execute(_with_percent(sql), [parameter])
-
-
-async def _asyncpg(connection: Any, sql: str, parameter: str) -> None:
-    await connection.execute(sql, parameter)
-
-
-def _django(connection: Any, sql: str, parameter: str) -> None:
-    _require_postgresql(connection.vendor)
-    with connection.cursor() as cursor:
-        cursor.execute(_with_percent(sql), [parameter])
-
-
-def _sqlalchemy(connection: Any, sql: str, parameter: str) -> None:
-    _require_postgresql(connection.dialect.name)
-    connection.execute(sys.modules["sqlalchemy"].text(sql.replace("$1", ":send")), {"send": parameter}).close()
-
-
-async def _async_sqlalchemy(connection: Any, sql: str, parameter: str) -> None:
-    await connection.run_sync(_sqlalchemy, sql, parameter)
-
-
-def _session(session: Any, sql: str, parameter: str) -> None:
-    _sqlalchemy(session.connection(), sql, parameter)
-
-
-async def _async_session(session: Any, sql: str, parameter: str) -> None:
-    await _async_sqlalchemy(await session.connection(), sql, parameter)
-
-
-_EXECUTORS: tuple[tuple[str, str, Callable[[Any, str, str], Any]], ...] = (
-    ("psycopg", "Connection", _psycopg),
-    ("psycopg", "AsyncConnection", _async_psycopg),
-    ("psycopg2.extensions", "connection", _psycopg2),
-    ("asyncpg", "Connection", _asyncpg),  # also what a pool lends
-    ("django.utils.connection", "ConnectionProxy", _django),
-    ("django.db.backends.base.base", "BaseDatabaseWrapper", _django),
-    ("sqlalchemy", "Connection", _sqlalchemy),
-    ("sqlalchemy.orm", "Session", _session),
-    ("sqlalchemy.orm", "scoped_session", _session),
-    ("sqlalchemy.ext.asyncio", "AsyncConnection", _async_sqlalchemy),
-    ("sqlalchemy.ext.asyncio", "AsyncSession", _async_session),
-    ("sqlalchemy.ext.asyncio", "async_scoped_session", _async_session),
-)
+    return asyncio.run_coroutine_threadsafe(request.call(), bridge_loop())

@@ -38,8 +38,8 @@ class TaskOwner(Protocol):
     def _block(self, call: Callable[[], Awaitable[T]]) -> T:
         """Await a call from sync code."""
 
-    async def _enqueue_joined(self, connection: object, request: EnqueueRequest) -> None:
-        """Store jobs in the transaction of a database connection for asyncio."""
+    async def _enqueue_joined(self, connection: object, request: EnqueueRequest) -> str | None:
+        """Store jobs in the transaction of a database connection for asyncio. Returns as `JobClient.enqueue`."""
 
-    def _enqueue_joined_sync(self, connection: object, request: EnqueueRequest) -> None:
+    def _enqueue_joined_sync(self, connection: object, request: EnqueueRequest) -> str | None:
         """Store jobs in the transaction of a database connection that blocks."""

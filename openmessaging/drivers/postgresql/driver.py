@@ -13,15 +13,16 @@ from msgspec.structs import replace
 
 from openmessaging.drivers.checking import run_checks
 from openmessaging.drivers.consuming import ForeignSubscription
-from openmessaging.drivers.partial import Outcome, PartialDriver, check_partition, check_spec
+from openmessaging.drivers.partial import Outcome, PartialDriver, check_spec
 from openmessaging.drivers.polling import Poller
 from openmessaging.drivers.postgresql import checks
 from openmessaging.drivers.postgresql.admin import Admin, check_partitions
 from openmessaging.drivers.postgresql.cleaner import Cleaner
-from openmessaging.drivers.postgresql.codec import Receipt, to_batch, to_json
+from openmessaging.drivers.postgresql.codec import Receipt, to_json
 from openmessaging.drivers.postgresql.connection import Pool
 from openmessaging.drivers.postgresql.database import Database
-from openmessaging.drivers.postgresql.sender import Sender, checked_size
+from openmessaging.drivers.postgresql.joined import Target, encode_batches
+from openmessaging.drivers.postgresql.sender import Sender
 from openmessaging.drivers.postgresql.source import Source
 from openmessaging.drivers.postgresql.subscription import PostgresSubscription
 from openmessaging.drivers.queues import position_of
@@ -124,19 +125,12 @@ class PostgresDriver(Admin, PartialDriver):
 
     async def send_statement(self, batches: Sequence[OutgoingBatch]) -> tuple[str, str]:
         """Return the SQL that sends batches in the transaction that runs it, and the text for its parameter `$1`."""
-        encoded = list(map(to_batch, batches))
-        checked_size(encoded)
-        for batch in encoded:
-            # Created here: in the caller's transaction, that would make other senders wait for its end.
-            queue = await self._provide(batch.queue)
-            batch.partition = secrets.randbelow(queue.partitions) if batch.partition is None else batch.partition
-            check_partition(queue.name, batch.partition, queue.partitions)
-            if batch.once is not None:
-                step = "Leave it out: the transaction commits only once"
-                raise bad_argument("a send in your transaction cannot be deduplicated", next_step=step)
-            if "compact" in queue.config and any(key is None for key, *_ in batch.messages):
-                reason = f"{queue.name} is compacted, so each message needs a key"
-                raise bad_argument(reason, next_step="Give it one", field="key")
+        targets = {}
+        for batch in batches:
+            queue = await self._provide(batch.destination)
+            targets[batch.destination] = Target(queue.partitions, "compact" in queue.config)
+
+        encoded = encode_batches(batches, targets)
         database = self._database
         argument = {"database": database.name, "installation": database.installation, "batches": encoded}
         return f'SELECT "{database.schema}".send_in_transaction($1)', to_json(argument)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
+from functools import cached_property
 from typing import TYPE_CHECKING, Annotated, Any, Literal, Self, Unpack
 
 from openmessaging.model.access_point import PathLike, operation_timeout
@@ -36,6 +37,7 @@ from openmessaging.runtime.transaction_check import CheckFunction, TransactionSt
 
 # These are imported by the methods that create them, so that a program which only sends starts sooner.
 if TYPE_CHECKING:
+    from openmessaging.drivers.postgresql.joined import JoinedDatabase
     from openmessaging.runtime.aio.admin.resources import ResourceManager
     from openmessaging.runtime.aio.consuming.pull import PullConsumer
     from openmessaging.runtime.aio.consuming.push import PushConsumer
@@ -204,10 +206,15 @@ class AccessPoint(Openable):
         """
         producers = self._scope().producers
         producer = producers.get(self.namespace) or producers.setdefault(self.namespace, self.create_producer())
-        if producer.current_state is not ServiceState.STARTED:
+        if connection is None and producer.current_state is not ServiceState.STARTED:
             await producer.start()
+
         message = producer.create_message(queue_of(queue), body, key=key, properties=properties, **headers)
-        return await (producer.send(message) if connection is None else producer.send(message, connection=connection))
+        if connection is None:
+            return await producer.send(message)
+
+        [result] = await producer._send_joined(connection, [message])
+        return result
 
     @converting
     def receive(
@@ -578,6 +585,12 @@ class AccessPoint(Openable):
         scope = self._scopes.get(current_scope())
         if scope is not None and service in scope.services:
             scope.services.remove(service)
+
+    @cached_property
+    def _joined_database(self) -> JoinedDatabase | None:
+        from openmessaging.runtime.joined import joined_database
+
+        return joined_database(self._parsed, self._attributes)
 
     def _scope(self) -> _Scope:
         scope = self._scopes.get(current_scope())

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import cached_property
 from typing import TYPE_CHECKING, Annotated, Any, Literal, Self, Unpack
 
 from openmessaging.model.access_point import PathLike, operation_timeout
@@ -37,6 +38,7 @@ from openmessaging.runtime.transaction_check import CheckFunction, TransactionSt
 
 # These are imported by the methods that create them, so that a program which only sends starts sooner.
 if TYPE_CHECKING:
+    from openmessaging.drivers.postgresql.joined import JoinedDatabase
     from openmessaging.runtime.threads.admin.resources import ResourceManager
     from openmessaging.runtime.threads.consuming.pull import PullConsumer
     from openmessaging.runtime.threads.consuming.push import PushConsumer
@@ -205,10 +207,15 @@ class AccessPoint(Openable):
         """
         producers = self._scope().producers
         producer = producers.get(self.namespace) or producers.setdefault(self.namespace, self.create_producer())
-        if producer.current_state is not ServiceState.STARTED:
+        if connection is None and producer.current_state is not ServiceState.STARTED:
             producer.start()
+
         message = producer.create_message(queue_of(queue), body, key=key, properties=properties, **headers)
-        return producer.send(message) if connection is None else producer.send(message, connection=connection)
+        if connection is None:
+            return producer.send(message)
+
+        [result] = producer._send_joined(connection, [message])
+        return result
 
     @converting
     def receive(
@@ -576,6 +583,12 @@ class AccessPoint(Openable):
         scope = self._scopes.get(current_scope())
         if scope is not None and service in scope.services:
             scope.services.remove(service)
+
+    @cached_property
+    def _joined_database(self) -> JoinedDatabase | None:
+        from openmessaging.runtime.joined import joined_database
+
+        return joined_database(self._parsed, self._attributes)
 
     def _scope(self) -> _Scope:
         scope = self._scopes.get(current_scope())

@@ -6,7 +6,6 @@ Source: runtime interface 1.0.0, "producer"; batches and one-way sends as chosen
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import nullcontext
 from datetime import datetime
 from math import inf
 from time import monotonic
@@ -17,14 +16,14 @@ from openmessaging.model.arguments.keywords import MessageFields, MessageHeaders
 from openmessaging.model.arguments.other_words import explains_attributes
 from openmessaging.model.driver.rpc import ServiceInfo
 from openmessaging.model.driver.transaction import TransactionCheck
-from openmessaging.model.errors import OMSRuntimeException, bad_argument, transaction_error, unsupported
+from openmessaging.model.errors import OMSRuntimeException, transaction_error, unsupported
 from openmessaging.model.headers import LONG_MAX
 from openmessaging.model.message import Message, Record, body_too_large
 from openmessaging.model.spi import Capability
 from openmessaging.model.timing import Seconds
 from openmessaging.runtime.aio.lifecycle import Service
-from openmessaging.runtime.aio.primitives import AWAITS, Driver, Future, Lock, Task
-from openmessaging.runtime.aio.producing.atomic_send import PackedSend, batches_for, statement_for
+from openmessaging.runtime.aio.primitives import Driver, Future, Lock, Task
+from openmessaging.runtime.aio.producing.atomic_send import PackedSend, batches_for
 from openmessaging.runtime.aio.producing.idempotent import OnceDriver, send_once
 from openmessaging.runtime.aio.producing.outbox import Outbox
 from openmessaging.runtime.aio.producing.transaction import Checker, Preparer, Transaction, TransactionalResult
@@ -32,7 +31,6 @@ from openmessaging.runtime.aio.requesting.requester import ReplyStream, Requeste
 from openmessaging.runtime.arguments import NO_BODY, count_of, either, message_of, messages_of, queue_of
 from openmessaging.runtime.failures import LogLimiter
 from openmessaging.runtime.interceptor import ProducerInterceptor, SendHooks, for_producers, logger
-from openmessaging.runtime.joined import JoinedSend, executor_of, explaining_other_database
 from openmessaging.runtime.packer import NamedPacker, Packer, checked_records, new_message
 from openmessaging.runtime.result import SendResult, SendResults
 from openmessaging.runtime.rpc import Replies, broker_timeout, check_timeout
@@ -168,6 +166,8 @@ class Producer(Service):
             if body is not NO_BODY or fields:
                 message = self._message(message, body, fields)
             if connection is not None:
+                self._require_started()
+                self._require_here()
                 results = await self._send_joined(connection, messages_of(message))
                 return results[0] if isinstance(message, Message) else results
         if self._plain:
@@ -190,35 +190,9 @@ class Producer(Service):
             return await self._outbox.put_many(messages) if messages else []
 
     async def _send_joined(self, connection: object, messages: Sequence[Message]) -> Sequence[SendResult]:
-        execute = executor_of(connection, awaits=AWAITS)
-        results, statement, hooks = await self._encode_joined(messages)
-        if statement:
-            with hooks or nullcontext(), explaining_other_database():
-                await execute(connection, *statement)
-        return results
+        from openmessaging.runtime.aio.producing.joined_send import send_joined  # Most programs need none of it.
 
-    async def _encode_joined(self, messages: Sequence[Message]) -> JoinedSend:
-        """Do all of a send with `connection` that comes before its statement."""
-        self._require_started()
-        self._require_here()
-        if self._packer.once:
-            reason = "a named producer cannot send with connection=, since transactions commit in any order"
-            raise bad_argument(reason, next_step="Use a producer without a name", field="connection")
-        if not messages:
-            return JoinedSend([])
-        if self._access_point._is_test_kit:
-            logger.warning(
-                "the test kit has no database: a send with connection= is stored now, whether or not you commit"
-            )
-            return JoinedSend(await self.send(messages))
-        hooks = SendHooks(self._interceptors, messages) if self._interceptors else None
-        try:
-            checked = checked_records(messages, self._max_body)
-            return JoinedSend(*await statement_for(self._driver, self._packer, messages, checked), hooks)
-        except BaseException as failure:
-            if hooks:
-                hooks.finish(failure)
-            raise
+        return await send_joined(self, connection, messages)
 
     async def _pack(self, messages: Sequence[Message]) -> PackedSend:
         """Do all of a send but storing it."""
