@@ -1,0 +1,168 @@
+"""Converts the writes of jobs to the JSON that the SQL functions take, and their answers back."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Any, NamedTuple, cast
+
+import msgspec
+
+from openmessaging.drivers.postgresql.codec import Batch, checked_size, to_json, to_message
+from openmessaging.model.headers import DEFAULT_PRIORITY
+from openmessaging.model.jobs.call import JOB_ID
+from openmessaging.model.jobs.operations import JobConditions
+from openmessaging.model.jobs.records import NOTES, waiting_key
+from openmessaging.model.jobs.table import Conflict, JobUpdate, JobWrites, MessageWrite, NoteWrite, RecordWrite
+
+_LONGEST_ID = 255
+_DEAD_LETTERS = ".dead-letter"
+
+
+class Receipt(NamedTuple):
+    """Identifies the lease of a job's message."""
+
+    partition: int
+    message_offset: int
+    token: int
+
+
+class _Record(msgspec.Struct):
+    queue: str
+    id: str
+    report: str
+    body: bytes
+
+
+class _Writes(msgspec.Struct, omit_defaults=True):
+    notes: list[NoteWrite] = []
+    batches: list[Batch] = []
+    records: list[_Record] = []
+    deleted_notes: list[NoteWrite] = []
+
+
+class _Request(msgspec.Struct, omit_defaults=True):
+    queue: str
+    group: str
+    writes: _Writes
+    locked_queues: list[str] = []
+    ids: dict[str, str | None] = {}
+    """Each chosen id with the queue of its job, or with None if it is only to be checked."""
+    id_queues: list[str] = []
+    unique: tuple[str, str] | None = None
+    """The digest of a unique key, and the id of the job that takes it."""
+
+
+class _Update(msgspec.Struct, omit_defaults=True):
+    id: str
+    action: str
+    attempts: int
+    delay_ms: int = 0
+    writes: _Writes | None = None
+    partition: int | None = None
+    message_offset: int | None = None
+    token: int | None = None
+
+
+def to_enqueue(
+    queue: str, group: str, writes: Sequence[JobWrites], conditions: JobConditions, create: int | None = None
+) -> str:
+    """Encode the arguments of `JobTable.enqueue`. A missing queue gets `create` partitions. Raises 1413."""
+    request = _Request(queue, group, _to_writes(writes, create), _queues_to_lock(writes, group))
+
+    if conditions.ids:
+        request.ids = _queues_of_jobs(conditions.ids, writes)
+        request.id_queues = conditions.queues
+
+    if conditions.unique_key and writes:
+        _, _, job_id = writes[0].notes[0].key.partition("/")
+        request.unique = conditions.unique_key, job_id
+    return to_json(request)
+
+
+def to_updates(updates: Sequence[JobUpdate], group: str, create: int | None) -> tuple[str, str]:
+    """Encode a worker's updates, and the queues that must be locked for them. Raises 1413."""
+    encoded = []
+    for update in updates:
+        writes = None if update.writes is None else _to_writes([update.writes], create)
+        receipt = cast("Receipt | None", update.receipt) or ()
+        encoded.append(_Update(to_text(update.job_id), update.action, update.attempts, update.delay_ms, writes, *receipt))
+
+    locked = _queues_to_lock((update.writes for update in updates if update.writes), group)
+    return to_json(encoded), to_json(locked)
+
+
+def to_conflict(text: str | None) -> Conflict | None:
+    """Decode the answer to an enqueue."""
+    if text in (None, "null"):
+        return None
+    return msgspec.json.decode(cast(str, text), type=Conflict)
+
+
+def to_text(name: str) -> str:
+    """Return an id or a task's name as the rows have it. Another client may have sent one that they cannot hold."""
+    return name.replace("\0", r"\x00")[:_LONGEST_ID]
+
+
+def _to_writes(all_writes: Iterable[JobWrites], create: int | None) -> _Writes:
+    encoded = _Writes()
+    messages = []
+    for writes in all_writes:
+        encoded.notes += writes.notes
+        encoded.records += map(_to_record, writes.records)
+        encoded.deleted_notes += writes.deleted_notes
+        messages += writes.messages
+
+    if messages:
+        encoded.batches = _to_batches(messages, create)
+        checked_size(encoded.batches)
+    return encoded
+
+
+def _to_record(record: RecordWrite) -> _Record:
+    return _Record(record.queue, to_text(record.job_id), to_json(record.report), record.body)
+
+
+def _to_batches(messages: list[MessageWrite], create: int | None) -> list[Batch]:
+    """Put the messages that share a queue and a priority into one batch, and the delayed ones into another."""
+    batches: dict[tuple[str, int, bool], Batch] = {}
+    for message in messages:
+        headers: dict[str, Any] = message.record.headers or {}
+        priority = headers.get("priority", DEFAULT_PRIORITY)
+        if message.queue.endswith(_DEAD_LETTERS) or not 1 <= priority <= 10:
+            priority = DEFAULT_PRIORITY
+
+        is_delayed = message.delay_ms > 0
+        kind = message.queue, priority, is_delayed
+        if kind not in batches:
+            batches[kind] = Batch(message.queue, None, priority, [], create, is_delayed)
+
+        encoded = to_message(message.record)
+        if is_delayed:
+            encoded += (headers["bornTimestamp"] + message.delay_ms, headers["messageId"])
+        batches[kind].messages.append(encoded)
+    return list(batches.values())
+
+
+def _queues_to_lock(all_writes: Iterable[JobWrites], group: str) -> list[str]:
+    """Return the argument of the SQL function `lock_queues`."""
+    names = set()
+    for writes in all_writes:
+        for note in writes.notes + writes.deleted_notes:
+            names.add(f"{note.queue}.{group}{NOTES}")
+        for message in writes.messages:
+            if message.queue.endswith(_DEAD_LETTERS):
+                names.add(message.queue)
+    return list(names)
+
+
+def _queues_of_jobs(ids: list[str], all_writes: Sequence[JobWrites]) -> dict[str, str | None]:
+    """Find the queue of each job, from its message or from the note with which it waits for earlier steps."""
+    queues = {}
+    for writes in all_writes:
+        for note in writes.notes:
+            queues[note.key] = note.queue
+        for message in writes.messages:
+            job_id = (message.record.properties or {}).get(JOB_ID, "")
+            queues[waiting_key(job_id)] = message.queue
+
+    return {job_id: queues.get(waiting_key(job_id)) for job_id in ids}

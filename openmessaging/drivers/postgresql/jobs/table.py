@@ -1,0 +1,150 @@
+"""`PostgresJobTable`: each of its calls is one SQL function, and so one transaction."""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import closing
+
+import msgspec
+
+from openmessaging.drivers.polling import Poller
+from openmessaging.drivers.postgresql.codec import to_record
+from openmessaging.drivers.postgresql.connection import Pool
+from openmessaging.drivers.postgresql.jobs.codec import to_conflict, to_enqueue, to_text
+from openmessaging.drivers.postgresql.jobs.source import PostgresJobSource
+from openmessaging.drivers.queues import END
+from openmessaging.model.jobs.operations import JobConditions
+from openmessaging.model.jobs.table import Adoption, Conflict, JobWrites, StoredJob
+from openmessaging.model.jobs.types import ENDED, JobCount, JobState
+from openmessaging.model.message import Record
+from openmessaging.model.spi import SubscriptionSpec
+
+_DEAD_LETTER = "SELECT message_offset, stored_ms, key, fields, body FROM {schema}.dead_letter_of($1, $2)"
+
+_decode_job = msgspec.json.Decoder(StoredJob).decode
+_decode_retry = msgspec.json.Decoder(Conflict | bool).decode
+
+
+class PostgresJobTable:
+    """The `JobTable` of one schema.
+
+    Args:
+        pool: the driver's connections.
+        poller: wakes workers and waiters.
+        join_group: creates a consumer group unless it exists, and returns the settings in effect.
+        changed: is told the queues that were written to.
+        create: the partitions of a queue that its first use creates, or None if that is not allowed.
+    """
+
+    def __init__(
+        self,
+        pool: Pool,
+        poller: Poller,
+        join_group: Callable[[SubscriptionSpec], Awaitable[SubscriptionSpec]],
+        changed: Callable[[str], None],
+        create: int | None,
+    ) -> None:
+        self._pool = pool
+        self._poller = poller
+        self._join_group = join_group
+        self._changed = changed
+        self._create = create
+        self._idle_senders: list[tuple[int, int]] = []
+        """Ids, each with the number of its last call. The server recognises a repeat only of a sender's last call."""
+
+    async def adopt(self, queue: str, group: str, *, is_worker: bool) -> Adoption:
+        """See `JobTable.adopt`."""
+        return Adoption(await self._pool.value("adopt_jobs", queue, group, is_worker))
+
+    async def owners(self) -> dict[str, str | None]:
+        """See `JobTable.owners`."""
+        return {row["queue"]: row["owner"] for row in await self._pool.call("job_owners")}
+
+    async def enqueue(
+        self, queue: str, group: str, writes: Sequence[JobWrites], conditions: JobConditions
+    ) -> Conflict | None:
+        """See `JobTable.enqueue`."""
+        request = to_enqueue(queue, group, writes, conditions, self._create)
+
+        sender, number = self._idle_senders.pop() if self._idle_senders else (secrets.randbits(63), 0)
+        conflict = await self._pool.value("enqueue_jobs", sender, number + 1, request)
+        self._idle_senders.append((sender, number + 1))
+
+        self._changed(queue)
+        return to_conflict(conflict)
+
+    async def subscribe(self, spec: SubscriptionSpec) -> PostgresJobSource:
+        """See `JobTable.subscribe`."""
+        spec = await self._join_group(spec)
+        return PostgresJobSource(self._pool, self._poller, spec, self._changed, self._create)
+
+    async def get(self, queue: str, job_id: str, wait: float) -> StoredJob | None:
+        """See `JobTable.get`."""
+        job_id = to_text(job_id)
+        job = await self._read(queue, job_id)
+        if wait <= 0 or job is None or job.state in ENDED or job.moved_to:
+            return job
+
+        await self._wait_for_end(queue, job_id, wait)
+        return await self._read(queue, job_id)
+
+    async def _read(self, queue: str, job_id: str) -> StoredJob | None:
+        rows = await self._pool.call("get_job", queue, job_id)
+        if not rows:
+            return None
+
+        [(summary, call, value)] = rows
+        job = _decode_job(summary)
+        job.call = call
+        job.value = value or b""
+        return job
+
+    async def _wait_for_end(self, queue: str, job_id: str, wait: float) -> None:
+        channel = f"{queue} job {job_id}"
+        with closing(self._poller.watch(channel, {"queue": queue, "job": job_id})) as watch:
+            self._poller.wake(channel)  # Behind a pooler, this makes the next polls come soon.
+            await watch.wait(0.0)
+
+            has_ended = self._poller.is_notified and not await self._pool.value("await_job", queue, job_id)
+            if not has_ended:
+                await watch.wait(wait)
+
+    async def page(
+        self, queue: str, state: JobState | None, task: str | None, before: tuple[int, str] | None, limit: int
+    ) -> list[StoredJob]:
+        """See `JobTable.page`."""
+        before_ms, before_id = before or (END, "")
+        rows = await self._pool.call("list_jobs", queue, state, task and to_text(task), before_ms, before_id, limit)
+        return [_decode_job(summary) for (summary,) in rows]
+
+    async def count(self, queue: str) -> list[JobCount]:
+        """See `JobTable.count`."""
+        rows = await self._pool.call("count_jobs", queue)
+        return [JobCount(task, JobState(state), count) for task, state, count in rows]
+
+    async def completed_group(self, queue: str, key: str) -> dict[str, bytes] | None:
+        """See `JobTable.completed_group`."""
+        entries = {row["key"]: row["body"] for row in await self._pool.call("completed_group", queue, key)}
+        return None if None in entries else entries
+
+    async def cancel(self, queue: str, job_id: str) -> bool:
+        """See `JobTable.cancel`."""
+        return bool(await self._pool.value("cancel_job", queue, to_text(job_id)))
+
+    async def dead_letter(self, queue: str, job_id: str) -> Record | None:
+        """See `JobTable.dead_letter`."""
+        rows = await self._pool.query(_DEAD_LETTER, queue, to_text(job_id))
+        return to_record(rows[0]) if rows else None
+
+    async def retry(self, queue: str, job_id: str, writes: JobWrites, unique_key: str) -> Conflict | bool:
+        """See `JobTable.retry`."""
+        request = to_enqueue(queue, "", [writes], JobConditions(unique_key), self._create)  # The server adds the group.
+        answer: Conflict | bool = _decode_retry(await self._pool.value("retry_job", to_text(job_id), request, repeat=False))
+        self._changed(queue)
+        return answer
+
+    async def delete(self, queue: str, job_id: str) -> None:
+        """See `JobTable.delete`."""
+        await self._pool.call("delete_job", queue, to_text(job_id))

@@ -1,0 +1,327 @@
+-- Keeps the rows of jobs in step with what any client does to queues, and imports what was stored before.
+
+-- Applies a message of one of the three queues in which clients of 0.4.0 keep the state of jobs.
+CREATE FUNCTION apply_side_message(_queue text, _source text, _message messages) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    _fields jsonb = parse_json(_message.fields::text);
+    _key text = left(body_as_text(_message.key), 255);
+    _report job_report;
+BEGIN
+    IF _key IS NULL OR _fields ? 'job.copy' THEN
+        RETURN;
+    END IF;
+
+    IF _source LIKE '%.job-notes' THEN
+        PERFORM apply_note(_queue, _key, left(_fields->>'task.name', 255), _message.body, _message.stored_ms);
+        RETURN;
+    END IF;
+
+    IF _source LIKE '%.job-cancellations' THEN
+        -- A request that is five minutes older than the job was for an earlier job with the same id.
+        PERFORM apply_cancellation(_queue, _key, _message.stored_ms) FROM job_rows
+        WHERE queue = _queue AND id = _key AND _message.body <> '' AND enqueued_ms - 300000 < _message.stored_ms;
+        RETURN;
+    END IF;
+
+    BEGIN
+        _report = jsonb_populate_record(_report, parse_json(_fields->>'job'));
+    EXCEPTION WHEN data_exception THEN
+        RETURN;
+    END;
+
+    IF (is_live(_report.state) OR _report.state IN ('done', 'failed', 'cancelled')) AND _report.lasts BETWEEN 0 AND 1e12 THEN
+        PERFORM apply_record(_queue, _key, _report, _message.body, _message.stored_ms);
+    END IF;
+END $$;
+
+-- Applies a message of a queue of tasks, of its dead letters, or of one of its side queues.
+CREATE FUNCTION apply_message(_queue text, _source text, _message messages) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    IF _source = _queue THEN
+        PERFORM apply_call(_queue, job, _message.body, NULL, _message.stored_ms)
+        FROM identify_job(_message.fields) job WHERE job.id IS NOT NULL;
+    ELSIF _source LIKE '%.dead-letter' THEN
+        PERFORM apply_dead_letter(_queue, _message);
+    ELSE
+        PERFORM apply_side_message(_queue, _source, _message);
+    END IF;
+END $$;
+
+-- Returns whether a queue holds a group's dead letters, or is one of its side queues.
+CREATE FUNCTION belongs_to_group(_name text) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
+    SELECT _name LIKE ANY ('{%.dead-letter,%.job-states,%.job-notes,%.job-cancellations}')
+$$;
+
+-- Gives rows to the calls among messages that are being stored.
+CREATE FUNCTION index_calls(_name text, _rows pending[]) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    _now bigint = now_ms();
+    _message record;
+    _job job_identity;
+BEGIN
+    IF belongs_to_group(_name) THEN
+        RETURN;
+    END IF;
+
+    FOR _message IN SELECT fields, body, due_ms FROM unnest(_rows) WHERE may_be_job(fields) LOOP
+        _job = identify_job(_message.fields);
+        CONTINUE WHEN _job.id IS NULL;
+        PERFORM apply_call(_name, _job, _message.body, CASE WHEN _message.due_ms > _now THEN _message.due_ms END, _now);
+    END LOOP;
+END $$;
+
+-- Applies what was just appended to a queue of a group, unless an import has yet to get there.
+CREATE FUNCTION index_group_queue(_source queues, _partition int, _first bigint) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    _stem text = regexp_replace(_source.name, '[.][^.]*$', '');
+    _queue text = (SELECT min(name) FROM job_queues WHERE name || '.' || owner = _stem);
+BEGIN
+    IF _queue IS NULL OR EXISTS (SELECT FROM job_imports WHERE queue = _queue AND source = _source.name) THEN
+        RETURN;
+    END IF;
+
+    PERFORM apply_message(_queue, _source.name, m) FROM messages m
+    WHERE queue_id = _source.id AND partition = _partition AND message_offset >= _first ORDER BY message_offset;
+END $$;
+
+-- Forgets the job of a message that is deleted or skipped, unless that job has ended or has another message by now.
+CREATE FUNCTION forget_message(_queue text, _fields json, _was_acknowledged boolean) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    _job job_identity = identify_job(_fields);
+    _row record;
+BEGIN
+    SELECT state, (message_id, redrives) = (_job.message_id, _job.redrives) AND expires_ms IS NULL AS needs_message
+    INTO _row FROM job_rows WHERE queue = _queue AND id = _job.id;
+    IF _row.needs_message IS NOT true OR _row.state = 'failed' THEN
+        RETURN;
+    END IF;
+
+    IF _was_acknowledged AND _row.state = 'running' THEN -- It goes on without its message.
+        UPDATE job_rows SET expires_ms = coalesce(expires_ms, now_ms() + 86400000) WHERE queue = _queue AND id = _job.id;
+    ELSE
+        PERFORM forget_job(_queue, _job.id);
+    END IF;
+END $$;
+
+CREATE FUNCTION has_jobs(_queue text) RETURNS boolean LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    RETURN EXISTS (SELECT FROM job_rows WHERE queue = _queue);
+END $$;
+
+-- Returns whether a group has acknowledged a message. One that does not exist has not.
+CREATE FUNCTION is_settled(_group_id bigint, _partition int, _offset bigint) RETURNS boolean LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN EXISTS (SELECT FROM cursors WHERE group_id = _group_id AND partition = _partition AND next_offset > _offset)
+        AND NOT EXISTS (
+            SELECT FROM deliveries WHERE group_id = _group_id AND partition = _partition AND message_offset = _offset
+        );
+END $$;
+
+-- The functions of version 1 get new names, and those that clients call add the upkeep of jobs to them.
+
+ALTER FUNCTION append RENAME TO append_messages;
+ALTER FUNCTION append_messages RESET ALL;
+CREATE FUNCTION append(_queue queues, _base int, _priority int, _rows pending[]) RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    _placement jsonb = append_messages(_queue, _base, _priority, _rows);
+BEGIN
+    IF belongs_to_group(_queue.name) THEN
+        PERFORM index_group_queue(_queue, (_placement->'partition')::int, (_placement->'base_offset')::bigint);
+    ELSE
+        PERFORM index_calls(_queue.name, _rows);
+    END IF;
+    RETURN _placement;
+END $$;
+
+ALTER FUNCTION trim_before RENAME TO trim_messages;
+CREATE FUNCTION trim_before(_name text, _partition int, _offset bigint) RETURNS bigint LANGUAGE plpgsql AS $$
+DECLARE
+    _queue queues = lock_queue(_name);
+    _first bigint = (SELECT first_offset FROM partitions WHERE queue_id = _queue.id AND partition = _partition);
+    _committed bigint;
+BEGIN
+    IF has_jobs(_name) THEN
+        SELECT committed_offset INTO _committed FROM job_queues q, groups g JOIN progress ON group_id = g.id
+        WHERE q.name = _name AND g.queue = _name AND g.name = q.owner AND partition = _partition;
+
+        IF _committed < _offset THEN -- Workers lock their deliveries before the rows, so this does too.
+            PERFORM finish(lock_group(_name, owner), _partition, _committed, _offset - 1, NULL)
+            FROM job_queues WHERE name = _name;
+        END IF;
+
+        PERFORM forget_message(_name, fields, message_offset < _committed) FROM messages
+        WHERE queue_id = _queue.id AND partition = _partition AND message_offset BETWEEN _first AND _offset - 1;
+    END IF;
+
+    UPDATE job_rows SET letter_queue_id = NULL, expires_ms = since_ms + keep_ms
+    WHERE letter_queue_id = _queue.id AND letter_partition = _partition AND letter_offset < _offset;
+
+    RETURN trim_messages(_name, _partition, _offset);
+END $$;
+
+CREATE OR REPLACE FUNCTION purge_queue(_name text) RETURNS bigint LANGUAGE plpgsql AS $$
+DECLARE
+    _queue queues = lock_queue(_name);
+    _count bigint;
+BEGIN
+    -- One statement has one snapshot, so an application's enqueue that commits meanwhile stays or goes as a whole.
+    WITH purged_messages AS (
+        DELETE FROM pending WHERE queue = _name RETURNING id
+    ), purged_jobs AS (
+        DELETE FROM job_rows
+        WHERE queue = _name AND state IN ('waiting', 'cancelled') AND attempt = 0 AND expires_ms IS NULL
+    ), purged_locks AS (
+        DELETE FROM job_locks WHERE queue = _name
+    ), purged_groups AS (
+        DELETE FROM job_group_entries WHERE queue = _name
+    )
+    SELECT count(*) INTO _count FROM purged_messages;
+
+    RETURN _count + sum(trim_before(_name, partition, end_offset)) FROM partitions WHERE queue_id = _queue.id;
+END $$;
+
+ALTER FUNCTION reschedule RENAME TO reschedule_message;
+CREATE FUNCTION reschedule(_name text, _message_id text, _due_ms bigint) RETURNS boolean LANGUAGE plpgsql AS $$
+DECLARE
+    _fields json = (SELECT fields FROM pending WHERE message_id = _message_id LIMIT 1);
+    _job job_identity = identify_job(_fields);
+BEGIN
+    IF NOT reschedule_message(_name, _message_id, _due_ms) THEN
+        RETURN false;
+    END IF;
+
+    IF _due_ms IS NULL THEN
+        PERFORM forget_message(_name, _fields, false);
+    ELSE
+        UPDATE job_rows SET due_ms = _due_ms WHERE queue = _name AND id = _job.id;
+    END IF;
+    RETURN true;
+END $$;
+
+ALTER FUNCTION seek_group RENAME TO seek_cursors;
+CREATE FUNCTION seek_group(_name text, _group_name text, _offsets jsonb, _ms bigint) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM seek_cursors(_name, _group_name, _offsets, _ms);
+
+    IF EXISTS (SELECT FROM job_queues WHERE name = _name AND owner = _group_name) THEN
+        PERFORM forget_message(_name, fields, false) FROM groups g JOIN progress p ON group_id = g.id, LATERAL (
+            SELECT fields FROM messages m
+            WHERE m.queue_id = p.queue_id AND m.partition = p.partition AND message_offset < committed_offset OFFSET 0
+        ) skipped WHERE g.queue = _name AND g.name = _group_name;
+    END IF;
+END $$;
+
+-- Importing
+
+-- Imports some pending calls. Returns the position after them, or null at the end.
+CREATE FUNCTION import_pending(_import job_imports, _limit int) RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    _after_ms bigint = coalesce((_import.position->'due_ms')::bigint, -1::bigint << 62);
+    _after_id bigint = coalesce((_import.position->'id')::bigint, -1::bigint << 62);
+    _message pending;
+    _position jsonb;
+BEGIN
+    FOR _message IN
+        SELECT * FROM pending WHERE queue = _import.queue AND (due_ms, id) > (_after_ms, _after_id)
+        ORDER BY due_ms, id LIMIT _limit
+    LOOP
+        PERFORM index_calls(_import.queue, ARRAY[_message]);
+        _position = jsonb_build_object('due_ms', _message.due_ms, 'id', _message.id);
+        _limit = _limit - 1;
+    END LOOP;
+    RETURN CASE WHEN _limit = 0 THEN _position END;
+END $$;
+
+-- Imports some messages of a queue, without those that a group has settled. Returns as import_pending.
+CREATE FUNCTION import_messages(_import job_imports, _source queues, _group_name text, _limit int) RETURNS jsonb
+LANGUAGE plpgsql AS $$
+DECLARE
+    _group_id bigint = (SELECT id FROM groups WHERE queue = _source.name AND name = _group_name);
+    _position jsonb = _import.position;
+    _partition int;
+    _from bigint;
+    _message messages;
+BEGIN
+    FOR _partition IN SELECT partition FROM partitions WHERE queue_id = _source.id LOOP
+        _from = coalesce((_position->>_partition::text)::bigint, 0);
+        FOR _message IN
+            SELECT * FROM messages WHERE queue_id = _source.id AND partition = _partition AND message_offset >= _from
+            ORDER BY message_offset LIMIT _limit
+        LOOP
+            IF _group_id IS NULL OR NOT is_settled(_group_id, _partition, _message.message_offset) THEN
+                PERFORM apply_message(_import.queue, _source.name, _message);
+            END IF;
+            _from = _message.message_offset + 1;
+            _limit = _limit - 1;
+        END LOOP;
+        _position = _position || jsonb_build_object(_partition, _from);
+    END LOOP;
+    RETURN CASE WHEN _limit = 0 THEN _position END;
+END $$;
+
+-- Takes the next step of an import, and returns false if there is none. A step locks one queue for a moment.
+CREATE FUNCTION import_jobs(_queue text, _owner text) RETURNS boolean LANGUAGE plpgsql AS $$
+DECLARE
+    _step_size CONSTANT int = 1000;
+    _import job_imports;
+    _source queues;
+    _position jsonb;
+BEGIN
+    SELECT * INTO _import FROM job_imports WHERE queue = _queue ORDER BY step LIMIT 1;
+    IF NOT FOUND THEN
+        RETURN false;
+    END IF;
+
+    SELECT * INTO _source FROM queues WHERE name = coalesce(_import.source, _queue) FOR NO KEY UPDATE;
+    IF _import.source IS NULL THEN
+        _position = import_pending(_import, _step_size);
+    ELSE
+        PERFORM admit(_import.source);
+        _position = import_messages(
+            _import, _source, CASE _import.source WHEN _queue THEN _owner ELSE 'redrive' END, _step_size
+        );
+    END IF;
+
+    IF _position IS NULL THEN
+        DELETE FROM job_imports WHERE queue = _queue AND step = _import.step;
+    ELSE
+        UPDATE job_imports SET position = _position WHERE queue = _queue AND step = _import.step;
+    END IF;
+    RETURN true;
+END $$;
+
+-- See JobTable.adopt.
+CREATE FUNCTION adopt_jobs(_queue text, _group text, _is_worker boolean) RETURNS text LANGUAGE plpgsql AS $$
+DECLARE
+    _stem text = _queue || '.' || _group;
+BEGIN
+    IF EXISTS (SELECT FROM job_queues WHERE name = _queue AND owner = _group AND is_imported) THEN
+        RETURN 'done';
+    END IF;
+
+    -- This locks the row in any case, so several clients take turns with the steps of an import.
+    INSERT INTO job_queues AS q VALUES (_queue, _group) ON CONFLICT (name) DO UPDATE SET owner = _group, is_imported = false
+    WHERE q.owner <> _group AND _is_worker AND NOT EXISTS (SELECT FROM groups g WHERE g.queue = _queue AND g.name = q.owner);
+    IF FOUND THEN
+        DELETE FROM job_imports WHERE queue = _queue;
+        INSERT INTO job_imports SELECT _queue, step, source FROM unnest(ARRAY[
+            NULL, _queue, _stem || '.dead-letter', _stem || '.job-notes', _stem || '.job-states', _stem || '.job-cancellations'
+        ]) WITH ORDINALITY AS sources (source, step);
+        RETURN 'importing';
+    END IF;
+
+    IF NOT EXISTS (SELECT FROM job_queues WHERE name = _queue AND owner = _group) THEN
+        RETURN 'refused';
+    ELSIF import_jobs(_queue, _group) THEN
+        RETURN 'importing';
+    END IF;
+
+    -- These jobs have records, but their messages were purged.
+    PERFORM forget_job(_queue, id) FROM job_rows
+    WHERE queue = _queue AND is_live(state) AND message_id IS NULL AND attempt > 0 AND coalesce(leased_until_ms, 0) < now_ms();
+
+    UPDATE job_queues SET is_imported = true WHERE name = _queue;
+    RETURN 'done';
+END $$;
+
+PERFORM configure_entry_points('trim_before', 'purge_queue', 'reschedule', 'seek_group', 'adopt_jobs');
