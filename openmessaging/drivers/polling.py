@@ -121,6 +121,12 @@ class Watch:
                 break
         return []
 
+    async def wait(self, timeout: float) -> bool:
+        """Return True as soon as there may be news since the last call, or False after `timeout` seconds."""
+        has_news = await _is_set(self._woken, timeout)
+        self._woken.clear()
+        return has_news
+
     def wake(self, delay: float | None = 0.0) -> None:
         """Look again after `delay` seconds. None does nothing, and a long delay is left to a later poll."""
         if delay is None or delay > 2 * INTERVAL:

@@ -21,6 +21,7 @@ ALL, STREAMS = {"emulate": "all"}, {"streams": True}
 WITH_DELAYS = [("redis", ALL), ("nats", {}), ("nats", ALL), ("kafka", ALL), ("rabbitmq", STREAMS | ALL), ("pulsar", {})]
 WITH_DELAYS += [("postgresql", {}), ("postgresql", ALL)]
 WITH_RESULTS = [("redis", {}), ("kafka", {}), ("rabbitmq", STREAMS), *WITH_DELAYS]
+WITH_SIDE_QUEUES = [each for each in WITH_RESULTS if each[0] not in ("redis", "postgresql")]
 WITHOUT_RESULTS = [("rabbitmq", {}), ("rocketmq", {})]
 COUNTING = [("redis", {}), ("nats", {}), ("kafka", {}), ("postgresql", {}), *WITHOUT_RESULTS]
 ONCE, THRICE = (oms.Backoff(0.01, max_delivery=count) for count in (1, 3))
@@ -72,6 +73,10 @@ def shop_on(url, queue, **options):
     return SimpleNamespace(**locals())
 
 
+async def has_job_table(app):
+    return (await app.access_point.get_driver()).job_table is not None
+
+
 async def notes_of(app, queue):
     notes = app.access_point.resource_manager().browse(f"{queue}.{queue}.job-notes")
     return [key for key, body in {each.key: each.data async for each in notes}.items() if body]
@@ -107,6 +112,9 @@ async def test_results_retries_failures_unique_jobs_and_steps(url, queue):
             steps = group([web.double.step(1), web.flaky.using(retry=ONCE).step(2)]).then(web.total)
             assert (await (await steps.on_failure(web.alarm).aenqueue()).ajob(PATIENCE)).state == "failed"
             await until_async(lambda: "ValueError: no luck" in worker.calls)
+            if await has_job_table(web.app):  # What is left in a table is checked in `test_job_table.py`.
+                return
+
             await until_async(lambda: notes_of(web.app, queue), lambda keys: not keys)
         assert worker.calls.count("ValueError: no luck") == 1
         notes = await web.app.access_point.resource_manager().describe_queue(f"{queue}.{queue}.job-notes")
@@ -151,7 +159,7 @@ async def test_delayed_jobs_of_tasks_and_listeners_are_seen_and_cancelled(url, q
         await cancel((await send(1))[::2])
         early = await send(ENDLESS)
         await cancel((await send(2 * CANCELLATION_AGE))[::2])
-        for name in (queue, reminders):
+        for name in [reminders] if await has_job_table(app) else [queue, reminders]:
             kept = await app.access_point.resource_manager().describe_queue(f"{name}.{queue}.job-cancellations")
             assert kept.config.get("compact") or kept.config["retention_age"] > 2 * CANCELLATION_AGE
     async with app:
@@ -239,7 +247,7 @@ async def test_the_attempt_of_a_killed_worker_counts(url, queue):
     assert shop.calls == [(3, 2), (3, 3)]
 
 
-@on(WITH_RESULTS)
+@on(WITH_SIDE_QUEUES)
 async def test_the_records_of_a_job_say_where_its_message_is(url, queue):
     """Each state record of a job contains the partition and the offset of the job's message.
 
@@ -274,7 +282,7 @@ async def test_a_queue_of_the_right_type_takes_delayed_and_other_jobs(url, queue
         await until_async(lambda: sorted(shop.calls) == [1, 2])
 
 
-@on([("redis", {})])
+@on([("kafka", {})])
 @pytest.mark.parametrize("option", ["delay", "priority"])
 async def test_a_refused_option_says_how_to_emulate_it(url, queue, option):
     shop = shop_on(url, queue)

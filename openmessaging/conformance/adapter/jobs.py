@@ -70,11 +70,11 @@ class Working(Core):
     async def do_has_native_jobs(self, point: str, jobs: str) -> bool:
         """Whether the system implements the job store itself. Our own broker does since 0.5.0."""
         access_point = self.get(point)
+        driver = await access_point.get_driver()
         if not access_point.is_own:
-            return False
+            return driver.job_table is not None
 
         queue = self.get(jobs).queue
-        driver = await access_point.get_driver()
         try:
             await driver.count_jobs(queue.name, queue.group)
         except OMSRuntimeException as failure:

@@ -76,6 +76,9 @@ class Cleaner:
         while left:
             left = [name for name in left if await self._pool.value("clean", name)]
 
+        while await self._pool.value("clean_jobs"):
+            pass
+
     async def _vacuum(self) -> None:
         began = self._loop.time()
         with suppress(OMSRuntimeException):  # autovacuum does it later

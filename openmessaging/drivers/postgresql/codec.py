@@ -57,9 +57,7 @@ def to_json(value: object) -> str:
 def to_batch(outgoing: OutgoingBatch, create: int | None = None) -> Batch:
     """Encode a batch."""
     records = unpacked(outgoing)
-    messages: list[tuple[Any, ...]] = [
-        (_bytes(each.message_key), to_json(dict(to_fields(each))), each.data) for each in records
-    ]
+    messages = list(map(to_message, records))
     batch = Batch(
         full_name(outgoing.destination), outgoing.partition, outgoing.priority or _DEFAULT_PRIORITY, messages, create
     )
@@ -76,6 +74,11 @@ def to_batch(outgoing: OutgoingBatch, create: int | None = None) -> Batch:
             "origin": (header.born_ms, header.producer_id, header.first_sequence),
         }
     return batch
+
+
+def to_message(record: Record) -> tuple[Any, ...]:
+    """Encode one of the messages of a batch."""
+    return _bytes(record.message_key), to_json(dict(to_fields(record))), record.data
 
 
 def _bytes(key: str | None) -> bytes | None:

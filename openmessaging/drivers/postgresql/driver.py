@@ -21,6 +21,7 @@ from openmessaging.drivers.postgresql.cleaner import Cleaner
 from openmessaging.drivers.postgresql.codec import Receipt, to_json
 from openmessaging.drivers.postgresql.connection import Pool
 from openmessaging.drivers.postgresql.database import Database
+from openmessaging.drivers.postgresql.jobs.table import PostgresJobTable
 from openmessaging.drivers.postgresql.joined import Target, encode_batches
 from openmessaging.drivers.postgresql.sender import Sender
 from openmessaging.drivers.postgresql.source import Source
@@ -33,7 +34,10 @@ from openmessaging.model.errors import OMSRuntimeException, bad_argument
 from openmessaging.model.spi import Capability, GroupConfig, OutgoingBatch, Placement, ProducerEpoch, SubscriptionSpec
 
 _POLL = """
-    SELECT {schema}.ready_in(watch->>0, watch->>1, (watch->>2)::int, (watch->>3)::bigint) / 1000::float8
+    SELECT CASE jsonb_typeof(watch)
+        WHEN 'object' THEN {schema}.job_ready_in(watch->>'queue', watch->>'job')
+        ELSE {schema}.ready_in(watch->>0, watch->>1, (watch->>2)::int, (watch->>3)::bigint)
+    END / 1000::float8
     FROM jsonb_array_elements($1) watch
 """
 
@@ -84,6 +88,7 @@ class PostgresDriver(Admin, PartialDriver):
         self._poller.is_notified = not database.is_pooled
         self._cleaner = Cleaner(self._pool)
         self._sender = Sender(self._pool, database.durability, self._changed)
+        self.job_table = PostgresJobTable(self._pool, self._poller, self._join_group, self._changed, default_partitions)
 
     def _changed(self, queue: str) -> None:
         self._cleaner.note(queue)
@@ -144,17 +149,20 @@ class PostgresDriver(Admin, PartialDriver):
 
     async def subscribe(self, spec: SubscriptionSpec) -> ForeignSubscription:
         """Join a consumer group. Raises 1404, 1418 for a wrong start, OMSUnsupportException for a filter."""
+        spec = await self._join_group(spec)
+        source = Source(self._pool, self._poller, spec, self._changed)
+        subscription = PostgresSubscription(source, spec, self._sender)
+        self._subscriptions.add(subscription)
+        return subscription
+
+    async def _join_group(self, spec: SubscriptionSpec) -> SubscriptionSpec:
         check_spec(spec, order=True, broadcast=True)
         offset, time_ms = position_of(spec.config.start)
         group = spec.group, to_json(replace(spec.config, broadcast=spec.broadcast)), spec.update
         stored = await self._pool.value(
             "join_group", spec.destination, self._default_partitions, *group, to_json(offset), time_ms
         )
-        spec = replace(spec, config=msgspec.json.decode(stored, type=GroupConfig))
-        source = Source(self._pool, self._poller, spec, self._changed)
-        subscription = PostgresSubscription(source, spec, self._sender)
-        self._subscriptions.add(subscription)
-        return subscription
+        return replace(spec, config=msgspec.json.decode(stored, type=GroupConfig))
 
     async def _poll(self, subjects: list[Any]) -> list[float | None]:
         listen = self._poller.wake if self._poller.is_notified else None

@@ -9,8 +9,8 @@ from functools import partial
 import msgspec
 
 from openmessaging.drivers.postgresql import migrations
-from openmessaging.drivers.postgresql.dialer import Dialer
 from openmessaging.drivers.postgresql.database import open_database
+from openmessaging.drivers.postgresql.dialer import Dialer
 from openmessaging.drivers.postgresql.exchange import Address, Exchange, InBackground, Locate, Statement, other_database
 from openmessaging.drivers.postgresql.failures import FAILURES, translate_error
 from openmessaging.model.errors import Code, error

@@ -21,7 +21,7 @@ MAX_LEASED = 1_000
 """The most messages of one fetch."""
 _IN_TURN_EVERY = 20
 """Every so many fetches, the partition that has waited longest goes first, so that no priority starves."""
-_CLOSE_TIMEOUT = 5.0
+CLOSE_TIMEOUT = 5.0
 
 
 class Source:
@@ -126,7 +126,7 @@ class Source:
         """End a waiting pull, release what it has just leased, and delete a broadcast consumer's group."""
         self._watch.close()
         with suppress(OMSRuntimeException, TimeoutError):  # both expire by themselves
-            async with asyncio.timeout(_CLOSE_TIMEOUT):
+            async with asyncio.timeout(CLOSE_TIMEOUT):
                 if self._fetching is not None:
                     await asyncio.gather(self._fetching, return_exceptions=True)
                 await self._release_unclaimed()

@@ -7,7 +7,8 @@ from typing import Any, NamedTuple, cast
 
 import msgspec
 
-from openmessaging.drivers.postgresql.codec import Batch, checked_size, to_json, to_message
+from openmessaging.drivers.postgresql.codec import Batch, to_json, to_message
+from openmessaging.drivers.postgresql.sender import checked_size
 from openmessaging.model.headers import DEFAULT_PRIORITY
 from openmessaging.model.jobs.call import JOB_ID
 from openmessaging.model.jobs.operations import JobConditions
@@ -85,7 +86,9 @@ def to_updates(updates: Sequence[JobUpdate], group: str, create: int | None) -> 
     for update in updates:
         writes = None if update.writes is None else _to_writes([update.writes], create)
         receipt = cast("Receipt | None", update.receipt) or ()
-        encoded.append(_Update(to_text(update.job_id), update.action, update.attempts, update.delay_ms, writes, *receipt))
+        encoded.append(
+            _Update(to_text(update.job_id), update.action, update.attempts, update.delay_ms, writes, *receipt)
+        )
 
     locked = _queues_to_lock((update.writes for update in updates if update.writes), group)
     return to_json(encoded), to_json(locked)

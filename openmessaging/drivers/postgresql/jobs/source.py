@@ -85,7 +85,9 @@ class PostgresJobSource:
             was_purged = message["body"] is None
             if not was_purged:
                 receipt = Receipt(row["partition"], row["message_offset"], token)
-                jobs.append(LeasedJob(to_record(message), receipt.partition, row["attempt"], row["is_cancelled"], receipt))
+                jobs.append(
+                    LeasedJob(to_record(message), receipt.partition, row["attempt"], row["is_cancelled"], receipt)
+                )
         return jobs
 
     async def _with_bodies(self, rows: list[asyncpg.Record]) -> list[asyncpg.Record]:

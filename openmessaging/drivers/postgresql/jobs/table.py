@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import secrets
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import closing
@@ -141,7 +140,9 @@ class PostgresJobTable:
     async def retry(self, queue: str, job_id: str, writes: JobWrites, unique_key: str) -> Conflict | bool:
         """See `JobTable.retry`."""
         request = to_enqueue(queue, "", [writes], JobConditions(unique_key), self._create)  # The server adds the group.
-        answer: Conflict | bool = _decode_retry(await self._pool.value("retry_job", to_text(job_id), request, repeat=False))
+        answer: Conflict | bool = _decode_retry(
+            await self._pool.value("retry_job", to_text(job_id), request, repeat=False)
+        )
         self._changed(queue)
         return answer
 

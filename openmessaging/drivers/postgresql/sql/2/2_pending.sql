@@ -20,6 +20,7 @@ DECLARE
     _rows pending[] = rows_of(_batch, _partition);
 BEGIN
     INSERT INTO pending OVERRIDING USER VALUE SELECT * FROM unnest(_rows);
+    PERFORM index_calls(_batch->>'queue', _rows);
     PERFORM try_notify(_batch->>'queue');
 
     RETURN jsonb_build_object('partition', _partition, 'base_offset', -1, 'store_ms', now_ms());

@@ -42,8 +42,12 @@ CREATE TABLE job_rows (
     letter_offset bigint,
     PRIMARY KEY (queue, id)
 );
-CREATE INDEX ON job_rows (queue, state, since_ms, id);
-CREATE INDEX ON job_rows (task, queue, state, since_ms, id);
+
+-- The conditions of these two keep other queries from using them. While the table is small, any index looks as good
+-- to the planner as the primary key, and its plan would stay.
+CREATE INDEX ON job_rows (queue, state, since_ms, id) WHERE since_ms >= 0;
+CREATE INDEX ON job_rows (queue, task, state, since_ms, id) WHERE task IS NOT NULL;
+
 CREATE INDEX ON job_rows (expires_ms) WHERE expires_ms IS NOT NULL;
 CREATE INDEX ON job_rows (letter_queue_id, letter_partition, letter_offset) WHERE letter_queue_id IS NOT NULL;
 CREATE INDEX ON job_rows (queue) WHERE is_cancelled AND state = 'running';
@@ -86,8 +90,8 @@ CREATE TYPE job_report AS (
     secrets jsonb, moved_to text, enqueued_ms bigint
 );
 
--- What the fields of a message say about its job.
-CREATE TYPE job_identity AS (id text, task text, message_id text, redrives int, enqueued_ms bigint);
+-- What the fields of a message say about its job. A redriven one is only for the group in which it has failed.
+CREATE TYPE job_identity AS (id text, task text, message_id text, redrives int, enqueued_ms bigint, only_for text);
 
 -- A running job whose worker has gone silent is no longer shown as running.
 CREATE FUNCTION shown_state(_state text, _leased_until_ms bigint, _is_cancelled boolean, _now bigint) RETURNS text
@@ -153,6 +157,7 @@ BEGIN
         _job.id = left(coalesce(nullif(_parsed->>'task.id', ''), _parsed->>'oms-messageId'), 255);
         _job.redrives = number_in(_parsed->>'dead-letter.redrives', 9) + number_in(_parsed->>'task.requeues', 9);
         _job.enqueued_ms = number_in(_parsed->>'oms-bornTimestamp', 14);
+        _job.only_for = _parsed->>'dead-letter.redriven-for';
     END IF;
     RETURN _job;
 END $$;

@@ -274,6 +274,7 @@ BEGIN
 END $$;
 
 -- A lock that an application's transaction is replacing is skipped, so that no worker waits for that.
+-- The concatenation keeps the planner from searching by the queue.
 CREATE FUNCTION free_key(_queue text, _id text) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
     DELETE FROM job_locks WHERE ctid = ANY (ARRAY(
@@ -320,7 +321,7 @@ BEGIN
     ELSIF _kind = 'unique' THEN
         PERFORM free_key(_queue, _name);
     ELSIF _kind = 'job' AND _body <> '' THEN
-        PERFORM apply_call(_queue, (_subject, _task, NULL, 0, _at)::job_identity, _body, NULL, _at);
+        PERFORM apply_call(_queue, (_subject, _task, NULL, 0, _at, NULL)::job_identity, _body, NULL, _at);
     ELSIF _kind = 'job' THEN
         UPDATE job_rows SET expires_ms = coalesce(expires_ms, _at + greatest(keep_ms, 1000))
         WHERE queue = _queue AND id = _subject AND is_cancelled AND message_id IS NULL;

@@ -66,6 +66,10 @@ BEGIN
     FOR _message IN SELECT fields, body, due_ms FROM unnest(_rows) WHERE may_be_job(fields) LOOP
         _job = identify_job(_message.fields);
         CONTINUE WHEN _job.id IS NULL;
+        IF _job.only_for IS NOT NULL THEN
+            CONTINUE WHEN EXISTS (SELECT FROM job_queues WHERE name = _name AND owner <> _job.only_for);
+        END IF;
+
         PERFORM apply_call(_name, _job, _message.body, CASE WHEN _message.due_ms > _now THEN _message.due_ms END, _now);
     END LOOP;
 END $$;

@@ -1,5 +1,5 @@
 -- Storing the writes of a client, which are JSON as `jobs/codec.py` writes it.
--- _is_joined says that the transaction is an application's. Then no queue is locked or created.
+-- _is_joined says that the transaction is an application's. Then no queue is locked.
 
 -- Where a group's records and notes go.
 CREATE TYPE job_route AS (to_rows boolean, to_side_queues boolean);
@@ -34,7 +34,9 @@ BEGIN
     END IF;
 
     SELECT * INTO _queue FROM queues WHERE name = _name;
-    IF NOT FOUND AND NOT _is_joined THEN
+    IF NOT FOUND AND _is_joined AND _batch ? 'create' THEN
+        PERFORM create_queue_at_commit(_name, (_batch->>'create')::int, '{}');
+    ELSIF NOT FOUND AND NOT _is_joined THEN
         _queue = lock_queue(_name, (_batch->>'create')::int);
     END IF;
     PERFORM add_pending(_batch, _partition % coalesce(_queue.partitions, 1));

@@ -73,7 +73,7 @@ BEGIN
         SELECT id FROM unnest(_states) stored_state, LATERAL (
             SELECT since_ms, id FROM (
                 (
-                    SELECT * FROM job_rows WHERE _task IS NULL AND queue = _queue AND state = stored_state
+                    SELECT * FROM job_rows WHERE _task IS NULL AND queue = _queue AND state = stored_state AND since_ms >= 0
                     AND (since_ms, id) < (_before_ms, _before_id) ORDER BY since_ms DESC, id DESC
                 ) UNION ALL (
                     SELECT * FROM job_rows WHERE task = _task AND queue = _queue AND state = stored_state
@@ -95,10 +95,11 @@ DECLARE
     _now bigint = now_ms();
 BEGIN
     RETURN QUERY SELECT task, state, sum(count)::bigint FROM (
-        SELECT task, state, count(*) FROM job_rows WHERE queue = _queue AND state <> 'running' GROUP BY task, state
+        SELECT task, state, count(*) FROM job_rows
+        WHERE queue = _queue AND task IS NOT NULL AND state <> 'running' GROUP BY task, state
         UNION ALL
         SELECT task, shown_state(state, leased_until_ms, is_cancelled, _now), 1 FROM job_rows
-        WHERE queue = _queue AND state = 'running'
+        WHERE queue = _queue AND state = 'running' AND since_ms >= 0
         UNION ALL
         SELECT task, shown_state(state, leased_until_ms, is_cancelled, _now), -1
         FROM (SELECT * FROM job_rows WHERE expires_ms <= _now OFFSET 0) expired WHERE queue = _queue
@@ -234,7 +235,7 @@ DECLARE
 BEGIN
     PERFORM settle_dead_letter(lock_dead_letter(_queue, _id));
 
-    DELETE FROM job_rows WHERE queue = _queue AND id = _id AND state || '' = 'failed'
+    DELETE FROM job_rows WHERE queue = _queue AND id = _id AND state = 'failed'
     RETURNING jsonb_build_object('state', state, 'lasts', 1e-9, 'attempt', attempt, 'redrives', redrives) INTO _report;
     IF FOUND THEN
         PERFORM copy_record(_queue, _id, _report);
