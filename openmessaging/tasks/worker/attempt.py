@@ -305,8 +305,8 @@ class JobAttempt:
             job.message.data = job.definition.parameters.mark_secrets(job.body)
 
         outcome = policy.outcome_of_putting_off(job, reason, now_ms())
-        self._services.log.put_off(job, reason)
         await self._finish(replace(job, attempt=0), outcome)
+        self._services.log.put_off(job, reason)
 
     async def _finish_if_cancelled(self, job: ClaimedJob) -> bool:
         status = await self._services.outages.outlast(self._store.heartbeat, self._queue, job.message, job.inquiry())

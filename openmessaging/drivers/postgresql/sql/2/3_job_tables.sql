@@ -91,7 +91,9 @@ CREATE TYPE job_report AS (
 );
 
 -- What the fields of a message say about its job. A redriven one is only for the group in which it has failed.
-CREATE TYPE job_identity AS (id text, task text, message_id text, redrives int, enqueued_ms bigint, only_for text);
+CREATE TYPE job_identity AS (
+    id text, task text, message_id text, redrives int, enqueued_ms bigint, only_for text, is_parked boolean
+);
 
 -- A running job whose worker has gone silent is no longer shown as running.
 CREATE FUNCTION shown_state(_state text, _leased_until_ms bigint, _is_cancelled boolean, _now bigint) RETURNS text
@@ -157,6 +159,7 @@ BEGIN
         _job.id = left(coalesce(nullif(_parsed->>'task.id', ''), _parsed->>'oms-messageId'), 255);
         _job.redrives = number_in(_parsed->>'dead-letter.redrives', 9) + number_in(_parsed->>'task.requeues', 9);
         _job.enqueued_ms = number_in(_parsed->>'oms-bornTimestamp', 14);
+        _job.is_parked = number_in(_parsed->>'task.requeues', 9) % 2 = 1;
         _job.only_for = _parsed->>'dead-letter.redriven-for';
     END IF;
     RETURN _job;

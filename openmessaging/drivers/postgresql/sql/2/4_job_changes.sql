@@ -204,7 +204,8 @@ BEGIN
     IF _is_superseded AND _state <> 'done' THEN
         UPDATE job_rows SET
             attempts = _history.attempts, has_open_attempt = _history.has_open_attempt, call = coalesce(_call, call),
-            keep_ms = CASE _state WHEN 'failed' THEN _lasts_ms ELSE keep_ms END
+            keep_ms = CASE _state WHEN 'failed' THEN _lasts_ms ELSE keep_ms END,
+            since_ms = CASE WHEN _state = 'failed' AND state = 'failed' THEN _at ELSE since_ms END
         WHERE ctid = _job.ctid AND state IN ('waiting', 'failed');
         RETURN;
     END IF;
@@ -321,7 +322,7 @@ BEGIN
     ELSIF _kind = 'unique' THEN
         PERFORM free_key(_queue, _name);
     ELSIF _kind = 'job' AND _body <> '' THEN
-        PERFORM apply_call(_queue, (_subject, _task, NULL, 0, _at, NULL)::job_identity, _body, NULL, _at);
+        PERFORM apply_call(_queue, (_subject, _task, NULL, 0, _at, NULL, false)::job_identity, _body, NULL, _at);
     ELSIF _kind = 'job' THEN
         UPDATE job_rows SET expires_ms = coalesce(expires_ms, _at + greatest(keep_ms, 1000))
         WHERE queue = _queue AND id = _subject AND is_cancelled AND message_id IS NULL;

@@ -13,6 +13,8 @@ BEGIN
 
     IF _source LIKE '%.job-notes' THEN
         PERFORM apply_note(_queue, _key, left(_fields->>'task.name', 255), _message.body, _message.stored_ms);
+        UPDATE job_rows SET enqueued_ms = number_in(_fields->>'oms-bornTimestamp', 14)
+        WHERE queue = _queue AND id = substring(_key FROM '^job:(.*)/waiting$') AND attempt = 0 AND _message.body <> '';
         RETURN;
     END IF;
 

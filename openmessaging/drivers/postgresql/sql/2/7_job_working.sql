@@ -176,7 +176,7 @@ BEGIN
         END IF;
 
         _job = identify_job(fields);
-        IF _job.id IS NOT NULL AND coalesce(_job.only_for, _group_name) = _group_name THEN
+        IF _job.id IS NOT NULL AND NOT _job.is_parked AND coalesce(_job.only_for, _group_name) = _group_name THEN
             is_cancelled = start_job(_name, _job, body, attempt, _worker, _lease_ms);
             IF _route.to_side_queues AND NOT is_cancelled THEN
                 PERFORM store_record(record_of(_name, _job, _delivery,
