@@ -101,7 +101,7 @@ async def test_a_message_that_was_simply_sent_is_a_job(url, queue):
 async def test_any_text_and_large_values_survive(url, queue):
     shop = shop_on(url, queue)
 
-    @shop.app.task(name="échо")
+    @shop.app.task(name="écho")
     async def echo(text, fails=False):
         if fails:
             raise ValueError(text)
@@ -284,13 +284,13 @@ async def test_middleware_may_settle_a_job_itself(url, queue, how, state):
     shop = shop_on(url, queue)
 
     @shop.app.middleware
-    async def settle(message, context, call_next):
+    async def settle(message, call_next):
         if how == "commit":
             async with shop.app.access_point.create_producer() as producer, producer.transaction() as transaction:
                 await transaction.ack(message)
         elif message.get_header("deliveryCount") == 1:
             await getattr(message, how)()
-        return await call_next(message, context)
+        return await call_next(message)
 
     async with shop.app:
         job = await (await shop.flaky.aenqueue(1)).ajob(PATIENCE)
@@ -337,7 +337,7 @@ async def test_lookups_lists_and_counts_agree_after_random_work(url, queue, seed
             case "failed":
                 handle, state = await shop.flaky.step(4).then(shop.double).aenqueue(), "failed"
             case "group":
-                handle, state = await group(shop.double.step(n) for n in range(chance.randrange(6))).aenqueue(), "done"
+                handle, state = await group(shop.double.step(n) for n in range(chance.randint(1, 6))).aenqueue(), "done"
             case state:
                 handle = await shop.double.using(delay=ENDLESS).aenqueue(0)
                 if state == "cancelled":

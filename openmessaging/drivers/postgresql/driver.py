@@ -21,6 +21,7 @@ from openmessaging.drivers.postgresql.cleaner import Cleaner
 from openmessaging.drivers.postgresql.codec import Receipt, to_json
 from openmessaging.drivers.postgresql.connection import Pool
 from openmessaging.drivers.postgresql.database import Database
+from openmessaging.drivers.postgresql.jobs.codec import JobReceipt
 from openmessaging.drivers.postgresql.jobs.table import PostgresJobTable
 from openmessaging.drivers.postgresql.joined import Target, encode_batches
 from openmessaging.drivers.postgresql.sender import Sender
@@ -31,6 +32,7 @@ from openmessaging.model.batch import PRODUCER_BITS
 from openmessaging.model.driver.checking import Problem, Use
 from openmessaging.model.driver.transaction import Settlement
 from openmessaging.model.errors import OMSRuntimeException, bad_argument
+from openmessaging.model.jobs.table import HeldJob
 from openmessaging.model.spi import Capability, GroupConfig, OutgoingBatch, Placement, ProducerEpoch, SubscriptionSpec
 
 _POLL = """
@@ -121,6 +123,11 @@ class PostgresDriver(Admin, PartialDriver):
             acks: list[Receipt] = []
             for each in settlements:
                 subscription = each.subscription
+                if isinstance(subscription, HeldJob) and isinstance(held := subscription.job.receipt, JobReceipt):
+                    spec = subscription.spec
+                    acks.append((spec.destination, spec.group, held.partition, held.token, held.message_offset))
+                    continue
+
                 if not isinstance(subscription, ForeignSubscription) or subscription not in self._subscriptions:
                     step = "Receive and commit through one access point"
                     raise bad_argument("the message came through another access point", next_step=step, field="receipt")

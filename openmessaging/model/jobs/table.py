@@ -17,7 +17,7 @@ from openmessaging.model.jobs.operations import JobConditions
 from openmessaging.model.jobs.records import Report
 from openmessaging.model.jobs.types import AttemptRecord, ClaimStatus, JobCount, JobState
 from openmessaging.model.message import Record
-from openmessaging.model.spi import SubscriptionSpec
+from openmessaging.model.spi import SubscriptionDefaults, SubscriptionSpec
 
 GRACE_SHARE = 1 / 3
 """The last part of a lease, which begins only when a claim finds the first part over. No outage can use it up."""
@@ -75,6 +75,14 @@ class LeasedJob(msgspec.Struct, frozen=True, gc=False):
     is_cancelled: bool
     receipt: object
     """The driver's proof of this lease."""
+
+
+class HeldJob(SubscriptionDefaults):
+    """Stands for the subscription of a claimed job, when `Driver.commit` is to acknowledge its message."""
+
+    def __init__(self, spec: SubscriptionSpec, job: LeasedJob) -> None:
+        self.spec = spec
+        self.job = job
 
 
 class LeaseAction(StrEnum):

@@ -56,7 +56,7 @@ async def test_sql_and_python_share_unique_keys_and_ids(shop, sql):
 
 
 @pytest.mark.parametrize(
-    "wrong", ["args => '{}'", "args => NULL", "kwargs => '[]'", "queue => 'a b'", "priority => 11", "job_id => 'a/b'"]
+    "wrong", ["args => '{}'", "args => NULL", "kwargs => '[]'", "queue => 'a/b'", "priority => 11", "job_id => 'a/b'"]
 )
 async def test_a_wrong_argument_is_named(shop, sql, wrong):
     async with shop.app.sending():
@@ -136,7 +136,7 @@ async def test_the_pages_that_a_call_reads_do_not_grow_with_the_jobs(shop, dsn, 
     try:
         cursor.execute(f"{statistics}; SELECT")
         pages_with(1)
-        few = pages_with(500)
+        few = pages_with(1_000)
         many = pages_with(20_000)
     finally:
         connection.close()

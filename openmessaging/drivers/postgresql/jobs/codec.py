@@ -19,7 +19,7 @@ _LONGEST_ID = 255
 _DEAD_LETTERS = ".dead-letter"
 
 
-class Receipt(NamedTuple):
+class JobReceipt(NamedTuple):
     """Identifies the lease of a job's message."""
 
     partition: int
@@ -85,7 +85,7 @@ def to_updates(updates: Sequence[JobUpdate], group: str, create: int | None) -> 
     encoded = []
     for update in updates:
         writes = None if update.writes is None else _to_writes([update.writes], create)
-        receipt = cast("Receipt | None", update.receipt) or ()
+        receipt = cast("JobReceipt | None", update.receipt) or ()
         encoded.append(
             _Update(to_text(update.job_id), update.action, update.attempts, update.delay_ms, writes, *receipt)
         )
@@ -137,11 +137,11 @@ def _to_batches(messages: list[MessageWrite], create: int | None) -> list[Batch]
         is_delayed = message.delay_ms > 0
         kind = message.queue, priority, is_delayed
         if kind not in batches:
-            batches[kind] = Batch(message.queue, None, priority, [], create, is_delayed)
+            batches[kind] = Batch(message.queue, None, priority, [], create, is_delayed, sent_ms=0)
 
         encoded = to_message(message.record)
         if is_delayed:
-            encoded += (headers["bornTimestamp"] + message.delay_ms, headers["messageId"])
+            encoded += (message.delay_ms, headers["messageId"])  # The server adds its time, since `sent_ms` is 0.
         batches[kind].messages.append(encoded)
     return list(batches.values())
 

@@ -14,7 +14,7 @@ import msgspec
 from openmessaging.drivers.polling import Poller
 from openmessaging.drivers.postgresql.codec import to_json, to_record
 from openmessaging.drivers.postgresql.connection import Pool
-from openmessaging.drivers.postgresql.jobs.codec import Receipt, to_updates
+from openmessaging.drivers.postgresql.jobs.codec import JobReceipt, to_updates
 from openmessaging.drivers.postgresql.source import CLOSE_TIMEOUT, MAX_LEASED
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.jobs.table import GRACE_SHARE, JobUpdate, LeasedJob
@@ -84,7 +84,7 @@ class PostgresJobSource:
         for row, message in zip(rows, await self._with_bodies(rows), strict=True):
             was_purged = message["body"] is None
             if not was_purged:
-                receipt = Receipt(row["partition"], row["message_offset"], token)
+                receipt = JobReceipt(row["partition"], row["message_offset"], token)
                 jobs.append(
                     LeasedJob(to_record(message), receipt.partition, row["attempt"], row["is_cancelled"], receipt)
                 )

@@ -59,7 +59,7 @@ class PostgresJobTable:
 
     async def owners(self) -> dict[str, str | None]:
         """See `JobTable.owners`."""
-        return {row["queue"]: row["owner"] for row in await self._pool.call("job_owners")}
+        return dict(sorted(map(tuple, await self._pool.call("job_owners"))))
 
     async def enqueue(
         self, queue: str, group: str, writes: Sequence[JobWrites], conditions: JobConditions
@@ -121,7 +121,7 @@ class PostgresJobTable:
     async def count(self, queue: str) -> list[JobCount]:
         """See `JobTable.count`."""
         rows = await self._pool.call("count_jobs", queue)
-        return [JobCount(task, JobState(state), count) for task, state, count in rows]
+        return [JobCount(task, JobState(state), count) for task, state, count in sorted(rows, key=str)]
 
     async def completed_group(self, queue: str, key: str) -> dict[str, bytes] | None:
         """See `JobTable.completed_group`."""

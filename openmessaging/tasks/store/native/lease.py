@@ -19,10 +19,17 @@ from openmessaging.model import dead_letter
 from openmessaging.model.errors import OMSRuntimeException, bad_receipt
 from openmessaging.model.jobs.call import JOIN, task_name_of
 from openmessaging.model.jobs.records import NO_TIME, heartbeat_report, outcome_report
-from openmessaging.model.jobs.table import JobUpdate, JobWrites, LeaseAction, LeasedJob, MessageWrite, RecordWrite
+from openmessaging.model.jobs.table import (
+    HeldJob,
+    JobUpdate,
+    JobWrites,
+    LeaseAction,
+    LeasedJob,
+    MessageWrite,
+    RecordWrite,
+)
 from openmessaging.model.jobs.types import ENDED, EXPIRED, ClaimStatus, JobClaim, JobHeartbeat, JobOutcome, JobState
 from openmessaging.model.message import Record
-from openmessaging.model.spi import SubscriptionDefaults
 from openmessaging.model.timing import check_nack_delay
 from openmessaging.runtime.aio.consuming.message import ReceivedMessage, received
 from openmessaging.runtime.clock import now_ms
@@ -34,14 +41,13 @@ if TYPE_CHECKING:
 _random = SystemRandom().random
 
 
-class JobLease(SubscriptionDefaults):
+class JobLease(HeldJob):
     """The lease of one job. Only the server decides when it has ended, so it outlasts an outage of any length."""
 
     def __init__(self, subscription: TableSubscription, lease_id: int, job: LeasedJob) -> None:
+        super().__init__(subscription.spec, job)
         self.id = lease_id
         self._subscription = subscription
-        self._spec = subscription.spec
-        self._job = job
 
         self._has_started = False
         self._is_counted = True
@@ -52,21 +58,21 @@ class JobLease(SubscriptionDefaults):
 
     def deliver(self) -> ReceivedMessage:
         """Return the job's message, which this lease settles."""
-        job = self._job
+        job = self.job
         place = {"partition": job.partition, "base_offset": -1, "lease_id": self.id, "attempt": job.attempt}
-        [message] = received(self, [packed(self._spec.destination, [job.record], now_ms(), **place)])
+        [message] = received(self, [packed(self.spec.destination, [job.record], now_ms(), **place)])
         return message
 
     # ---- the attempt -------------------------------------------------------------------------------------------------
 
     async def heartbeat(self, heartbeat: JobHeartbeat) -> ClaimStatus:
         """See `JobStore.heartbeat`."""
-        if self._job.is_cancelled:
+        if self.job.is_cancelled:
             return ClaimStatus.CANCELLED
 
         is_start = heartbeat.worker is not None
         if is_start and not self._has_started:
-            if heartbeat.call != self._job.record.data:  # Secrets were marked in it.
+            if heartbeat.call != self.job.record.data:  # Secrets were marked in it.
                 self._unstored_start = heartbeat
             return ClaimStatus.HELD
 
@@ -130,10 +136,10 @@ class JobLease(SubscriptionDefaults):
         return await self._subscription.update(update)
 
     def _attempts(self, *, is_counted: bool) -> int:
-        return self._job.attempt if is_counted else self._job.attempt - 1
+        return self.job.attempt if is_counted else self.job.attempt - 1
 
     def _receipt(self, claim: JobClaim) -> object:
-        return self._job.receipt if claim.lease_id else None
+        return self.job.receipt if claim.lease_id else None
 
     def _claim(self) -> JobClaim:
         message = self.deliver()
@@ -142,21 +148,21 @@ class JobLease(SubscriptionDefaults):
     # ---- writes ------------------------------------------------------------------------------------------------------
 
     def _running(self, heartbeat: JobHeartbeat) -> RecordWrite:
-        report, body = heartbeat_report(heartbeat, self._spec.config.invisible_time)
-        return RecordWrite(self._spec.destination, heartbeat.claim.job_id, report, body)
+        report, body = heartbeat_report(heartbeat, self.spec.config.invisible_time)
+        return RecordWrite(self.spec.destination, heartbeat.claim.job_id, report, body)
 
     def _ended(self, claim: JobClaim, outcome: JobOutcome) -> list[RecordWrite]:
         """Return the record that ends the attempt, or none for a message that is no job."""
         if claim.task in (None, JOIN):
             return []
 
-        claim = replace(claim, attempt=self._job.attempt, keep=claim.keep or NO_TIME)
-        return [RecordWrite(self._spec.destination, claim.job_id, *outcome_report(claim, outcome))]
+        claim = replace(claim, attempt=self.job.attempt, keep=claim.keep or NO_TIME)
+        return [RecordWrite(self.spec.destination, claim.job_id, *outcome_report(claim, outcome))]
 
     def _dead_letter(self, reason: str) -> MessageWrite:
-        job = self._job
-        queue = self._spec.destination
-        group = self._spec.group
+        job = self.job
+        queue = self.spec.destination
+        group = self.spec.group
 
         offset = (job.record.headers or {}).get("offset")
         gained = dead_letter.gained(reason, queue, group, job.partition, job.attempt, now_ms(), offset)
@@ -171,7 +177,7 @@ class JobLease(SubscriptionDefaults):
         if not self._is_renewing:
             self._is_renewing = True
             self._subscription.in_background(self._renew_until_answered())
-        return now_ms() + round(self._spec.config.invisible_time * 1000)
+        return now_ms() + round(self.spec.config.invisible_time * 1000)
 
     async def _renew_until_answered(self) -> None:
         try:
@@ -189,7 +195,7 @@ class JobLease(SubscriptionDefaults):
     def nack(self, _lease_id: int, _offsets: Sequence[int] | None, delay: float | None, _reason: str) -> None:
         """Have the message delivered again. Without a delay, the group's back-off decides when."""
         if delay is None:
-            delay = self._spec.config.backoff.delay(self._job.attempt, _random())
+            delay = self.spec.config.backoff.delay(self.job.attempt, _random())
         check_nack_delay(delay)
         self._settle_in_background(JobState.RETRYING, delay)
 

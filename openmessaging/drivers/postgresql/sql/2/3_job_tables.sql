@@ -121,9 +121,12 @@ CREATE FUNCTION parse_json(_text text) RETURNS jsonb LANGUAGE sql IMMUTABLE AS $
     END::jsonb
 $$;
 
--- Returns a body as text, which is escaped unless it is valid UTF-8 without NUL.
+-- Returns a body as text, with \x00 for NUL. One that is no UTF-8 is escaped.
 CREATE FUNCTION body_as_text(_body bytea) RETURNS text LANGUAGE plpgsql STABLE AS $$
 BEGIN
+    IF position(decode('00', 'hex') IN _body) > 0 THEN
+        _body = decode(replace(regexp_replace(encode(_body, 'hex'), '..', E'\\& ', 'g'), '00 ', '5c783030'), 'hex');
+    END IF;
     RETURN convert_from(_body, 'UTF8');
 EXCEPTION WHEN data_exception THEN
     RETURN encode(_body, 'escape');

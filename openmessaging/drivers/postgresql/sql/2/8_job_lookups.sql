@@ -58,6 +58,25 @@ BEGIN
     RETURN CASE WHEN NOT FOUND THEN 0 END;
 END $$;
 
+-- Returns the newest jobs in one stored state, with or without a task. Each query here can only follow its index.
+CREATE FUNCTION newest_jobs(
+    _queue text, _stored text, _shown text, _task text, _before_ms bigint, _before_id text, _limit int, _now bigint
+) RETURNS TABLE (since_ms bigint, id text) LANGUAGE plpgsql STABLE AS $$
+#variable_conflict use_column
+BEGIN
+    IF _task IS NULL THEN
+        RETURN QUERY SELECT since_ms, id FROM job_rows
+        WHERE queue = _queue AND state = _stored AND since_ms >= 0 AND (since_ms, id) < (_before_ms, _before_id)
+        AND is_kept(expires_ms, _now) AND (_shown = shown_state(state, leased_until_ms, is_cancelled, _now)) IS NOT false
+        ORDER BY since_ms DESC, id DESC LIMIT _limit;
+    ELSE
+        RETURN QUERY SELECT since_ms, id FROM job_rows
+        WHERE queue = _queue AND task = _task AND state = _stored AND (since_ms, id) < (_before_ms, _before_id)
+        AND is_kept(expires_ms, _now) AND (_shown = shown_state(state, leased_until_ms, is_cancelled, _now)) IS NOT false
+        ORDER BY since_ms DESC, id DESC LIMIT _limit;
+    END IF;
+END $$;
+
 -- See JobTable.page. It merges the newest jobs of each state that may be shown as the wanted one.
 CREATE FUNCTION list_jobs(_queue text, _state text, _task text, _before_ms bigint, _before_id text, _limit int)
 RETURNS SETOF jsonb LANGUAGE plpgsql STABLE AS $$
@@ -70,21 +89,9 @@ DECLARE
     END;
 BEGIN
     RETURN QUERY SELECT summarize_job(_queue, id, _now) FROM (
-        SELECT id FROM unnest(_states) stored_state, LATERAL (
-            SELECT since_ms, id FROM (
-                (
-                    SELECT * FROM job_rows WHERE _task IS NULL AND queue = _queue AND state = stored_state AND since_ms >= 0
-                    AND (since_ms, id) < (_before_ms, _before_id) ORDER BY since_ms DESC, id DESC
-                ) UNION ALL (
-                    SELECT * FROM job_rows WHERE task = _task AND queue = _queue AND state = stored_state
-                    AND (since_ms, id) < (_before_ms, _before_id) ORDER BY since_ms DESC, id DESC
-                )
-            ) newest
-            WHERE is_kept(expires_ms, _now)
-            AND (_state IS NULL OR _state = shown_state(state, leased_until_ms, is_cancelled, _now))
-            LIMIT _limit
-        ) of_state
-        ORDER BY since_ms DESC, id DESC LIMIT _limit
+        SELECT id FROM unnest(_states) stored,
+            newest_jobs(_queue, stored, _state, _task, _before_ms, _before_id, _limit, _now)
+        ORDER BY since_ms DESC, id COLLATE "C" DESC LIMIT _limit
     ) page;
 END $$;
 
@@ -103,7 +110,7 @@ BEGIN
         UNION ALL
         SELECT task, shown_state(state, leased_until_ms, is_cancelled, _now), -1
         FROM (SELECT * FROM job_rows WHERE expires_ms <= _now OFFSET 0) expired WHERE queue = _queue
-    ) parts WHERE state <> 'unknown' GROUP BY task, state HAVING sum(count) > 0 ORDER BY task, state;
+    ) parts WHERE state <> 'unknown' GROUP BY task, state HAVING sum(count) > 0;
 END $$;
 
 -- See JobTable.owners. It takes one step in the index for each queue that has rows.
@@ -117,7 +124,7 @@ BEGIN
     )
     SELECT name, (SELECT owner FROM job_queues q WHERE q.name = known.name AND is_imported) FROM (
         SELECT name FROM with_rows WHERE name IS NOT NULL UNION SELECT name FROM job_queues JOIN queues USING (name)
-    ) known ORDER BY name;
+    ) known;
 END $$;
 
 -- See JobTable.completed_group. A single row of nulls stands for None.

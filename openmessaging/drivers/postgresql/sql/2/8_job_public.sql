@@ -51,7 +51,7 @@ BEGIN
     PERFORM check_argument(length(task) BETWEEN 1 AND 255 AND task NOT LIKE 'oms.%', 'task', 'the name of a task');
     PERFORM check_argument(jsonb_typeof(args) = 'array', 'args', 'a JSON array, such as jsonb_build_array(NEW.id)');
     PERFORM check_argument(jsonb_typeof(kwargs) = 'object', 'kwargs', 'a JSON object');
-    PERFORM check_argument(_queue ~ '^[^[:space:]/]+://[^[:space:]]+$' AND length(queue) <= 255, 'queue', 'the name of a queue');
+    PERFORM check_argument(_queue ~ '^[^:/]+://[^[:cntrl:]/]+$' AND length(queue) <= 255, 'queue', 'the name of a queue');
     PERFORM check_argument(delay IS NULL OR delay <= '100 years', 'delay', 'at most 100 years');
     PERFORM check_argument(priority IS NULL OR priority BETWEEN 1 AND 10, 'priority', 'from 1 to 10');
     PERFORM check_argument(
@@ -67,7 +67,7 @@ BEGIN
         'task.name', task, 'task.id', job_id, 'oms-messageId', _message_id, 'oms-bornTimestamp', _now::text,
         'oms-priority', priority::text, 'oms-delayTime', _delay_ms::text
     ));
-    _batch = jsonb_build_object('queue', _queue, 'priority', coalesce(priority, 5), 'messages', jsonb_build_array(
+    _batch = jsonb_build_object('queue', _queue, 'create', 1, 'priority', coalesce(priority, 5), 'messages', jsonb_build_array(
         jsonb_build_array(
             NULL, _fields::text, encode(_call, 'base64'), _now + _delay_ms, CASE WHEN _delay_ms > 0 THEN _message_id END
         )

@@ -1,0 +1,148 @@
+"""Four workers with default settings go through twenty kills and a minute without their server."""
+
+import os
+import random
+import runpy
+import signal
+import subprocess
+import sys
+import time
+from collections import defaultdict
+from itertools import pairwise
+from typing import NamedTuple
+
+import pytest
+
+from openmessaging.testing.servers import SYSTEMS
+from openmessaging.testing.servers.oms import child_environment
+from tests.waiting import PATIENCE, until
+
+KILLS = 20
+OUTAGE = 60.0
+CLAIM_TO_START = 0.25
+"""Seconds before a kill in which a job may have been claimed without starting. No store can tell that from a start."""
+
+JOBS = """
+import os, time
+import openmessaging as oms
+from openmessaging.jobs import current_job
+
+app = oms.App({url!r})
+
+@app.task(name="work", unique=True)
+def work(number: int, seconds: float) -> int:
+    with open("runs", "a") as file:
+        file.write(f"{{number}} {{current_job().attempt}} {{os.environ['WORKER']}} {{time.time()}}\\n")
+    time.sleep(seconds)
+    return number
+"""
+
+
+class Run(NamedTuple):
+    attempt: int
+    worker: int
+    started: float
+
+
+class Fleet:
+    """Workers by number, each with its children in a process group."""
+
+    def __init__(self, directory):
+        self.directory = directory
+        self.alive = {}
+        self.killed_at = {}
+
+    def add(self):
+        number = len(self.alive) + len(self.killed_at)
+        command = [sys.executable, "-m", "openmessaging.cli", "run", "jobs:app", "--concurrency", "4"]
+        environment = {**child_environment(), "WORKER": str(number)}
+        self.alive[number] = subprocess.Popen(command, cwd=self.directory, env=environment, start_new_session=True)
+
+    def kill(self, number):
+        with self.alive.pop(number) as process:
+            assert process.poll() is None, "a worker has ended by itself"
+            self.killed_at[number] = time.time()
+            os.killpg(process.pid, signal.SIGKILL)
+
+    def runs(self):
+        found = defaultdict(list)
+        for line in (self.directory / "runs").read_text().splitlines():
+            number, attempt, worker, started = line.split()
+            found[int(number)].append(Run(int(attempt), int(worker), float(started)))
+        return found
+
+
+@pytest.fixture(params=[pytest.param(name, marks=pytest.mark.system(name)) for name in ("postgresql", "redis")])
+def server(request):
+    with SYSTEMS[request.param]() as server:
+        yield server
+
+
+@pytest.fixture
+def fleet(server, tmp_path):
+    (tmp_path / "jobs.py").write_text(JOBS.format(url=server.url))
+    (tmp_path / "runs").touch()
+
+    fleet = Fleet(tmp_path)
+    for _ in range(4):
+        fleet.add()
+    yield fleet
+
+    for number in list(fleet.alive):
+        fleet.kill(number)
+
+
+@pytest.mark.soak
+@pytest.mark.timeout(600)
+def test_no_job_is_lost_doubled_or_charged_for_nothing(server, fleet, tmp_path):
+    chance = random.Random(0)
+    module = runpy.run_path(str(tmp_path / "jobs.py"))
+    handles = []
+
+    def enqueue(seconds):
+        handles.append(module["work"].enqueue(len(handles), seconds))
+
+    def work_with_kills():
+        for _ in range(KILLS // 2):
+            enqueue(8.0)
+            for _ in range(40):
+                enqueue(chance.choice([0.0, 0.02, 0.3]))
+                time.sleep(chance.uniform(0, 0.1))  # This is the pace of the traffic.
+            fleet.kill(chance.choice(list(fleet.alive)))
+            fleet.add()
+
+    work_with_kills()
+
+    first_in_outage = len(handles)
+    for seconds in [OUTAGE + 25] * 5 + [OUTAGE / 3] * 3:  # Some outlast the outage, and some end in it.
+        enqueue(seconds)
+    until(lambda: fleet.runs().keys() >= set(range(first_in_outage, len(handles))))
+    server.kill()
+    time.sleep(OUTAGE)
+    server.start()
+    for handle in handles[first_in_outage:]:
+        assert handle.job(2 * PATIENCE).attempt == 1
+
+    work_with_kills()
+
+    jobs = [handle.job(2 * PATIENCE) for handle in handles]
+    module["app"].close_sync()
+    assert [job.result for job in jobs] == list(range(len(jobs)))
+
+    runs = fleet.runs()
+    never_started = []
+    for number, job in enumerate(jobs):
+        for earlier, later in pairwise(runs[number]):
+            assert earlier.worker in fleet.killed_at, f"the job {number} of a live worker ran again"
+            assert later.started > fleet.killed_at[earlier.worker]
+
+        started = {run.attempt for run in runs[number]}
+        assert [each.number for each in job.attempts] == list(range(1, job.attempt + 1))
+        never_started += [each.started_at.timestamp() for each in job.attempts if each.number not in started]
+
+    for claimed in never_started:
+        assert any(abs(killed - claimed) < CLAIM_TO_START for killed in fleet.killed_at.values())
+
+    repeated = sum(len(each) > 1 for each in runs.values())
+    print(f"{len(jobs)} jobs, {repeated} repeated after a kill, {len(never_started)} killed between claim and start")
+    assert repeated > 0
