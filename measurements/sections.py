@@ -57,6 +57,7 @@ PROGRAMS = (
     Section("kafka_perf_test", "Kafka's protocol beside Kafka"),
     Section("tasks", "Tasks beside other task queues"),
     Section("jobs", "Asking about one job in a million"),
+    Section("job_tables", "Asking PostgreSQL and Redis about jobs"),
     Section("postgresql", "Tasks on PostgreSQL"),
     Section("rate_limit", "A shared rate limit"),
     Section("cluster", "Fail-over and changes of a cluster"),

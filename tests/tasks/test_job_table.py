@@ -3,6 +3,7 @@
 import asyncio
 import random
 from collections import Counter
+from functools import partial
 
 import pytest
 from pydantic import SecretStr
@@ -283,15 +284,15 @@ async def test_a_paused_group_runs_nothing_until_it_is_resumed(url, queue):
 async def test_middleware_may_settle_a_job_itself(url, queue, how, state):
     shop = shop_on(url, queue)
 
-    @shop.app.middleware
-    async def settle(message, call_next):
+    async def settle(handle, message, context):
         if how == "commit":
             async with shop.app.access_point.create_producer() as producer, producer.transaction() as transaction:
                 await transaction.ack(message)
         elif message.get_header("deliveryCount") == 1:
             await getattr(message, how)()
-        return await call_next(message)
+        return await handle(message, context)
 
+    shop.app.middleware(lambda handle: partial(settle, handle))
     async with shop.app:
         job = await (await shop.flaky.aenqueue(1)).ajob(PATIENCE)
     assert (job.state, job.attempt) == (state, 2 if how == "nack" else 1)

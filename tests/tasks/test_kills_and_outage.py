@@ -126,7 +126,7 @@ def test_no_job_is_lost_doubled_or_charged_for_nothing(server, fleet, tmp_path):
     work_with_kills()
 
     jobs = [handle.job(2 * PATIENCE) for handle in handles]
-    module["app"].close_sync()
+    module["app"]._connection().close()
     assert [job.result for job in jobs] == list(range(len(jobs)))
 
     runs = fleet.runs()
