@@ -20,7 +20,7 @@ from openmessaging.app.declare.selection import Names, Selection, select
 from openmessaging.app.module import Module
 from openmessaging.app.run.health import Health
 from openmessaging.app.run.limits import Limits
-from openmessaging.app.run.providing import create_queues, provide
+from openmessaging.app.run.providing import allow_ordered_runs, create_queues, provide
 from openmessaging.app.sender import Connection, StandaloneConnection
 from openmessaging.model.access_point import PathLike, resolve
 from openmessaging.model.arguments.conversion import convert
@@ -206,7 +206,8 @@ class App(Declared, Declarations):
 
         Raises OMSRuntimeException 1418 for an unknown name, with the known ones.
         """
-        await self._launch(self._connect(), self._watch, self.schemas, select(self, only, exclude))
+        access_point = allow_ordered_runs(self, self._connect())
+        await self._launch(access_point, self._watch, self.schemas, select(self, only, exclude))
 
     async def check(self) -> list[Problem]:
         """List all that the app lacks on its system: features, rights and guarantees. Nothing is started or changed.
@@ -220,7 +221,8 @@ class App(Declared, Declarations):
         point = resolve(url)
         if point.driver == "embedded" and _can_be_created(point.path or ""):  # which opening it would do
             url = f"oms:memory:check-{os.urandom(8).hex()}"
-        async with connect(url, self.attributes, namespace=self.namespace, emulate=self.emulate) as access_point:
+        access_point = connect(url, self.attributes, namespace=self.namespace, emulate=self.emulate)
+        async with allow_ordered_runs(self, access_point):
             missing = await checking.missing_features(self, chosen, access_point, is_asked=True)
             asked = await checking.asked_of_system(self, chosen, access_point)
             return missing + list(dict.fromkeys(asked + await checking.of_patterns(chosen, access_point)))

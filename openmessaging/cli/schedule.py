@@ -16,6 +16,7 @@ def command() -> None:
     """Send messages regularly, at intervals or by cron.
 
     Messages are sent while a program has the store open. Those missed in between are sent when it is opened again.
+    On PostgreSQL and Redis, that program is a worker whose app declares a schedule or has emulate=schedule.
     """
 
 
@@ -55,6 +56,10 @@ def create(name: str, queue: str, body: str, key: str | None, url: str | None, a
         info = access_point.resource_manager().create_schedule(
             name, queue, body.encode(errors="surrogateescape"), message_key=key, **options
         )
+        if access_point.get_driver().clients_send_schedules:
+            click.echo(
+                "It is sent while a worker runs whose app declares a schedule or has emulate=schedule.", err=True
+            )
     print_result(info, f"{info.name} sends to {info.queue} {_rule(info)}, next at {as_time(info.next_ms)}", as_json)
 
 
@@ -69,6 +74,9 @@ def list_schedules(url: str | None, as_json: bool) -> None:
     else:
         rows = [(info.name, info.queue, _rule(info), _state(info), info.sent) for info in found]
         print_table(("schedule", "queue", "when", "next", "sent"), rows)
+        for info in found:
+            if info.problem:
+                click.echo(f"{info.name}: {info.problem}", err=True)
 
 
 @command.command("show")

@@ -40,6 +40,8 @@ class BlockingDriverDefaults(Protocol):
     shares_commits: bool = False
     fences: bool = False
     compacts: bool = False
+    job_table: object = None
+    clients_send_schedules: bool = False
 
     def recent_partition_count(self, destination: str) -> int | None: ...
     def check_uses(self, uses: Sequence[Use]) -> list[Problem]: ...

@@ -28,11 +28,22 @@ class Requirements(msgspec.Struct, frozen=True):
     emulate: frozenset[Capability] = frozenset()
     named: frozenset[Capability] = frozenset()
     """Those of `emulate` that were named, and not only meant by `all`: opening fails if one is unsafe."""
+    for_cron: frozenset[Capability] = frozenset()
+    """Those that an app's cron functions need. They are emulated unasked where clients send schedules unasked."""
 
     def also_emulating(self, names: Iterable[str]) -> Requirements:
         """Return these requirements with more emulations allowed. Raises as `requirements_of`."""
         more = requirements_of((), names)
-        return Requirements(self.requires, self.emulate | more.emulate, self.named | more.named)
+        return msgspec.structs.replace(self, emulate=self.emulate | more.emulate, named=self.named | more.named)
+
+    def to_emulate(self, driver: Driver) -> frozenset[Capability]:
+        """Return the capabilities for which a driver needs layers of emulation."""
+        if not driver.clients_send_schedules:
+            return self.emulate - driver.capabilities
+
+        # The emulation of schedules still adds that consumers send them.
+        native = driver.capabilities - {Capability.SCHEDULE}
+        return (self.emulate | self.for_cron) - native
 
     def check(self, driver: Any) -> None:
         """Raises OMSUnsupportException listing the missing capabilities and the alternatives."""
@@ -72,10 +83,10 @@ class CheckedFactory:
         """Open the driver. Raises its errors, and OMSUnsupportException."""
         driver = complete_driver(await self._inner.open(access_point, attributes))
         try:
-            if not self._requirements.emulate <= driver.capabilities:
+            if allowed := self._requirements.to_emulate(driver):
                 from openmessaging.drivers.emulation.stack import stacked  # most programs need none
 
-                driver = stacked(driver, self._requirements.emulate, self._requirements.named)
+                driver = stacked(driver, allowed, self._requirements.named)
             self._requirements.check(driver)
         except BaseException:
             await driver.close()

@@ -16,7 +16,7 @@ from openmessaging.app.run.results import has_messages
 from openmessaging.app.run.state import lack_of_support
 from openmessaging.drivers.checking import not_checked
 from openmessaging.model.arguments.keywords import settings_for
-from openmessaging.model.destination import is_pattern, split_name
+from openmessaging.model.destination import full_name, is_pattern, split_name
 from openmessaging.model.driver.checking import NotChecked, Problem, Unanswered, Use
 from openmessaging.model.errors import (
     Code,
@@ -159,12 +159,24 @@ async def asked_of_system(app: Declared, chosen: Selection, access_point: Access
     uses += [Use(full(each.queue), group=each.group) for each in chosen.services]
     own, found = await _own_queues(chosen, access_point)
     uses += own
+    uses += await _uses_of_scheduler(app, access_point)
     targets = [each.queue for each in app.publishers] + [queue for queue, _, _ in app.schedules.values()]
     targets += [queue for route in app.routes for queue in route.targets]
     targets += [queue for each in chosen.windows for queue in (each.sends_to, each.late_queue, each.invalid_queue)]
     uses += [use for queue in dict.fromkeys(map(full, targets)) if (use := Use(queue, sends=True)) not in uses]
     found += await _ask(uses, access_point) + await _of_mailboxes(chosen, access_point)
     return list(dict.fromkeys(found))
+
+
+async def _uses_of_scheduler(app: Declared, access_point: AccessPoint) -> list[Use]:
+    """List the queue in which the driver keeps the app's schedules, if it does."""
+    driver = await access_point.get_driver()
+    if not app.schedules or not driver.clients_send_schedules:
+        return []
+
+    from openmessaging.drivers.emulation.state import STATE_QUEUE  # Only apps with schedules need it.
+
+    return [Use(full_name(STATE_QUEUE), sends=True, settings={"retention": "keep"})]
 
 
 async def of_patterns(chosen: Selection, access_point: AccessPoint) -> list[Problem]:

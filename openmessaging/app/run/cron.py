@@ -49,7 +49,13 @@ def skipping(serve: Serve, name: str, driver: Driver, producer: Producer) -> Ser
     async def serve_last(message: ReceivedMessage, context: ListenerContext) -> None:
         if ENDED in message.properties:
             return
-        partition, following = message.partition or 0, message.leased_offset + 1
+
+        if message.offset is None:  # Without offsets, runs still do not overlap, but none is known to be overtaken.
+            await serve(message, context)
+            return
+
+        partition = message.partition or 0
+        following = message.offset + 1
         if ends.get(partition, 0) <= following:
             ends[partition] = (await driver.describe_queue(message.destination)).offsets[partition][1]
             if ends[partition] > following:

@@ -10,9 +10,16 @@ import logging
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
+from msgspec.structs import replace
+
 from openmessaging.app.run import cron
 from openmessaging.model.destination import DEFAULT_NAMESPACE
-from openmessaging.model.errors import OMSDestinationException, OMSSecurityException, unless_exists
+from openmessaging.model.errors import (
+    OMSDestinationException,
+    OMSSecurityException,
+    OMSUnsupportException,
+    unless_exists,
+)
 from openmessaging.model.spi import Capability
 
 if TYPE_CHECKING:
@@ -22,6 +29,14 @@ if TYPE_CHECKING:
 logger = logging.getLogger("openmessaging.app")
 OWNERS = "app.schedule-owners"
 """A compacted queue that maps each schedule's name to the title of the app that declared it."""
+
+
+def allow_ordered_runs(app: Declared, access_point: AccessPoint) -> AccessPoint:
+    """Let an access point that is not open yet emulate the order that `skip_if_running` needs, and return it."""
+    if any(listener.skips for listener in app.listeners):
+        needed = frozenset({Capability.KEY_ORDER})
+        access_point._requirements = replace(access_point._requirements, for_cron=needed)
+    return access_point
 
 
 async def provide(app: Declared, access_point: AccessPoint) -> None:
@@ -59,10 +74,13 @@ async def _provide_schedules(app: Declared, access_point: AccessPoint) -> None:
         apart = name == queue and name.startswith(cron.PREFIX) and access_point.namespace != DEFAULT_NAMESPACE
         declared.append(f"{access_point.namespace}.{name}" if apart else name)
         await manager.create_schedule(declared[-1], queue, body, replace=True, **settings)
-    if {Capability.SCHEDULE, Capability.TABLE} <= access_point.capabilities:
+
+    driver = await access_point.get_driver()
+    always_compares = {Capability.SCHEDULE, Capability.TABLE} <= driver.capabilities
+    if always_compares or (declared and driver.clients_send_schedules):
         try:
             await _compare(app.title, declared, access_point)
-        except OMSSecurityException as refusal:
+        except (OMSSecurityException, OMSUnsupportException) as refusal:
             if declared:
                 logger.warning("a schedule that is renamed or removed will not be noticed: %s", refusal)
 

@@ -20,10 +20,12 @@ from openmessaging.broker.timers.timetable import Schedule
 from openmessaging.drivers.emulation.commits import Commits
 from openmessaging.drivers.emulation.layer import Layer, native_of
 from openmessaging.drivers.emulation.lookup import partitions_of
+from openmessaging.drivers.emulation.occurrences import OccurrenceSender
 from openmessaging.drivers.emulation.replica import View, encoded
 from openmessaging.drivers.emulation.state import logger, shared_state, state_obstacle
 from openmessaging.model.driver.schedule import ScheduleInfo, ScheduleSpec
 from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.model.jobs.call import TASK
 from openmessaging.model.spi import (
     Capability,
     Driver,
@@ -37,6 +39,9 @@ _PREFIX = "schedule/"
 _AT_ONCE = 100
 """Maximum late messages that one commit sends."""
 _LOOK_EVERY, _LOOK_FOR_QUEUE_EVERY = 1.0, 5.0
+_OVERDUE_MS = 30_000
+"""The lateness from which a schedule is reported as having no sender."""
+_NO_SENDER = "it is overdue, and no client sends it. Run an app that declares a schedule, or one with emulate=schedule"
 
 
 class Kept(msgspec.Struct, frozen=True, array_like=True):
@@ -53,16 +58,27 @@ _kept = msgspec.msgpack.Decoder(Kept).decode
 
 
 class ScheduleLayer(Layer):
-    """The emulation of schedules. A client starts sending due messages with its first subscription or change of a
-    schedule."""
+    """The scheduler of a client. It starts sending due messages with the first change of a schedule.
+
+    If `adds` has SCHEDULE, as after `emulate=`, it also starts with the first subscription.
+    """
 
     provides = frozenset((Capability.SCHEDULE,))
 
     def __init__(self, inner: Driver, adds: frozenset[Capability]) -> None:
         super().__init__(inner, adds)
+        self._is_built_in = inner.clients_send_schedules
+        if self._is_built_in:
+            self.emulated = inner.emulated
+
+        sender = inner
+        if self._is_built_in and Capability.UNIQUE in self.native.capabilities:
+            sender = OccurrenceSender(inner, frozenset()).as_driver()
+
         self._state = shared_state(self.native)
-        self._commits = Commits(self._state, "occurrence", inner)
+        self._commits = Commits(self._state, "occurrence", sender)
         self._timer: asyncio.Task[None] | None = None
+        self._follower: asyncio.Task[None] | None = None
         self._wake = asyncio.Event()
         self._firing: dict[str, asyncio.Task[None]] = {}
         self._retry_ms: dict[str, int] = {}
@@ -76,16 +92,18 @@ class ScheduleLayer(Layer):
     async def subscribe(self, spec: SubscriptionSpec) -> Subscription:
         """Join a consumer group."""
         subscription = await self.inner.subscribe(spec)
-        self._start()
+        if self.adds:
+            self._start()
         return subscription
 
     async def create_schedule(self, spec: ScheduleSpec, replace: bool) -> ScheduleInfo:
         """Create a schedule, or with `replace` change the one of its name. Raises 1404, 1405, 1413, 1418."""
         rules.check_spec(spec)
-        if "priority" in (spec.record.headers or {}) and Capability.PRIORITY not in self.capabilities:
+        needs_priority = "priority" in (spec.record.headers or {}) and not self._job_store_has_priority(spec)
+        if needs_priority and Capability.PRIORITY not in self.capabilities:
             raise missing_capability(Capability.PRIORITY, "priority")
         await partitions_of(self.inner, spec.queue)
-        drawn = random.random()  # noqa: S311 - part of message ids
+        drawn = random.SystemRandom().random()  # It identifies the messages, so a seed must not repeat it.
 
         def decide(view: View) -> Kept:
             found = self._find(view, spec.name)
@@ -99,7 +117,8 @@ class ScheduleLayer(Layer):
 
     async def list_schedules(self) -> list[ScheduleInfo]:
         """Describe all schedules, sorted by name."""
-        return [_info(_kept(data)) for _, data in sorted((await self._state.scan(_PREFIX, fresh=True)).items())]
+        stored = await self._state.scan(_PREFIX, fresh=True)
+        return [self._describe(_kept(data)) for _, data in sorted(stored.items())]
 
     async def read_schedule(self, name: str) -> ScheduleSpec:
         """Return a schedule's definition, with its message. Raises 1404."""
@@ -129,14 +148,31 @@ class ScheduleLayer(Layer):
 
     async def close(self) -> None:
         """Stop sending, and close the driver below."""
-        tasks = [*self._firing.values(), *([self._timer] if self._timer else [])]
-        for task in tasks:
-            task.cancel()
         try:
-            await asyncio.gather(*tasks, return_exceptions=True)
-            await self._commits.close()
+            await self.stop()
         finally:
             await self.inner.close()
+
+    async def stop(self) -> None:
+        """Stop sending, after the occurrences that are committed."""
+        tasks = [task for task in (*self._firing.values(), self._timer, self._follower) if task is not None]
+        for task in tasks:
+            task.cancel()
+
+        await asyncio.gather(*tasks, return_exceptions=True)
+        await self._commits.close()
+
+    def _job_store_has_priority(self, spec: ScheduleSpec) -> bool:
+        """Return whether a schedule sends jobs whose `priority` header only the system's job store applies."""
+        is_task = TASK in (spec.record.properties or {})
+        return is_task and self._is_built_in and Capability.PRIORITY not in self.native.capabilities
+
+    def _describe(self, kept: Kept) -> ScheduleInfo:
+        schedule = kept.schedule
+        is_overdue = not schedule.paused and 0 < schedule.next_ms < self._state.now_ms() - _OVERDUE_MS
+        if is_overdue and kept.problem is None and self._timer is None:
+            return schedule.info(_NO_SENDER)
+        return _info(kept)
 
     def _find(self, view: View, name: str) -> Kept | None:
         data = view.get(_PREFIX + name)
@@ -172,6 +208,11 @@ class ScheduleLayer(Layer):
                 logger.debug("the schedules cannot be read now: %s", failure)
             else:
                 known = {data: known.get(data) or _kept(data).schedule for data in found}
+
+            uses_schedules = bool(known) or not self.adds
+            if uses_schedules and self._follower is None:
+                self._follower = asyncio.get_running_loop().create_task(self._state.follow())
+
             pause = _LOOK_EVERY if self._state.exists else _LOOK_FOR_QUEUE_EVERY
             for schedule in known.values():
                 name = schedule.spec.name
@@ -190,7 +231,7 @@ class ScheduleLayer(Layer):
         try:
             await self._commits.run(partial(self._occur, spec, await partitions_of(self.inner, spec.queue)))
             self._retry_ms.pop(spec.name, None)
-        except OMSRuntimeException as failure:
+        except Exception as failure:
             logger.warning("the schedule %s cannot send, and is tried again: %s", spec.name, failure)
             self._retry_ms[spec.name] = self._state.now_ms() + rules.RETRY_MS
             with suppress(OMSRuntimeException):
@@ -208,7 +249,11 @@ class ScheduleLayer(Layer):
         self._commits.require_sent(view, found.commit_id)
         batch, advanced = rules.occurrences(found.schedule, view.now_ms, _AT_ONCE)
         _put(view, Kept(advanced, commit_id))
-        return [rules.addressed(found.schedule.spec, batch, partitions)]
+
+        outgoing = rules.addressed(found.schedule.spec, batch, partitions)
+        if self._job_store_has_priority(found.schedule.spec):
+            outgoing.priority = None  # The header stays, and emulated priorities leave the job in its queue.
+        return [outgoing]
 
     def _report(self, name: str, problem: str, view: View) -> None:
         if (found := self._find(view, name)) is not None:

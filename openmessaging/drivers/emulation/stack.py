@@ -34,6 +34,11 @@ def stacked(driver: Driver, allowed: frozenset[Capability], named: frozenset[Cap
     """
     refused: dict[Capability, str] = {}
     for layer in LAYERS:
+        if layer is ScheduleLayer and driver.clients_send_schedules:
+            # The driver's own scheduler would bypass the layers below.
+            driver = layer(driver, layer.provides & allowed).as_driver()
+            continue
+
         wanted = (layer.provides & allowed) - driver.capabilities
         obstacles = {each: reason for each in wanted if (reason := layer.obstacle(driver, each)) is not None}
         refused |= obstacles

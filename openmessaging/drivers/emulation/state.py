@@ -8,6 +8,7 @@ A driver takes part if it has BROWSE and ADMIN. These members of a driver are op
 - `keeps_logs`: whether a queue can retain messages without a time limit, until newer ones push them out.
 - `logs`: the object that has `Logs`' methods, if that is not the driver itself.
 - `trim_before(queue, offset)`: deletes older messages. Without it, the queue gets `retention_bytes`.
+- `tail(queue, offset, max_messages, wait)`: reads, and waits cheaply at the end. Without it, the log is polled.
 """
 
 from __future__ import annotations
@@ -16,12 +17,12 @@ import asyncio
 import logging
 import secrets
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import suppress
 from itertools import count
 from typing import Any, Protocol, TypeVar
 
 from openmessaging.drivers.emulation.layer import outline
 from openmessaging.drivers.emulation.replica import SNAPSHOT_AFTER_BYTES, GapError, Replica, View, decoded, encoded
+from openmessaging.drivers.partial import unexpected
 from openmessaging.model.batch import HOLE, PRODUCER_BITS, encode, encode_shared
 from openmessaging.model.driver.checking import NotChecked, Problem, Use
 from openmessaging.model.driver.replay import Delivery, contents
@@ -48,6 +49,9 @@ _MAX_RECORD_BYTES = 512 << 10
 _READ_AT_ONCE = 500
 _TIMEOUT = 30.0
 """Seconds within which a record that was stored must be readable."""
+_TAIL_WAIT = 15.0
+"""The length of one read of `SharedState.follow`, in seconds."""
+_TAIL_RETRY = 1.0
 _NOTHING_SHARED = encode_shared({})
 
 
@@ -110,6 +114,8 @@ class SharedState:
         """None while the queue is missing or unread."""
         self._read_at = -MAX_AGE
         """The event loop's time when the replica was last up to date."""
+        self._followed: Replica | None = None
+        """The replica for whose next record `follow` is waiting."""
         self._lock = asyncio.Lock()
         """Held while the log is read or written."""
         self._unsent: list[tuple[bytes, bytes]] = []
@@ -168,6 +174,32 @@ class SharedState:
                 if await self._propose(view):
                     return result
 
+    async def follow(self) -> None:
+        """Apply records as they arrive, until cancelled. Reads that accept `MAX_AGE` then cost no request.
+
+        It returns if the driver or the account cannot wait for records.
+        """
+        tail = getattr(self._logs, "tail", None)
+        if tail is None:
+            return
+
+        while True:
+            try:
+                while (replica := self._replica) is not None:
+                    self._followed = replica
+                    deliveries = await tail(self.queue, replica.offset, _READ_AT_ONCE, _TAIL_WAIT)
+                    async with self._lock:
+                        if replica is self._replica and not self._apply(replica, _records_of(deliveries)):
+                            await self._load()
+            except Exception as failure:  # Readers ask the system again, and report it.
+                logger.debug("%s cannot be followed now: %s", self.queue, failure)
+                if isinstance(failure, OMSRuntimeException) and failure.code == Code.FORBIDDEN:
+                    return
+            finally:
+                self._followed = None
+
+            await asyncio.sleep(_TAIL_RETRY)
+
     async def problems(self, driver: Driver) -> list[Problem]:
         """Report the missing permissions and other problems of this account with the state's queue."""
         if driver is not self._logs:
@@ -193,6 +225,10 @@ class SharedState:
     # Reading
 
     async def _current(self, max_age: float) -> Replica | None:
+        is_followed = self._replica is not None and self._replica is self._followed
+        if is_followed and max_age >= MAX_AGE:
+            return self._replica
+
         clock = asyncio.get_running_loop().time
         wanted = clock() - max_age
         if self._read_at <= wanted:
@@ -214,6 +250,8 @@ class SharedState:
             if failure.code != Code.DESTINATION_NOT_FOUND:
                 raise
             self._replica = None
+        except Exception as failure:  # Such as that of a user's ACCOUNT_KEY function. Background tasks must go on.
+            raise unexpected(failure) from failure
 
     async def _load(self) -> None:
         """Replay the log from its newest snapshot, to which its last record points."""
@@ -254,16 +292,22 @@ class SharedState:
         """Apply the next records, and return whether there were any."""
         if (replica := self._replica) is not None:
             records = await self._records(replica.offset, wait)
-            with suppress(GapError):
-                for offset, data in records:
-                    self._decided(replica.read(offset, data))
+            if self._apply(replica, records):
                 return bool(records)
         await self._load()
         return False
 
+    def _apply(self, replica: Replica, records: list[tuple[int, bytes]]) -> bool:
+        """Apply records to a replica. Returns False if it must be loaded again."""
+        try:
+            for offset, data in records:
+                self._decided(replica.read(offset, data))
+        except GapError:
+            return False
+        return True
+
     async def _records(self, offset: int, wait: float) -> list[tuple[int, bytes]]:
-        deliveries = await self._logs.read(self.queue, 0, offset, _READ_AT_ONCE, wait)
-        return [each for delivery in deliveries for each in _bodies(delivery)]
+        return _records_of(await self._logs.read(self.queue, 0, offset, _READ_AT_ONCE, wait))
 
     def _decided(self, outcomes: list[tuple[bytes, bool]]) -> None:
         for change_id, applied in outcomes:
@@ -329,6 +373,7 @@ class SharedState:
             placement = await self._append(list(changes.values()))
         except OMSRuntimeException as failure:
             self._read_at = -MAX_AGE  # the queue may be gone
+            self._followed = None
             if len(changes) > 1 and not failure.indefinite:  # some may have been stored
                 raise self._unknown(failure.reason, failure.next_step) from failure
             raise
@@ -374,6 +419,10 @@ class SharedState:
             outcome = self._outcomes.pop(change_id, None)
             if outcome is not None and not outcome.done():
                 outcome.set_exception(failure)
+
+
+def _records_of(deliveries: Sequence[Delivery]) -> list[tuple[int, bytes]]:
+    return [each for delivery in deliveries for each in _bodies(delivery)]
 
 
 def _bodies(delivery: Delivery) -> Iterator[tuple[int, bytes]]:

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from openmessaging.drivers.checking import run_checks
 from openmessaging.drivers.consuming import ForeignSubscription
-from openmessaging.drivers.partial import Outcome, PartialDriver, check_spec
+from openmessaging.drivers.partial import Outcome, check_spec
 from openmessaging.drivers.polling import Poller
 from openmessaging.drivers.postgresql import checks
 from openmessaging.drivers.postgresql.admin import Admin, check_partitions
@@ -28,6 +28,7 @@ from openmessaging.drivers.postgresql.sender import Sender
 from openmessaging.drivers.postgresql.source import Source
 from openmessaging.drivers.postgresql.subscription import PostgresSubscription
 from openmessaging.drivers.queues import position_of
+from openmessaging.drivers.scheduling import SchedulingDriver
 from openmessaging.model.batch import PRODUCER_BITS
 from openmessaging.model.driver.checking import Problem, Use
 from openmessaging.model.driver.transaction import Settlement
@@ -44,7 +45,7 @@ _POLL = """
 """
 
 
-class PostgresDriver(Admin, PartialDriver):
+class PostgresDriver(Admin, SchedulingDriver):
     """A driver for one schema of a database. `default_partitions`: those of a queue that its first use creates."""
 
     capabilities = frozenset(
@@ -67,6 +68,7 @@ class PostgresDriver(Admin, PartialDriver):
             Capability.PRIORITY,
             Capability.RATE_LIMIT,
             Capability.RECALL,
+            Capability.SCHEDULE,
             Capability.SEEK,
             Capability.SHARE,
             Capability.TRANSACTIONS,

@@ -45,6 +45,7 @@ _PLAIN = frozenset(
         Capability.BROWSE,
         Capability.BROADCAST,
         Capability.ADMIN,
+        Capability.SCHEDULE,
     }
 )
 _SCRIPTED = _PLAIN | {Capability.PAUSE, Capability.RATE_LIMIT, Capability.UNIQUE}
@@ -215,6 +216,7 @@ class RedisDriver(Admin):
         await self._stop_trimming()
         for watcher in list(self._watchers.values()):
             await watcher.close()
+        await self._tail_connection.close()
         await self.connection.close()
         await self._topology.close()
 

@@ -7,7 +7,6 @@ known. So its consumers stop polling, and wait for an XREAD of all their streams
 from __future__ import annotations
 
 import asyncio
-import math
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import Any
@@ -18,10 +17,12 @@ from openmessaging.drivers.redis.connection import Connection
 from openmessaging.drivers.redis.node import Command, ConnectionLost, as_dict
 from openmessaging.model.errors import OMSRuntimeException
 
-_BLOCK_MS = 1_000
-"""The length of one read. A consumer that falls idle polls on until the next begins."""
-_READS_PER_SURVEY = 15
-"""Each group is looked at within so many reads, since no entry tells that another client has moved or deleted it."""
+_SHORT_BLOCK = 1.0
+"""Seconds that a read lasts while some consumer is busy. If that falls idle, it polls on until the next read."""
+_LONG_BLOCK = 5.0
+"""Seconds that a read lasts while all consumers are idle. A server that hangs is noticed only after that."""
+_SURVEY_INTERVAL = 15.0
+"""Seconds between looks at a group, since no entry tells that another client has moved or deleted it."""
 Progress = tuple[bytes, int]
 """The id of a group's last delivered entry, and the number of its pending ones."""
 
@@ -34,6 +35,8 @@ class Idle:
         self.progress = progress
         self.delivered = {stream: entry for stream, (entry, _) in progress.items()}
         self.until = until
+        self.began = asyncio.get_running_loop().time()
+        self.surveyed_at = self.began
         self.is_watched = False
         self.ended = asyncio.Event()
 
@@ -46,20 +49,29 @@ class IdleWatcher:
         self._waits: list[Idle] = []
         self._task: asyncio.Task[None] | None = None
         self._is_refused = False
-        self.answered = asyncio.Event()
+        self._loop = asyncio.get_running_loop()
+        self._answer_due_at = 0.0
+        self._answered = asyncio.Event()
         """Is set when the current read has returned or failed."""
+        self.consumers: set[object] = set()
+        """The consumers that have begun to receive, whether they are idle or not."""
 
     def add(self, idle: Idle) -> None:
         """Watch a wait from the next read on, unless the account may not run XREAD."""
         if not self._is_refused:
             self._waits.append(idle)
-            self._task = self._task or asyncio.get_running_loop().create_task(self._watch())
+            self._task = self._task or self._loop.create_task(self._watch())
 
     def wake(self, stream: str | None = None) -> None:
         """End all waits, or those for one stream."""
         for each in self._waits:
             if stream is None or stream in each.delivered:
                 each.ended.set()
+
+    async def wait_if_overdue(self) -> None:
+        """Wait for the current read if the server should have answered it by now."""
+        if self._loop.time() >= self._answer_due_at:
+            await self._answered.wait()
 
     async def close(self) -> None:
         """End all waits, and disconnect."""
@@ -89,16 +101,24 @@ class IdleWatcher:
         return self._waits
 
     async def _read(self) -> None:
-        waits, count = self._waits, max(2, math.ceil(len(self._waits) / _READS_PER_SURVEY))
-        self._waits = waits[count:] + waits[:count]
+        waits = list(self._waits)
+        are_all_idle = len(waits) >= len(self.consumers)
+        block = _LONG_BLOCK if are_all_idle else _SHORT_BLOCK
+        self._answer_due_at = self._loop.time() + block
+
         for each in waits:
             each.is_watched = True
-        self._is_refused |= not await look(self._connection, waits, waits[:count], _BLOCK_MS)
+
+        surveyed = [each for each in waits if self._answer_due_at >= each.surveyed_at + _SURVEY_INTERVAL]
+        self._is_refused |= not await look(self._connection, waits, surveyed, round(block * 1000))
+        for each in surveyed:
+            each.surveyed_at = self._loop.time()
+
         self._answer()
 
     def _answer(self) -> None:
-        self.answered.set()
-        self.answered = asyncio.Event()
+        self._answered.set()
+        self._answered = asyncio.Event()
 
 
 async def look(connection: Connection, waits: Sequence[Idle], surveyed: Sequence[Idle], block_ms: int = 0) -> bool:

@@ -42,6 +42,10 @@ class Producers:
                 (last,), _ = await self._connection.write(script(scripts.FENCE, keys, producer, epoch))
                 if last is not None:
                     sequences[destination] = int(last)
+
+        # A scheduler opens its producer for each send, so the fenced epochs must not pile up.
+        self._ids = {key: each for key, each in self._ids.items() if key[0] != name or key[1] >= epoch}
+        self._enlisted = {key: each for key, each in self._enlisted.items() if key[0] != name or key[1] >= epoch}
         self._ids[name, epoch] = producer
         return ProducerEpoch(name, int(producer), epoch, sequences)
 

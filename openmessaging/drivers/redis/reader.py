@@ -3,21 +3,23 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections import defaultdict
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
 
 from openmessaging.drivers.mapping import consecutive, packed
-from openmessaging.drivers.partial import PartialDriver, check_partition
+from openmessaging.drivers.partial import check_partition
 from openmessaging.drivers.redis import names, scripts
 from openmessaging.drivers.redis.catalog import MAX_AGE, Catalog, Queue
 from openmessaging.drivers.redis.codec import from_entry
 from openmessaging.drivers.redis.connection import Connection, checked, script
 from openmessaging.drivers.redis.failures import is_missing
 from openmessaging.drivers.redis.idle import IdleWatcher
-from openmessaging.drivers.redis.node import as_dict
-from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.drivers.redis.node import ConnectionLost, as_dict
+from openmessaging.drivers.scheduling import SchedulingDriver
+from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.model.spi import Delivery
 
 TRIM_INTERVAL = 1.0
@@ -26,13 +28,15 @@ _POLL_INTERVAL = 0.2
 """The polling interval at the end of a stream, in seconds."""
 
 
-class Reader(PartialDriver):
+class Reader(SchedulingDriver):
     """The driver's base. `connection` is its connection for everything but sending and receiving."""
 
     def __init__(self, catalog: Catalog) -> None:
         super().__init__()
         self._catalog = catalog
         self.connection = catalog.connection
+        self._tail_connection = Connection(catalog.connection.topology)
+        """Is opened by the first call of `tail`."""
         self._trim_timers: dict[str, asyncio.TimerHandle] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         self._grown: dict[str, asyncio.Event] = {}
@@ -103,6 +107,21 @@ class Reader(PartialDriver):
             with suppress(TimeoutError):
                 async with asyncio.timeout(min(left, _POLL_INTERVAL)):
                     await grown.wait()
+
+    async def tail(self, queue: str, offset: int, max_messages: int, wait: float) -> list[Delivery]:
+        """Read a queue's first partition with one blocking command, for one caller at a time. Raises 1403, 1503."""
+        found = await self._catalog.get(queue, math.inf)
+        after = names.entry_before(offset)
+        command = ("XREAD", "COUNT", max_messages, "BLOCK", math.ceil(wait * 1000), "STREAMS", found.streams[0], after)
+        try:
+            replies = await self._tail_connection.ask(command, wait=wait)
+        except ConnectionLost as lost:
+            raise error(Code.SERVICE_NOT_AVAILABLE, f"Redis is unavailable: {lost}", next_step=lost.next_step) from lost
+
+        (streams,) = checked([command], replies)
+        if not streams:
+            return []
+        return _deliveries(found, 0, streams[0][1])
 
     async def read_before(self, destination: str, partition: int, offset: int) -> Delivery | None:
         """The message before an offset. Raises 1404."""

@@ -35,6 +35,9 @@ CLAIM_INTERVAL = 0.2
 """Seconds between claims of due retries and expired leases."""
 IDLE_AFTER = 2.0
 """Seconds without a message after which a consumer is idle, if its group has no lease."""
+_RARE_AFTER = 10.0
+"""After so many idle seconds, a message is taken for a lone one, such as a tick of cron. Its consumer is idle again
+after `CLAIM_INTERVAL`."""
 _LONGEST_IDLE = 3_600.0
 """Seconds after which it polls again for a while. A broadcast group that nobody reads for a day is deleted."""
 _JITTER = 0.02
@@ -92,6 +95,7 @@ class RedisSource:
         self._held: set[PendingEntry] = set()
         self._claim_at = 0.0
         self._idle: Idle | None = None
+        self._idle_after = IDLE_AFTER
         self._idle_at = self._loop.time() + IDLE_AFTER
         self._throttled = False
         self._lost = False
@@ -104,6 +108,7 @@ class RedisSource:
         async with self._pulling:
             outage = None
             while not self._closed:
+                self._watcher.consumers.add(self)
                 try:
                     found = await self._pull_once(maximum, max(deadline - self._loop.time(), 0.0))
                 except ConnectionLost as lost:
@@ -129,7 +134,7 @@ class RedisSource:
     async def probe(self) -> None:
         """Raise OMSRuntimeException 1503 unless the queue's master answers. It takes its turn between two pulls."""
         if (idle := self._idle) is not None and idle.is_watched and not idle.ended.is_set():
-            await self._watcher.answered.wait()
+            await self._watcher.wait_if_overdue()
             if not idle.ended.is_set() or self._closed:
                 return
         try:
@@ -204,9 +209,14 @@ class RedisSource:
         return None if found is None else (found[0], [(entry, pending) for entry, pending in found[1]])
 
     def _wake(self) -> None:
+        now = self._loop.time()
         if self._idle is not None:
             self._idle.ended.set()
-        self._idle, self._idle_at = None, self._loop.time() + IDLE_AFTER
+            are_messages_rare = now - self._idle.began >= _RARE_AFTER
+            self._idle_after = CLAIM_INTERVAL if are_messages_rare else IDLE_AFTER
+
+        self._idle = None
+        self._idle_at = now + self._idle_after
 
     def _keys(self) -> list[str]:
         return [key for pair in zip(self._streams, self._retries, strict=True) for key in pair]
@@ -345,6 +355,7 @@ class RedisSource:
     async def close(self) -> None:
         """Close the connection, within `CLAIM_INTERVAL` seconds."""
         self._closed = True
+        self._watcher.consumers.discard(self)
         self._wake()
         async with self._pulling:
             await self._pulls.close()

@@ -37,12 +37,10 @@ async def test_an_idle_worker_with_many_tasks_costs_little(server, queue, option
     async def echo(number):
         return number
 
-    async def commands_of(reads):
-        """The commands during some reads, each of which lasts a second."""
+    async def commands_during(seconds):
         await client.config_resetstat()
-        stats = await until_async(
-            lambda: client.info("commandstats"), lambda all: all.get("cmdstat_xread", {}).get("calls", 0) >= reads
-        )
+        await asyncio.sleep(seconds)  # The idle time is what is measured.
+        stats = await client.info("commandstats")
         return sum(each["calls"] for name, each in stats.items() if name != "cmdstat_info")
 
     app = oms.App(server.url + options)
@@ -50,7 +48,7 @@ async def test_an_idle_worker_with_many_tasks_costs_little(server, queue, option
     async with app, redis.Redis(port=server.port) as client:
         assert await (await tasks[0].aenqueue(0)).aresult(PATIENCE) == 0
         assert await until_idle(client) <= 5
-        await until_async(lambda: commands_of(3), lambda count: count <= 20)
+        await until_async(lambda: commands_during(3), lambda count: count <= 20)
         assert app.health().ready
         assert await (await tasks[-1].aenqueue(1)).aresult(PATIENCE) == 1
 
