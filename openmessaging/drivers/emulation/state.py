@@ -51,7 +51,6 @@ _TIMEOUT = 30.0
 """Seconds within which a record that was stored must be readable."""
 _TAIL_WAIT = 15.0
 """The length of one read of `SharedState.follow`, in seconds."""
-_TAIL_RETRY = 1.0
 _NOTHING_SHARED = encode_shared({})
 
 
@@ -183,11 +182,13 @@ class SharedState:
         if tail is None:
             return
 
+        attempts = Attempts(first=1.0, longest=_TAIL_WAIT)
         while True:
             try:
                 while (replica := self._replica) is not None:
                     self._followed = replica
                     deliveries = await tail(self.queue, replica.offset, _READ_AT_ONCE, _TAIL_WAIT)
+                    attempts.reset()
                     async with self._lock:
                         if replica is self._replica and not self._apply(replica, _records_of(deliveries)):
                             await self._load()
@@ -198,7 +199,7 @@ class SharedState:
             finally:
                 self._followed = None
 
-            await asyncio.sleep(_TAIL_RETRY)
+            await attempts.pause()
 
     async def problems(self, driver: Driver) -> list[Problem]:
         """Report the missing permissions and other problems of this account with the state's queue."""
