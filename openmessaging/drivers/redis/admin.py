@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from openmessaging.drivers.queues import no_group
 from openmessaging.drivers.redis import names
@@ -12,9 +12,12 @@ from openmessaging.drivers.redis.catalog import Queue
 from openmessaging.drivers.redis.reader import Reader
 from openmessaging.drivers.redis.source import CLAIM_INTERVAL
 from openmessaging.model import dead_letter
-from openmessaging.model.destination import DEFAULT_NAMESPACE
+from openmessaging.model.destination import DEAD_LETTER_SUFFIX, DEFAULT_NAMESPACE
 from openmessaging.model.errors import Code, OMSSecurityException, error
 from openmessaging.model.spi import GroupInfo, QueueInfo
+
+if TYPE_CHECKING:
+    from openmessaging.drivers.redis.jobs.commands import QueueCommands
 
 _COUNT = 5_000
 """The page size for counting entries when the server does not report a group's lag."""
@@ -22,6 +25,21 @@ _COUNT = 5_000
 
 class Admin(Reader):
     """The driver's administrative operations."""
+
+    async def _job_commands(self, key: str) -> QueueCommands | None:
+        """Return the job table's part of these operations, if this key of the table exists."""
+        raise NotImplementedError
+
+    async def _jobs_of(self, queue: Queue) -> QueueCommands | None:
+        return await self._job_commands(queue.keys.of(names.JOB_TABLE))
+
+    async def _count_delayed_jobs(self, queue: Queue) -> tuple[int, int]:
+        jobs = await self._job_commands(queue.keys.of("job-timers"))
+        return (0, 0) if jobs is None else await jobs.count_delayed(queue)
+
+    async def _release_failed_jobs(self, name: str) -> None:
+        if name.endswith(DEAD_LETTER_SUFFIX) and (jobs := await self._job_commands(names.JOB_QUEUES)):
+            await jobs.letters_dropped(name)
 
     # ---- namespaces ------------------------------------------------------------------------------------------------
 
@@ -58,13 +76,23 @@ class Admin(Reader):
     async def delete_queue(self, name: str) -> None:
         """Delete a queue and its groups. Raises 1404 when missing."""
         queue = await self._catalog.get(name)
-        await self._catalog.delete(name)
+        if jobs := await self._jobs_of(queue):
+            await jobs.delete(name)
+        else:
+            await self._catalog.delete(name)
+
+        await self._release_failed_jobs(name)
         self._wake(queue)
 
     async def purge_queue(self, name: str) -> int:
         """Drop all messages; returns how many. Raises 1404 when missing."""
-        streams = (await self._catalog.get(name)).streams
-        return sum((await self.connection.write(*[("XTRIM", stream, "MAXLEN", 0) for stream in streams]))[0])
+        queue = await self._catalog.get(name)
+        if jobs := await self._jobs_of(queue):
+            return await jobs.purge(name)
+
+        counts, _ = await self.connection.write(*[("XTRIM", stream, "MAXLEN", 0) for stream in queue.streams])
+        await self._release_failed_jobs(name)
+        return sum(counts)
 
     async def list_queues(self, namespace: str) -> list[str]:
         """List the queues' full names, sorted; streams of other programs are among them. Raises 1405 when the namespace
@@ -77,7 +105,8 @@ class Admin(Reader):
         messages = sum(await self.connection.execute(*[("XLEN", stream) for stream in queue.streams]))
         offsets = [await self._bounds(stream) for stream in queue.streams]
         groups = sorted(map(names.NAMING.group_of, await self._catalog.groups(queue.streams[0])))
-        return QueueInfo(name, len(queue.streams), messages, offsets, groups, queue.settings)
+        delayed, due = await self._count_delayed_jobs(queue)
+        return QueueInfo(name, len(queue.streams), messages + due, offsets, groups, queue.settings, delayed=delayed)
 
     # ---- groups ----------------------------------------------------------------------------------------------------
 
@@ -102,13 +131,14 @@ class Admin(Reader):
         return await self._describe(known, group, native)
 
     async def _describe(self, queue: Queue, group: str, native: str) -> GroupInfo:
-        lag = pending = waiting = 0
+        _, lag = await self._count_delayed_jobs(queue)
+        pending = waiting = 0
         floors: list[int] = []
         oldest: list[int] = []
         for stream in queue.streams:
             facts = await self._facts(stream, native)
-            behind, parked, floor, oldest_ms = await self._progress(stream, native, facts)
-            lag, pending, waiting = lag + behind, pending + facts[b"pending"], waiting + parked
+            behind, taken, parked, floor, oldest_ms = await self._progress(stream, native, facts)
+            lag, pending, waiting = lag + behind, pending + taken, waiting + parked
             floors.append(floor)
             oldest += [] if oldest_ms is None else [oldest_ms]
         config, paused, rate_limit = await self._catalog.group_state(queue, native)
@@ -126,9 +156,11 @@ class Admin(Reader):
             rate_limit=rate_limit,
         )
 
-    async def _progress(self, stream: str, group: str, facts: dict[bytes, Any]) -> tuple[int, int, int, int | None]:
-        """Return the number of undelivered messages, the number awaiting a retry, the offset below which all are
-        settled, and the time of the oldest unsettled one."""
+    async def _progress(
+        self, stream: str, group: str, facts: dict[bytes, Any]
+    ) -> tuple[int, int, int, int, int | None]:
+        """Return the numbers of undelivered messages, of pending ones and of those awaiting a retry, the offset below
+        which all are settled, and the time of the oldest unsettled one."""
         delivered = facts[b"last-delivered-id"].decode()
         first_left, length, (count, lowest, _, consumers) = await self.connection.execute(
             ("XRANGE", stream, f"({delivered}", "+", "COUNT", 1), ("XLEN", stream), ("XPENDING", stream, group)
@@ -143,7 +175,8 @@ class Admin(Reader):
             floor = (names.offset_of(delivered.encode()) or 0) + 1
             oldest = names.time_of(first_left[0][0]) if first_left else None
         parked = sum(int(held) for name, held in consumers or () if name[:4] == b"oms-" and name.endswith(b"-waiting"))
-        return behind, parked, floor, oldest
+        in_lanes = sum(int(held) for name, held in consumers or () if name.startswith(names.LANE.encode()))
+        return behind + in_lanes, count - in_lanes, parked, floor, oldest
 
     async def _count(self, stream: str, after: str) -> int:
         total = 0
@@ -162,7 +195,7 @@ class Admin(Reader):
             if place is not None:
                 start = names.start_of(place) if isinstance(place, str) else names.entry_before(place)
                 await self._catalog.seek(known, stream, native, start)
-        self._wake(known)
+        await self._group_moved(known)
 
     async def pause_group(self, queue: str, group: str, paused: bool) -> GroupInfo:
         """Pause or resume a group. Raises 1404 when missing."""
@@ -182,11 +215,14 @@ class Admin(Reader):
         elif (await self.connection.write(("HSET", queue.keys.groups, field, value)))[0] == [1]:
             await asyncio.sleep(2 * CLAIM_INTERVAL)  # wait until the consumers have seen the new field
 
+        if jobs := await self._jobs_of(queue):
+            await jobs.wake_workers(queue.keys.queue)
+
     async def delete_group(self, queue: str, group: str) -> None:
         """Raises 1404 when missing."""
         known, native = await self._group(queue, group)
         await self._catalog.delete_group(known, native)
-        self._wake(known)
+        await self._group_moved(known)
 
     async def is_settled(self, queue: str, group: str, offset: int) -> bool:
         """Whether a group has acknowledged a message of the first partition. Raises 1404."""
@@ -194,6 +230,11 @@ class Admin(Reader):
         stream, entry = known.streams[0], names.entry_at(offset)
         delivered = names.known_offset((await self._facts(stream, native))[b"last-delivered-id"])
         return offset <= delivered and not await self._ask("XPENDING", stream, native, entry, entry, 1)
+
+    async def _group_moved(self, queue: Queue) -> None:
+        self._wake(queue)
+        if jobs := await self._jobs_of(queue):
+            await jobs.group_moved(queue.keys.queue)
 
     def _wake(self, queue: Queue) -> None:
         if (watcher := self._watchers.get(queue.keys.prefix)) is not None:

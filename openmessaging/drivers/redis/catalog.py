@@ -121,9 +121,10 @@ class Catalog:
     async def find(self, name: str) -> Queue | None:
         """Read a queue's metadata, bypassing the cache; None if it is missing. Changes nothing. Raises 1418 if a key of
         its name is not a stream."""
-        return await self._see(await self._keys(name))
+        return await self._see(await self.keys_of(name))
 
-    async def _keys(self, name: str) -> Keys:
+    async def keys_of(self, name: str) -> Keys:
+        """Return the keys that a queue has, or would have if it were created."""
         by_native = {keys.native: keys for keys in self.spellings(name)}
 
         async def exists(native: str) -> bool:
@@ -244,7 +245,7 @@ class Catalog:
     async def create(self, name: str, partitions: int, config: Mapping[str, Any], keys: Keys | None = None) -> Queue:
         """Create a queue. Raises 1406 if it or a key of its name exists, 1405 for its namespace, 1418 if Celery uses
         its key, and as `accepted`."""
-        keys = keys or await self._keys(name)
+        keys = keys or await self.keys_of(name)
         if partitions > 1 and await self._has_stream(keys):  # its partitions would hide that stream
             raise translate_error(f"OMSTHERE {keys.native}")
         if partitions == 1:
@@ -322,6 +323,10 @@ class Catalog:
         command = script(scripts.JOIN, [keys.groups, keys.registry, *queue.streams], *arguments, *places)
         (settings,), _ = await self.connection.write(command)
         return msgspec.json.decode(settings, type=GroupConfig)
+
+    async def force_group(self, queue: Queue, group: str, start: str) -> None:
+        """Create a group (name in Redis) where it is missing, even on a server that is full."""
+        await self.connection.write(script(scripts.FORCE_GROUP, queue.streams, group, names.start_of(start)))
 
     async def group_state(self, queue: Queue, group: str) -> tuple[GroupConfig, bool, float | None]:
         """A group's settings, whether it is paused, and its rate limit."""

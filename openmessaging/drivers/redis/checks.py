@@ -28,6 +28,19 @@ _IN_SCRIPTS = (
     *("HSETNX ? f v", "TIME", "ZADD ? 1 m", "ZRANGE ? 0 0", "ZREM ? m", "ZSCORE ? m"),
 )
 """The commands that the scripts run on metadata keys, other than those that are tested on connecting."""
+FOR_JOBS = (
+    *_IN_SCRIPTS,
+    *("HEXISTS ? f", "HSTRLEN ? f", "PERSIST ?", "SADD ? m", "SMEMBERS ?", "SREM ? m"),
+    *("ZCARD ?", "ZCOUNT ? 0 0", "ZLEXCOUNT ? - +", "ZREMRANGEBYRANK ? 0 0"),
+    *("XACK ? g 0", "XADD ? * f v", "XCLAIM ? g c 0 0", "XDEL ? 0", "XGROUP DELCONSUMER ? g c", "XINFO GROUPS ?"),
+    *("XLEN ?", "XPENDING ? g", "XRANGE ? - +", "XREAD STREAMS ? 0", "XREVRANGE ? + -", "XTRIM ? MAXLEN 0"),
+)
+"""The commands that the job table needs."""
+
+
+def refused_among(commands: Sequence[str]) -> Command:
+    """Return the script that names those of some commands which the account may not run on the keys `__oms:*`."""
+    return script(scripts.REFUSED, [], f"{names.PREFIX}sent/", *commands)
 
 
 def of(catalog: Catalog, uses: Sequence[Use], wait_replicas: int | None) -> Iterator[Check]:
@@ -140,9 +153,13 @@ async def _of_account(catalog: Catalog) -> Problems:
         )
         yield Problem(text, MORE_RIGHTS, fatal=False)
         return
-    (refused,) = await catalog.connection.execute(script(scripts.REFUSED, [], f"{names.PREFIX}sent/", *_IN_SCRIPTS))
+    refused, for_jobs = await catalog.connection.execute(refused_among(_IN_SCRIPTS), refused_among(FOR_JOBS))
     if refused:
         text = f"the account may not run {b', '.join(refused).decode()} on the keys __oms:*"
+        yield Problem(text, RIGHTS, fatal=False)
+    elif for_jobs:
+        commands = b", ".join(for_jobs).decode()
+        text = f"the account may not run {commands} on the keys __oms:*, so the job store of any tasks is emulated"
         yield Problem(text, RIGHTS, fatal=False)
 
 

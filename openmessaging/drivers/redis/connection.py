@@ -121,6 +121,12 @@ class Connection:
         call = await self._persist(_Call(commands, confirmed=True))
         return checked(commands, call.answers), call.durability
 
+    async def write_once(self, *commands: Command) -> list[Any]:
+        """As `write`, for commands that must not be repeated. Raises ConnectionLost."""
+        call = _Call(commands, confirmed=True)
+        await self._attempt(call)
+        return checked(commands, call.answers)
+
     async def close(self) -> None:
         """Disconnect after the running pipelines."""
         for line in list(self._lines.values()):

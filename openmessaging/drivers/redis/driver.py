@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import ExitStack
-from typing import TYPE_CHECKING
+from functools import cached_property
+from typing import TYPE_CHECKING, NamedTuple
 from weakref import WeakKeyDictionary
 
 import msgspec
@@ -13,7 +14,7 @@ from redis.exceptions import NoPermissionError, ResponseError
 from openmessaging.drivers.checking import run_checks
 from openmessaging.drivers.consuming import ForeignSubscription
 from openmessaging.drivers.partial import Outcome, check_spec, closed, dead_letter
-from openmessaging.drivers.redis import checks, names
+from openmessaging.drivers.redis import checks, names, scripts
 from openmessaging.drivers.redis.admin import Admin
 from openmessaging.drivers.redis.catalog import Catalog, Queue, logger
 from openmessaging.drivers.redis.connection import Connection, Outage
@@ -28,6 +29,8 @@ from openmessaging.model.message import Record
 from openmessaging.model.spi import Capability, GroupInfo, OutgoingBatch, Placement, ProducerEpoch, SubscriptionSpec
 
 if TYPE_CHECKING:
+    from openmessaging.drivers.redis.jobs.commands import QueueCommands
+    from openmessaging.drivers.redis.jobs.table import RedisJobTable
     from openmessaging.model.driver.transaction import Settlement
 
 OLDEST = (7, 0)
@@ -52,11 +55,28 @@ _SCRIPTED = _PLAIN | {Capability.PAUSE, Capability.RATE_LIMIT, Capability.UNIQUE
 """The capabilities of an account with scripts on a cluster, where a script stays within one slot."""
 
 
+class Rights(NamedTuple):
+    """What an account may do with the keys `__oms:*`."""
+
+    scripts: bool
+    job_table: bool
+
+
+class Membership(NamedTuple):
+    """A group that was joined, with the settings in effect and its name in Redis."""
+
+    spec: SubscriptionSpec
+    queue: Queue
+    group: str
+    rejoin: Callable[[], Awaitable[bool]]
+    """Creates the group again if the server has lost its data, and returns whether it did."""
+
+
 class RedisDriver(Admin):
     """A driver with connections to each master: one for sends, one per busy subscription, one for all idle ones,
     and one for everything else.
 
-    `scripted`: whether the account may run scripts on the keys `__oms:*`. `wait_replicas`: as the attribute.
+    `wait_replicas`: as the attribute.
     """
 
     compacts = True
@@ -64,11 +84,13 @@ class RedisDriver(Admin):
     max_body_bytes = 16 << 20
 
     def __init__(
-        self, topology: Topology, scripted: bool, wait_replicas: int | None, default_partitions: int | None
+        self, topology: Topology, rights: Rights, wait_replicas: int | None, default_partitions: int | None
     ) -> None:
+        scripted = rights.scripts
         catalog = (Catalog if scripted else PlainCatalog)(Connection(topology, wait_replicas), default_partitions)
         super().__init__(catalog)
         self.scripted = scripted
+        self._has_job_table = rights.job_table
         if not scripted or topology.sharded:
             self.capabilities = _SCRIPTED if scripted else _PLAIN
         self.one_answer = not topology.sharded
@@ -83,6 +105,32 @@ class RedisDriver(Admin):
     async def check_uses(self, uses: Sequence[Use]) -> list[Problem]:
         """Report missing permissions, invalid settings and weak durability."""
         return await run_checks(checks.of(self._catalog, uses, self._wait_replicas))
+
+    # ---- jobs ------------------------------------------------------------------------------------------------------
+
+    @cached_property
+    def job_table(self) -> RedisJobTable | None:
+        """The rows of jobs, or None if the account lacks a command that they need."""
+        if not self._has_job_table:
+            return None
+
+        from openmessaging.drivers.redis.jobs.table import RedisJobTable  # Programs without tasks need none of it.
+
+        connection = Connection(self._topology, self._wait_replicas)
+        return RedisJobTable(self._catalog, connection, self._stored, self._join_as_worker)
+
+    async def _join_as_worker(self, spec: SubscriptionSpec) -> Membership:
+        """Jobs may have filled the server before their first worker has started, and only that can make room."""
+        queue = await self._catalog.provide(spec.destination, 0.0)
+        await self._catalog.force_group(queue, await self._catalog.group_name(queue, spec.group), spec.config.start)
+        return await self._join(spec)
+
+    async def _job_commands(self, key: str) -> QueueCommands | None:
+        if not self._has_job_table or not await self._ask("EXISTS", key):
+            return None
+
+        assert self.job_table is not None
+        return self.job_table.commands
 
     # ---- sending ---------------------------------------------------------------------------------------------------
 
@@ -147,6 +195,17 @@ class RedisDriver(Admin):
 
     async def subscribe(self, spec: SubscriptionSpec) -> ForeignSubscription:
         """Join a consumer group. Raises 1404, 1418 for a wrong start, OMSUnsupportException."""
+        spec, queue, group, rejoin = await self._join(spec)
+        kind = RedisSource if self.scripted else PlainSource
+        watcher = self._watchers[queue.keys.prefix]
+        source = kind(
+            Connection(self._topology), self.connection, watcher, spec, queue, group, self._stored, self._leave, rejoin
+        )
+        subscription = ForeignSubscription(source, spec, self._dead_letter, redelivers=True)
+        self._sources[subscription] = source
+        return subscription
+
+    async def _join(self, spec: SubscriptionSpec) -> Membership:
         check_spec(spec, broadcast=True)
         if self._closed:
             raise closed()
@@ -165,14 +224,7 @@ class RedisDriver(Admin):
             epoch = await self._epoch(queue)
             return True
 
-        kind = RedisSource if self.scripted else PlainSource
-        watcher = self._watchers[queue.keys.prefix]
-        source = kind(
-            Connection(self._topology), self.connection, watcher, spec, queue, group, self._stored, self._leave, rejoin
-        )
-        subscription = ForeignSubscription(source, spec, self._dead_letter, redelivers=True)
-        self._sources[subscription] = source
-        return subscription
+        return Membership(spec, queue, group, rejoin)
 
     async def pause_group(self, queue: str, group: str, paused: bool) -> GroupInfo:
         """See `Admin.pause_group`."""
@@ -213,6 +265,8 @@ class RedisDriver(Admin):
     async def disconnect(self) -> None:
         """Disconnect."""
         await self._sender.close()
+        if job_table := vars(self).get("job_table"):
+            await job_table.close()
         await self._stop_trimming()
         for watcher in list(self._watchers.values()):
             await watcher.close()
@@ -227,24 +281,25 @@ async def open_driver(topology: Topology, wait_replicas: int | None, default_par
     outage = Outage(topology.patience)
     while True:
         try:
-            return RedisDriver(topology, await _is_scripted(topology), wait_replicas, default_partitions)
+            return RedisDriver(topology, await _find_rights(topology), wait_replicas, default_partitions)
         except ConnectionLost as lost:
             if not isinstance(topology, Sentinels) or isinstance(lost, UnknownMaster):
                 raise
             await outage.wait(lost)  # a failover is under way
 
 
-async def _is_scripted(topology: Topology) -> bool:
+async def _find_rights(topology: Topology) -> Rights:
     node = await topology.dialer.dial(await topology.locate(None))
     try:
         node.check_master()
         # A cluster checks permissions before it redirects.
-        info, *answers = await node.ask(
+        info, *answers, refused = await node.ask(
             ("INFO", "server"),
-            ("SCRIPT", "LOAD", "return 1"),
+            ("SCRIPT", "LOAD", scripts.REFUSED),
             ("EVALSHA", "0" * 40, 1, names.REGISTRY),
             ("HGET", names.REGISTRY, ""),
             ("TYPE", names.REGISTRY),
+            checks.refused_among(checks.FOR_JOBS),
         )
     finally:
         await node.close()
@@ -257,4 +312,6 @@ async def _is_scripted(topology: Topology) -> bool:
             f"the server is Redis {version}",
             next_step="Use Redis 7.0 or newer, or Valkey",
         )
-    return not any(isinstance(each, NoPermissionError) or "unknown command" in str(each) for each in answers)
+
+    scripted = not any(isinstance(each, NoPermissionError) or "unknown command" in str(each) for each in answers)
+    return Rights(scripted, job_table=scripted and refused == [])

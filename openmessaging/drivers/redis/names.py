@@ -31,6 +31,12 @@ NAMESPACES = f"{PREFIX}namespaces"
 """Set of namespaces beside the default one."""
 WAITING = "oms-waiting"
 """The consumer that owns entries awaiting a retry."""
+LANE = "oms-0-lane-"
+"""How the names of the consumers begin that hold due jobs by priority."""
+JOB_QUEUES = f"{PREFIX}job-queues"
+"""Set of the full names of the queues that have a job table."""
+JOB_TABLE = "job-table"
+"""The kind of key that exists while a queue has a job table."""
 _SEQUENCE_BITS = 20
 _LAST = (1 << 64) - 1
 

@@ -5,6 +5,9 @@ A script refuses a request with an error (in `PUT`, a string) that starts with `
 
 from __future__ import annotations
 
+EVEN_IF_FULL = "#!lua flags=allow-oom\n"
+"""The first line of a script that may write on a server at `maxmemory`."""
+
 PUT = """
 -- Run steps, each atomically. A step adds batches to streams and acknowledges entries.
 -- KEYS: this client's marker, then the keys that the steps refer to by index.
@@ -419,6 +422,11 @@ end
 local settings = ARGV[3] ~= '1' and redis.call('HGET', KEYS[1], ARGV[1]) or ARGV[2]
 unless_full('HSET', KEYS[1], ARGV[1], settings)
 return settings
+"""
+
+FORCE_GROUP = f"""{EVEN_IF_FULL}
+-- Create a group on each stream that lacks it. KEYS: the streams. ARGV: group, start id. JOIN reports any failure.
+for _, stream in ipairs(KEYS) do redis.pcall('XGROUP', 'CREATE', stream, ARGV[1], ARGV[2]) end
 """
 
 REFUSED = """

@@ -1,0 +1,156 @@
+"""The changes that `write.lua` stores, and how they become its request. Nothing here does I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Literal
+
+import msgspec
+
+from openmessaging.drivers.redis.codec import BODY, KEY, Argument
+from openmessaging.drivers.redis.jobs.layout import Feed
+from openmessaging.drivers.redis.jobs.runner import Call
+from openmessaging.drivers.redis.jobs.scripts import Script
+from openmessaging.model.jobs.call import TASK
+from openmessaging.model.jobs.records import PROPERTY
+from openmessaging.model.jobs.table import LeaseAction, NoteWrite, RecordWrite
+
+COPY = "job.copy"
+"""The property of a note or a record that was applied to the rows before it was appended to its queue."""
+
+_encode = msgspec.json.Encoder().encode
+
+
+class Write(msgspec.Struct, gc=False):
+    """An entry for a table or a feed. `append` adds it to a feed as it is, and `remove` deletes an entry there."""
+
+    kind: Literal["note", "message", "record", "letter", "append", "remove"]
+    prefix: str
+    """That of its slot."""
+    fields: list[Any] = []
+    queue: str | None = None
+    feed: Feed | None = None
+    options: dict[str, Any] = {}
+
+
+class Lease(msgspec.Struct, omit_defaults=True, gc=False):
+    """What becomes of a leased entry. Without `entry`, it was settled before."""
+
+    job_id: str
+    group: str
+    consumer: str
+    length_ms: int
+    action: LeaseAction
+    attempts: int
+    delay_ms: int
+    partition: int | None = None
+    entry: str | None = None
+    attempt: int | None = None
+    is_moving: bool = False
+    """Whether a plan holds it, in place of the consumer."""
+
+
+class FailedJob(msgspec.Struct, omit_defaults=True):
+    """A failed job that a change retries or forgets, if it still has this dead letter."""
+
+    job_id: str
+    letter: str | None = None
+    stale_holder: str | None = None
+    """A consumer that has the letter without a lease."""
+    forgets: bool = False
+
+
+class Change(msgspec.Struct):
+    """Writes that take effect together, and their conditions."""
+
+    writes: list[Write] = []
+    lease: Lease | None = None
+    failed: FailedJob | None = None
+    unique_key: str = ""
+    ids: list[str] = []
+    id_queues: list[str] = []
+    once: str = ""
+    """A key that marks it as stored, if several clients may try to store it."""
+    plan: Plan | None = None
+    """If it is set, it is stored in place of settling the lease."""
+
+
+class Plan(msgspec.Struct):
+    """A change that spans slots, as a change for each slot in turn."""
+
+    id: str
+    queue: str
+    steps: list[Change]
+
+
+def note_fields(note: NoteWrite) -> list[Argument]:
+    """Return the fields of a note's entry."""
+    fields: list[Argument] = [BODY, note.body, KEY, note.key]
+    if note.task is not None:
+        fields += (TASK, note.task)
+    return fields
+
+
+def record_fields(record: RecordWrite) -> list[Argument]:
+    """Return the fields of a record's entry."""
+    return [BODY, record.body, KEY, record.job_id, PROPERTY, _encode(record.report)]
+
+
+def add_arguments(arguments: list[Argument], fields: Sequence[Argument]) -> dict[str, Any]:
+    """Append fields to the arguments of a call, and return their positions in ARGV, which begins with the request."""
+    first = len(arguments) + 2
+    arguments += fields
+    return {"first": first, "last": len(arguments) + 1}
+
+
+def call_for(script: Script, home: str | None, changes: Sequence[Change]) -> Call:
+    """Return the call that stores changes in one slot. Their leases and conditions are those of the queue `home`."""
+    return _CallBuilder(home).build(script, changes)
+
+
+class _CallBuilder:
+    def __init__(self, home: str | None) -> None:
+        self._numbers = {} if home is None else {home: 1}
+        self._request: dict[str, Any] = {}
+        self._arguments: list[Argument] = []
+        self._feeds: dict[str, Feed] = {}
+        self._destinations: set[str | None] = set()
+
+    def build(self, script: Script, changes: Sequence[Change]) -> Call:
+        self._request["changes"] = [self._change(change) for change in changes]
+        feeds = list(self._feeds.values())
+        return Call(script, list(self._numbers), self._request, self._arguments, feeds, self._destinations)
+
+    def _number(self, queue: str) -> int:
+        return self._numbers.setdefault(queue, len(self._numbers) + 1)
+
+    def _change(self, change: Change) -> dict[str, Any]:
+        encoded: dict[str, Any] = {"writes": [self._write(write) for write in change.writes]}
+        for name in ("lease", "failed", "unique_key", "once"):
+            if value := getattr(change, name):
+                encoded[name] = value
+
+        if change.ids:
+            encoded["ids"] = change.ids
+            encoded["id_queues"] = [self._number(queue) for queue in change.id_queues]
+        if change.ids or change.unique_key or change.failed:
+            self._request["has_conditions"] = True
+
+        if change.plan is not None:
+            encoded["plan_id"] = change.plan.id
+            encoded["plan"] = add_arguments(self._arguments, [msgspec.msgpack.encode(change.plan)])["first"]
+        return encoded
+
+    def _write(self, write: Write) -> dict[str, Any]:
+        encoded = add_arguments(self._arguments, write.fields)
+        encoded["kind"] = write.kind
+        encoded |= write.options
+
+        if write.queue is not None:
+            encoded["queue"] = self._number(write.queue)
+        if write.feed is not None:
+            encoded["feed"] = self._feeds[write.feed.stream] = write.feed
+        if write.kind == "message":
+            self._destinations.add(write.queue)
+            self._request["has_messages"] = True
+        return encoded

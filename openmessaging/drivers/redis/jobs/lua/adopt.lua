@@ -1,0 +1,19 @@
+-- Makes a group the owner of a queue's rows. Returns nil if they belong to another.
+
+return run(function(queue)
+  local state = queue.state
+  if state.owner and state.owner ~= request.owner then
+    local is_in_use = queue.streams[1] and Stream.delivered(queue.streams[1], state.group)
+    if is_in_use or not request.is_worker then return nil end
+
+    Queue.set(queue, 'cursors', {})
+    Queue.set(queue, 'is_adopted', nil)
+  end
+
+  Queue.revive(queue)
+  Queue.set(queue, 'owner', request.owner)
+  Queue.set(queue, 'group', request.group)
+  Queue.set(queue, 'signs', request.signs)
+  call('HSET', Queue.key(queue, 'table'), 'feeds', cjson.encode(request.feeds))
+  return 1
+end)

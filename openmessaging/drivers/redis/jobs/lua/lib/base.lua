@@ -1,0 +1,103 @@
+-- The request, the clock, and helpers for streams. Every script begins with this file.
+--
+-- ARGV[1] is the request, as JSON. The other arguments are the fields of entries, which it refers to by position.
+
+local call = redis.call
+local request = cjson.decode(ARGV[1])
+
+local clock = call('TIME')
+local now = clock[1] * 1000 + math.floor(clock[2] / 1000)
+
+local STEP = 200 -- the most entries or rows that one loop visits, so that no script blocks the server for long
+local DAY = 86400000
+
+local WAITING = 'oms-waiting' -- the consumer that holds entries until their retry
+local MOVING = 'oms-31536000000-moving' -- holds entries while their effects are stored in other slots
+
+local function arguments_of(write)
+  return {unpack(ARGV, write.first, write.last)}
+end
+
+local function to_map(flat)
+  local map = {}
+  for at = 1, #flat, 2 do map[flat[at]] = flat[at + 1] end
+  return map
+end
+
+-- Decodes a JSON object that any client may have written. Returns an empty table for anything else.
+local function to_object(text)
+  local is_json, value = pcall(cjson.decode, text)
+  return is_json and type(value) == 'table' and value or {}
+end
+
+local function to_count(value)
+  local number = tonumber(value)
+  return number and number >= 0 and number < 1e13 and math.floor(number) or nil
+end
+
+-- Rounds up to seconds, since accounts are granted EXPIRE but not PEXPIRE.
+local function expire(key, ms)
+  call('EXPIRE', key, math.ceil(ms / 1000))
+end
+
+local function split_id(id)
+  local ms, sequence = string.match(id, '(%d+)-(%d+)')
+  return tonumber(ms), tonumber(sequence)
+end
+
+local function is_before(id, other)
+  local ms, sequence = split_id(id)
+  local other_ms, other_sequence = split_id(other)
+  return ms < other_ms or (ms == other_ms and sequence < other_sequence)
+end
+
+local Stream = {}
+
+function Stream.fields(stream, id)
+  local entry = call('XRANGE', stream, id, id)[1]
+  return entry and entry[2]
+end
+
+-- Returns the id of a group's last delivered entry, or nil if there is no such group.
+function Stream.delivered(stream, group)
+  for _, info in ipairs(redis.pcall('XINFO', 'GROUPS', stream)) do
+    if info[2] == group then return info[8] end
+  end
+end
+
+-- Returns the consumer that holds an entry and the number of its deliveries, or nil.
+function Stream.holder(stream, group, id)
+  local pending = redis.pcall('XPENDING', stream, group, id, id, 1)[1]
+  if pending then return pending[2], pending[4] end
+end
+
+function Stream.is_settled(stream, group, id, delivered)
+  return delivered ~= nil and not is_before(delivered, id) and not Stream.holder(stream, group, id)
+end
+
+-- Returns the fields of an entry that a group has yet to settle, or nil.
+function Stream.unsettled(stream, group, id)
+  if Stream.is_settled(stream, group, id, Stream.delivered(stream, group)) then return nil end
+  return Stream.fields(stream, id)
+end
+
+-- Gives a pending entry to another consumer. Returns false if the entry was deleted.
+function Stream.hand_over(stream, group, id, consumer, deliveries)
+  return #call('XCLAIM', stream, group, consumer, 0, id, 'RETRYCOUNT', deliveries, 'JUSTID') > 0
+end
+
+-- Returns the next entries after an id. Those that `group` has settled come without their fields.
+function Stream.read(stream, group, after)
+  local entries = redis.pcall('XRANGE', stream, '(' .. (after or '0-0'), '+', 'COUNT', STEP)
+  if #entries == 0 then return {} end -- also if the account may not read it
+
+  local delivered = group and Stream.delivered(stream, group)
+  for _, entry in ipairs(entries) do
+    if Stream.is_settled(stream, group, entry[1], delivered) then entry[2] = {} end
+  end
+  return entries
+end
+
+function Stream.retry_set(stream, group)
+  return request.prefix .. 'retry/' .. stream .. '/' .. group
+end

@@ -1,0 +1,106 @@
+-- Applies notes: pending steps, unique locks and the entries of groups. An empty body deletes a note.
+
+local LOCK_MS = 10000 -- how long a lock holds without its job
+
+local Note = {}
+
+local function apply_pending(queue, job_id, fields, at)
+  local job = Job.load(queue, job_id)
+  local row = job.row
+
+  if fields.body == '' then
+    if not row or row.held ~= 'step' then return end
+
+    -- An imported record of its end may follow. Otherwise the next lookup finds that it has no message.
+    if ENDED[row.state] then Job.place(row) else Job.place(row, queue.native, '0-1') end
+    return Job.save(queue, job)
+  end
+
+  local was_skipped = row and row.state == 'failed' and row.attempt == 0 and not row.letter
+  if row and not was_skipped then return end
+
+  row = Job.create(queue, job, at)
+  row.task, row.held = fields['task.name'], 'step'
+  row.enqueued = to_count(string.match(fields.oms or '', ' (%d+) ')) or at
+  row.due = to_count(to_object(fields.body).due_ms)
+  Job.set_field(job, 'call', fields.body)
+  Job.save(queue, job)
+end
+
+-- The hash of locks maps a digest to `TIME ID`, and `@ID` back to the digest.
+local function lock_of(queue, digest)
+  local taken, job_id = string.match(call('HGET', Queue.key(queue, 'locks'), digest) or '', '^(%d+) (.*)')
+  return job_id, tonumber(taken)
+end
+
+-- Returns the id of the job that holds a unique key at a time, or nil.
+function Note.holder(queue, digest, at)
+  local job_id, taken = lock_of(queue, digest)
+  if not job_id then return nil end
+
+  local row = Job.find(queue, job_id).row
+  if row then return not (ENDED[row.state] or row.is_cancelling) and job_id or nil end
+
+  local may_yet_come = at - taken <= LOCK_MS and lock_of(queue, digest) -- A lost message has released it.
+  return may_yet_come and job_id or nil
+end
+
+local function apply_lock(queue, digest, job_id, body, at)
+  local previous = lock_of(queue, digest)
+  if body == '' then
+    if previous == job_id then Job.release_lock(queue, job_id) end
+    return
+  end
+
+  if previous and previous ~= job_id then
+    if Note.holder(queue, digest, at) then return end
+    Job.release_lock(queue, previous)
+  end
+  call('HSET', Queue.key(queue, 'locks'), digest, at .. ' ' .. job_id, '@' .. job_id, digest)
+end
+
+-- A group is a hash. It has `body:NAME` and `order:NAME` for each entry, and `member:INDEX` with the name of that
+-- member's first one. `latest` is the newest of those, so it completes the group once `ended` equals `members`.
+local function add_group_entry(queue, key, name, body)
+  if call('HSET', key, 'body:' .. name, body) == 0 then return end
+
+  call('HSET', key, 'order:' .. name, call('HINCRBY', key, 'sequence', 1))
+  if call('HINCRBY', key, 'entries', 1) == 1 then call('ZADD', Queue.key(queue, 'groups'), queue.state.purges, key) end
+
+  local member = string.match(name, '^%d+')
+  if name == 'plan' then
+    call('HSET', key, 'members', to_count(to_object(body).members) or 0)
+  elseif member and call('HSETNX', key, 'member:' .. member, name) == 1 then
+    call('HINCRBY', key, 'ended', 1)
+    call('HSET', key, 'latest', name)
+  end
+end
+
+local function delete_group_entry(queue, key, name)
+  if call('HDEL', key, 'body:' .. name, 'order:' .. name) == 0 then return end
+
+  local member = 'member:' .. (string.match(name, '^%d+') or '')
+  if call('HINCRBY', key, 'entries', -1) == 0 then
+    call('DEL', key)
+    call('ZREM', Queue.key(queue, 'groups'), key)
+  elseif name == 'plan' then
+    call('HDEL', key, 'members')
+  elseif call('HGET', key, member) == name then
+    call('HDEL', key, member)
+    call('HINCRBY', key, 'ended', -1)
+  end
+end
+
+function Note.apply(queue, fields, at)
+  local kind, subject, name = string.match(fields.key or '', '^(%a+):(.*)/(.-)$')
+  if not kind or not fields.body then return end
+
+  if kind == 'job' and name == 'waiting' then
+    apply_pending(queue, subject, fields, at)
+  elseif kind == 'unique' and not string.find(name, '^probe%.') then
+    apply_lock(queue, subject, name, fields.body, at)
+  elseif kind == 'group' and (name == 'plan' or string.find(name, '^%d')) then
+    local change = fields.body == '' and delete_group_entry or add_group_entry
+    change(queue, Queue.item_key(queue, 'group', subject), name, fields.body)
+  end
+end

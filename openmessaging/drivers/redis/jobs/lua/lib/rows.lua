@@ -1,0 +1,195 @@
+-- Stores rows and keeps their indexes.
+--
+-- A job is a hash. Its field `row` has all that is small, and `call`, `value`, `secrets` and `attempts` the rest.
+-- Each row is in one index, a sorted set of `SINCE ID` that is named `STATE:LIFE:TASK`. LIFE says what keeps its rows:
+-- a `message` in a stream, a dead `letter`, being `held` for later, or a number of ms. So the rows of an index mostly
+-- end in their order, and Redis can expire an index together with its newest row.
+
+local ENDED = {done = true, failed = true, cancelled = true, unknown = true}
+local REDRIVE = 'redrive' -- the group that settles dead letters
+local IMPORT_LAG = 2000 -- the ms by which the records in another slot may be ahead of the rows
+
+local Index = {}
+
+function Index.member(since, job_id)
+  return string.format('%013d', math.max(since, 0)) .. job_id
+end
+
+function Index.job_id(member)
+  return string.sub(member, 14)
+end
+
+-- Returns the member below which all have expired.
+function Index.floor(lasts)
+  return Index.member(lasts and now - lasts + 1 or 0, '')
+end
+
+function Index.all(queue)
+  local indexes = {}
+  for at, name in ipairs(call('SMEMBERS', Queue.key(queue, 'indexes'))) do
+    local state, life, task = string.match(name, '^(%a+):(%w+):(.*)')
+    local key = Queue.item_key(queue, 'index', name)
+    indexes[at] = {name = name, key = key, state = state, lasts = tonumber(life), task = task}
+  end
+  return indexes
+end
+
+local function add_to_index(queue, name, member, lasts)
+  local key = Queue.item_key(queue, 'index', name)
+  call('ZADD', key, 0, member)
+  if queue.grown_indexes[name] then return end
+
+  queue.grown_indexes[name] = true
+  call('SADD', Queue.key(queue, 'indexes'), name)
+  if not lasts then return end
+
+  local expired = call('ZLEXCOUNT', key, '-', '(' .. Index.floor(lasts))
+  if expired > 0 then call('ZREMRANGEBYRANK', key, 0, math.min(expired, 10 * STEP) - 1) end
+  expire(key, lasts)
+end
+
+local function life_of(row)
+  if row.letter then return 'letter' end
+  if row.entry then return 'message' end
+  if row.held or not ENDED[row.state] then return 'held' end
+  return row.lasts or 0
+end
+
+local function index_of(row)
+  return row.state .. ':' .. life_of(row) .. ':' .. (row.task or '')
+end
+
+local function remove_from_index(queue, job)
+  if not job.index then return end
+
+  call('ZREM', Queue.item_key(queue, 'index', job.index), job.member)
+  if job.expires then queue.grown_indexes[job.index] = nil end -- An emptied index loses its expiry.
+end
+
+local function wake_waiters(queue, job)
+  if job.row.is_awaited then Queue.signal(queue, 'endings', job.id) end
+  job.row.is_awaited = nil
+end
+
+-- A job in a script has its `id`, its `row` unless it is unknown, and the large `fields` that are yet to be stored.
+local Job = {}
+
+function Job.create(queue, job, at)
+  job.row = {state = 'waiting', since = at, attempt = 0, redrives = 0, purges = queue.state.purges}
+  return job.row
+end
+
+function Job.set_field(job, name, value)
+  job.fields[#job.fields + 1] = name
+  job.fields[#job.fields + 1] = value
+end
+
+-- Notes where a job's message is. Without arguments, it has none any more.
+function Job.place(row, stream, entry, held)
+  row.stream, row.entry, row.held = stream, entry, held
+  row.reader, row.missed = nil, nil
+end
+
+function Job.release_lock(queue, job_id)
+  local locks = Queue.key(queue, 'locks')
+  local digest = call('HGET', locks, '@' .. job_id)
+  if digest then call('HDEL', locks, digest, '@' .. job_id) end
+end
+
+function Job.delete(queue, job)
+  wake_waiters(queue, job)
+  remove_from_index(queue, job)
+  call('DEL', job.key)
+  job.row, job.index, job.expires, job.fields = nil, nil, nil, {}
+end
+
+function Job.save(queue, job)
+  local row = job.row
+  local lasts = tonumber(life_of(row))
+  if lasts and row.since + lasts <= now then return Job.delete(queue, job) end
+
+  local index, member = index_of(row), Index.member(row.since, job.id)
+  if index ~= job.index or member ~= job.member then
+    remove_from_index(queue, job)
+    add_to_index(queue, index, member, lasts)
+  end
+
+  if ENDED[row.state] then wake_waiters(queue, job) end
+  call('HSET', job.key, 'row', cmsgpack.pack(row), unpack(job.fields))
+  if lasts then
+    expire(job.key, row.since + lasts - now)
+  elseif job.expires then
+    call('PERSIST', job.key)
+  end
+  job.index, job.member, job.expires, job.fields = index, member, lasts ~= nil, {}
+end
+
+-- Lets go of a job whose message or dead letter is gone. One that has ended stays for the rest of its time.
+local function abandon(queue, job)
+  Job.release_lock(queue, job.id)
+  if not ENDED[job.row.state] then return Job.delete(queue, job) end
+
+  job.row.letter = nil
+  Job.place(job.row)
+  Job.save(queue, job)
+end
+
+function Job.load(queue, job_id)
+  local job = {id = job_id, key = Queue.item_key(queue, 'row', job_id), fields = {}}
+  local packed = call('HGET', job.key, 'row')
+  if not packed then return job end
+
+  local row = cmsgpack.unpack(packed)
+  job.row, job.index, job.member = row, index_of(row), Index.member(row.since, job_id)
+  job.expires = type(life_of(row)) == 'number'
+
+  local was_purged = row.purges ~= queue.state.purges and not (job.expires or row.letter)
+  row.purges = queue.state.purges
+  if was_purged then
+    abandon(queue, job)
+  elseif job.expires and row.since + life_of(row) <= now then
+    Job.delete(queue, job)
+  end
+  return job
+end
+
+-- Returns the state that a row reads as.
+function Job.state(row)
+  if row.state ~= 'running' or now < row.leased_until then return row.state end
+  return row.is_cancelling and 'cancelled' or 'retrying'
+end
+
+function Job.is_cancelled(row)
+  return row ~= nil and (row.state == 'cancelled' or row.is_cancelling == true)
+end
+
+local function has_lost_letter(queue, row)
+  if queue.is_spread then return is_before(row.letter, queue.state.first_letter or '0-0') end
+
+  local letters = Queue.feed(queue, 'letter')
+  return letters and not Stream.unsettled(letters.stream, REDRIVE, row.letter)
+end
+
+local function has_lost_message(queue, job)
+  local row = job.row
+  if Stream.unsettled(row.stream, row.reader or queue.state.group, row.entry) then return false end
+  if request.is_thorough then return true end
+  if Job.state(row) == 'running' then return false end -- It may go on after an early acknowledgement.
+  if not (queue.is_spread and queue.is_shared) then return true end
+
+  row.missed = row.missed or now
+  Job.save(queue, job)
+  return now - row.missed > IMPORT_LAG
+end
+
+-- Loads a job, and checks that what keeps it is still there. Any client may have trimmed or acknowledged that.
+function Job.find(queue, job_id)
+  local job = Job.load(queue, job_id)
+  local row = job.row
+  if not row then return job end
+
+  if (row.letter and has_lost_letter(queue, row)) or (row.entry and has_lost_message(queue, job)) then
+    abandon(queue, job)
+  end
+  return job
+end

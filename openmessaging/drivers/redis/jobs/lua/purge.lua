@@ -1,0 +1,27 @@
+-- Drops all messages of a queue, and returns their number. Its rows count as missing until sweep.lua removes them.
+
+local function unlink(key)
+  if type(redis.pcall('UNLINK', key)) == 'table' then call('DEL', key) end -- The account may lack UNLINK.
+end
+
+local function drop_pending(stream, group)
+  for _, consumer in ipairs(redis.pcall('XPENDING', stream, group)[4] or {}) do
+    call('XGROUP', 'DELCONSUMER', stream, group, consumer[1])
+  end
+  unlink(Stream.retry_set(stream, group))
+end
+
+return run(function(queue)
+  if Queue.is_shared(queue) and not Feed.catch_up(queue) then return AGAIN end
+
+  local purged = call('ZCARD', Queue.key(queue, 'timers'))
+  for _, stream in ipairs(queue.streams) do
+    purged = purged + call('XTRIM', stream, 'MAXLEN', 0)
+    if queue.state.group then drop_pending(stream, queue.state.group) end
+  end
+
+  for _, kind in ipairs({'timers', 'delayed', 'locks', 'plans', 'plan-times'}) do unlink(Queue.key(queue, kind)) end
+  Queue.set(queue, 'next_due', nil)
+  Queue.set(queue, 'purges', queue.state.purges + 1)
+  return purged
+end)

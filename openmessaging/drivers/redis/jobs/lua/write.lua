@@ -1,0 +1,209 @@
+-- Stores `changes`, each as a whole and only if its conditions hold. See changes.py for their fields.
+--
+-- Returns a JSON array with a list for each change: its status, and for a conflict the job's id and state.
+-- The key `ticket` has the number and the result of the client's last call, so that a repeated call changes nothing.
+
+local TICKET_SECONDS = 600
+local ONCE_SECONDS = 7 * 86400
+local RELEASED_LANE = 'oms-0-lane-11-retry' -- See lanes.lua.
+
+-- ---- conditions
+
+local function holds_lease(queue, lease)
+  local stream = queue.streams[lease.partition + 1]
+  if not stream then return false end
+
+  local holder, deliveries = Stream.holder(stream, lease.group, lease.entry)
+  if lease.is_moving then return holder == MOVING end
+
+  local is_ours = holder and string.match(holder, '%x+$') == string.match(lease.consumer, '%x+$')
+  return is_ours and (deliveries == lease.attempt or deliveries == lease.attempt - 1)
+end
+
+local function id_conflict(change)
+  for _, job_id in ipairs(change.ids or {}) do
+    for _, number in ipairs(change.id_queues) do
+      local row = Job.find(queues[number], job_id).row
+      if row then return {'conflict', job_id, Job.state(row)} end
+
+      local is_planned = call('EXISTS', Queue.item_key(queues[number], 'planned', job_id)) == 1
+      if is_planned then return {'conflict', job_id, 'waiting'} end
+    end
+  end
+end
+
+local function letter_refusal(queue, failed)
+  local row = Job.find(queue, failed.job_id).row
+  if not row or row.state ~= 'failed' or row.letter ~= failed.letter then return {'missing'} end
+
+  local is_here = row.letter and not queue.is_spread
+  local holder = is_here and Stream.holder(Queue.feed(queue, 'letter').stream, REDRIVE, row.letter)
+  if holder and holder ~= failed.stale_holder then return {'busy'} end
+end
+
+local function refusal_of(queue, change)
+  local lease = change.lease
+  if lease and lease.entry and not holds_lease(queue, lease) then return {'lost'} end
+
+  local refusal = change.failed and letter_refusal(queue, change.failed) or id_conflict(change)
+  if refusal then return refusal end
+
+  local holder = change.unique_key and Note.holder(queue, change.unique_key, now)
+  return holder and {'conflict', holder}
+end
+
+-- ---- writes
+
+local function store_letter(write, flat)
+  local feed = write.feed
+  if call('EXISTS', feed.stream) == 0 and call('HSETNX', feed.registry, feed.queue, 1) == 1 then
+    call('HSET', feed.config, feed.queue, write.settings)
+    call('PERSIST', feed.config)
+  end
+
+  local id = Feed.append(feed, flat)
+  local queue = queues[write.queue]
+  if queue then Record.apply_letter(queue, Message.read(queue, flat), id, now) end
+end
+
+local function remove_entry(write)
+  local feed = write.feed
+  call('XACK', feed.stream, feed.group, write.entry)
+  call('ZREM', Stream.retry_set(feed.stream, feed.group), write.entry)
+  call('XDEL', feed.stream, write.entry)
+end
+
+local function store(write)
+  local queue, flat = queues[write.queue], arguments_of(write)
+  if write.kind == 'message' then
+    Message.store(queue, write, flat)
+  elseif write.kind == 'letter' then
+    store_letter(write, flat)
+  elseif write.kind == 'append' then
+    Feed.append(write.feed, flat)
+  elseif write.kind == 'remove' then
+    remove_entry(write)
+  else
+    local rules = write.kind == 'note' and Note or Record
+    rules.apply(queue, to_map(flat), now)
+    if not write.is_copied then Feed.copy(queue, write.kind, flat) end
+  end
+end
+
+local function take_failed(queue, failed)
+  local job = Job.load(queue, failed.job_id)
+  if failed.forgets then
+    Feed.copy_row(queue, job, {state = 'failed', lasts = 1e-9})
+    return Job.delete(queue, job)
+  end
+
+  job.row.letter, job.row.held = nil, 'retry'
+  Job.save(queue, job)
+end
+
+-- Stores the plan for writes that span slots, and keeps others away from its ids.
+local function store_plan(queue, change)
+  call('HSET', Queue.key(queue, 'plans'), change.plan_id, ARGV[change.plan])
+  call('ZADD', Queue.key(queue, 'plan-times'), now, change.plan_id)
+  queue.wakes_workers = queue.wakes_workers or not queue.state.has_plans
+  Queue.set(queue, 'has_plans', true)
+
+  for _, job_id in ipairs(change.ids or {}) do
+    local key = Queue.item_key(queue, 'planned', job_id)
+    call('HSET', key, 'plan', change.plan_id)
+    expire(key, LOCK_MS)
+  end
+end
+
+-- ---- leases
+
+local function renew_row(queue, lease, has_record)
+  local job = Job.load(queue, lease.job_id)
+  local row = job.row
+  if row and row.state == 'running' then
+    row.leased_until = now + lease.length_ms
+    Job.save(queue, job)
+
+    if not has_record and Queue.is_shared(queue) then
+      local report = {state = 'running', lasts = lease.length_ms / 1000, body = row.encoding}
+      Feed.copy_row(queue, job, report, call('HGET', job.key, 'value'))
+    end
+  end
+  return {Job.is_cancelled(row) and 'cancelled' or 'held'}
+end
+
+-- Returns false if the message was trimmed, so that it can be neither kept nor delivered again.
+local function settle(queue, lease, is_planned)
+  local stream = queue.streams[lease.partition + 1]
+  if is_planned and lease.action ~= 'renew' then -- The plan's last step settles it.
+    return Stream.hand_over(stream, lease.group, lease.entry, MOVING, lease.attempts)
+  end
+
+  if lease.action == 'acknowledge' then
+    call('XACK', stream, lease.group, lease.entry)
+    return true
+  end
+
+  local consumer = lease.consumer
+  if lease.action == 'redeliver' then
+    consumer = lease.delay_ms > 0 and WAITING or RELEASED_LANE
+    queue.wakes_workers = true
+  end
+  if not Stream.hand_over(stream, lease.group, lease.entry, consumer, lease.attempts) then return false end
+
+  if consumer == WAITING then call('ZADD', Stream.retry_set(stream, lease.group), now + lease.delay_ms, lease.entry) end
+  return true
+end
+
+-- ---- the call
+
+local function apply(queue, change)
+  if change.once then
+    if call('HSETNX', change.once, 'done', 1) == 0 then return {'held'} end
+    call('EXPIRE', change.once, ONCE_SECONDS)
+  end
+
+  local refusal = refusal_of(queue, change)
+  if refusal then return refusal end
+
+  local lease = change.lease
+  if lease and lease.entry and not settle(queue, lease, change.plan) then return {'lost'} end
+
+  if change.failed then take_failed(queue, change.failed) end
+  if change.plan then store_plan(queue, change) end
+  for _, write in ipairs(change.writes) do store(write) end
+  if lease and lease.action == 'renew' then return renew_row(queue, lease, #change.writes > 0) end
+  return {'held'}
+end
+
+-- Redis does not undo a script that fails, so this raises for a key of another type before anything is written.
+local function check_streams()
+  for at = request.first_stream or 1, request.last_stream or 0 do call('XLEN', KEYS[at]) end
+end
+
+return run(function(home)
+  local ticket = request.ticket
+  local last = ticket and call('HMGET', ticket, 'number', 'answer')
+  if last and last[1] and tonumber(last[1]) >= request.number then
+    call('EXPIRE', ticket, TICKET_SECONDS) -- A write makes WAIT cover the first call too.
+    return last[2]
+  end
+
+  check_streams()
+  for _, queue in ipairs(queues) do
+    local must_be_current = request.has_conditions or Queue.is_shared(queue)
+    if must_be_current or request.has_messages then
+      if not Feed.catch_up(queue) and must_be_current then return AGAIN end
+    end
+  end
+
+  local answers = {}
+  for at, change in ipairs(request.changes) do answers[at] = apply(home, change) end
+
+  local answer = cjson.encode(answers)
+  if ticket then
+    call('HSET', ticket, 'number', request.number, 'answer', answer)
+    call('EXPIRE', ticket, TICKET_SECONDS)
+  end
+  return answer
+end)

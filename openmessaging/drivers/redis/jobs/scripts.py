@@ -1,0 +1,60 @@
+"""Puts the job table's scripts together from their files, since a script cannot import anything."""
+
+from __future__ import annotations
+
+from functools import cache
+from pathlib import Path
+
+import msgspec
+
+from openmessaging.drivers.redis.scripts import EVEN_IF_FULL
+
+_FOLDER = Path(__file__).parent / "lua"
+
+_STREAMS = ("base",)
+_QUEUE = (*_STREAMS, "queue")
+_ROWS = (*_QUEUE, "rows", "records", "notes", "messages", "feeds")
+_LISTS = (*_ROWS, "listing")
+
+
+class Script(msgspec.Struct, frozen=True):
+    """A file of `lua/`, with the files of `lua/lib/` that it needs."""
+
+    name: str
+    libraries: tuple[str, ...]
+    is_confirmed: bool = False
+    """Whether the replicas are waited for."""
+    is_repeatable: bool = True
+    """Whether the same call may be sent again after its answer was lost."""
+    needs_room: bool = False
+    """Whether a server at `maxmemory` refuses it. All but new jobs are let through, so that a backlog can drain."""
+
+
+@cache
+def text_of(script: Script) -> str:
+    """Return the whole text of a script."""
+    paths = [_FOLDER / "lib" / f"{name}.lua" for name in script.libraries]
+    paths.append(_FOLDER / f"{script.name}.lua")
+
+    first_line = "#!lua\n" if script.needs_room else EVEN_IF_FULL
+    return first_line + "".join(path.read_text(encoding="utf-8") for path in paths)
+
+
+ADOPT = Script("adopt", _QUEUE, is_confirmed=True)
+CANCEL = Script("cancel", _ROWS, is_confirmed=True)
+CLAIM = Script("claim", (*_ROWS, "lanes", "leases"), is_confirmed=True, is_repeatable=False)
+COUNT = Script("count", _LISTS)
+DRAIN = Script("drain", _STREAMS, is_confirmed=True)
+ENQUEUE = Script("write", _ROWS, is_confirmed=True, needs_room=True)
+FETCH = Script("fetch", _STREAMS)
+GET = Script("get", _LISTS)
+GROUP = Script("group", _ROWS)
+IMPORT = Script("import", _ROWS)
+LETTER = Script("letter", _STREAMS)
+PAGE = Script("page", _LISTS)
+PURGE = Script("purge", _ROWS, is_confirmed=True)
+STATUS = Script("status", _QUEUE)
+SWEEP = Script("sweep", _LISTS, is_confirmed=True)
+TIDY = Script("tidy", _LISTS)
+WAKE = Script("wake", _QUEUE)
+WRITE = Script("write", _ROWS, is_confirmed=True)

@@ -1,0 +1,298 @@
+"""`RedisJobTable`: the rows of jobs, as hashes beside their queue's stream. `spec/mappings/redis.md` lists the keys."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+import msgspec
+
+from openmessaging.drivers.redis.catalog import Catalog, Queue
+from openmessaging.drivers.redis.codec import from_entry
+from openmessaging.drivers.redis.connection import Connection
+from openmessaging.drivers.redis.jobs import scripts
+from openmessaging.drivers.redis.jobs.changes import Change, FailedJob, Write
+from openmessaging.drivers.redis.jobs.commands import QueueCommands
+from openmessaging.drivers.redis.jobs.importer import LOOK_AGAIN, Importer
+from openmessaging.drivers.redis.jobs.layout import Feed
+from openmessaging.drivers.redis.jobs.routing import Router
+from openmessaging.drivers.redis.jobs.runner import Runner
+from openmessaging.drivers.redis.jobs.signals import POLL_INTERVAL, Endings, wait_for_event
+from openmessaging.drivers.redis.jobs.source import RedisJobSource
+from openmessaging.drivers.redis.jobs.writer import Writer
+from openmessaging.model.errors import Code, OMSRuntimeException, OMSSecurityException, error
+from openmessaging.model.jobs.operations import JobConditions
+from openmessaging.model.jobs.table import Adoption, Conflict, JobWrites, StoredJob
+from openmessaging.model.jobs.types import ENDED, LISTED_PROGRESS_BYTES, AttemptRecord, JobCount, JobState
+from openmessaging.model.message import Record
+from openmessaging.model.spi import SubscriptionSpec
+
+if TYPE_CHECKING:
+    from openmessaging.drivers.redis.driver import Membership
+
+_SENDERS_LOOK_AGAIN = 30.0
+"""As `LOOK_AGAIN`, for enqueuing, which should take one round trip."""
+
+_read_job = msgspec.json.Decoder(StoredJob).decode
+_read_attempts = msgspec.json.Decoder(list[AttemptRecord]).decode
+
+
+class _Found(NamedTuple):
+    job: StoredJob
+    letter: bytes | None
+    lapses_in_ms: int | None
+
+
+class _Letter(NamedTuple):
+    record: Record
+    feed: Feed
+    owner: str
+    entry: str
+    holder: str | None
+    is_leased: bool
+
+
+class RedisJobTable:
+    """A `JobTable`. It has one connection to each master, one more for each queue with waiters, and two per worker."""
+
+    def __init__(
+        self,
+        catalog: Catalog,
+        connection: Connection,
+        stored: Callable[[Queue, int], None],
+        join: Callable[[SubscriptionSpec], Awaitable[Membership]],
+    ) -> None:
+        self._runner = Runner(catalog, connection)
+        self._importer = Importer(self._runner)
+        self._writer = Writer(self._runner, self._importer, stored)
+        self._join = join
+        self._endings: dict[str, Endings] = {}
+
+        self.commands = QueueCommands(self._runner, self._importer)
+
+    async def adopt(self, queue: str, group: str, *, is_worker: bool) -> Adoption:
+        """See `JobTable.adopt`."""
+        return await self._importer.adopt(queue, group, is_worker=is_worker)
+
+    async def owners(self) -> dict[str, str | None]:
+        """See `JobTable.owners`. It leaves out the queues of other accounts."""
+        owners = {}
+        for queue in await self.commands.tables():
+            with suppress(OMSSecurityException):
+                status = await self._runner.status(queue)
+                if status.exists:
+                    owners[queue] = status.owner if status.is_adopted else None
+        return owners
+
+    async def subscribe(self, spec: SubscriptionSpec) -> RedisJobSource:
+        """See `JobTable.subscribe`."""
+        member = await self._join(spec)
+        await self._runner.layout(spec.destination, must_exist=True)
+        return RedisJobSource(self._runner, self._importer, self._writer, member.spec, member.group, member.rejoin)
+
+    async def close(self) -> None:
+        """Disconnect."""
+        await self._runner.close()
+        for endings in list(self._endings.values()):
+            await endings.close()
+
+    # ---- enqueuing ---------------------------------------------------------------------------------------------------
+
+    async def enqueue(
+        self, queue: str, group: str, writes: Sequence[JobWrites], conditions: JobConditions
+    ) -> Conflict | None:
+        """See `JobTable.enqueue`. Chosen ids in other slots of a cluster are checked beforehand, not atomically."""
+        change = Change(unique_key=conditions.unique_key, ids=conditions.ids)
+        if conditions.ids:
+            prefix = (await self._runner.layout(queue)).keys.prefix
+            for name in dict.fromkeys([queue, *conditions.queues]):
+                if (await self._runner.layout(name)).keys.prefix == prefix:
+                    change.id_queues.append(name)
+                elif conflict := await self._id_conflict(name, conditions.ids):
+                    return conflict
+
+        router = Router(self._runner, self._importer, queue, group, _SENDERS_LOOK_AGAIN)
+        for each in writes:
+            change.writes += await router.route(each)
+
+        (answer,) = await self._writer.store(scripts.ENQUEUE, queue, [change])
+        return _conflict_of(answer)
+
+    async def _id_conflict(self, queue: str, ids: list[str]) -> Conflict | None:
+        (answer,) = await self._writer.store(scripts.WRITE, queue, [Change(ids=ids, id_queues=[queue])])
+        return _conflict_of(answer)
+
+    # ---- reading -----------------------------------------------------------------------------------------------------
+
+    async def get(self, queue: str, job_id: str, wait: float) -> StoredJob | None:
+        """See `JobTable.get`."""
+        found = await (self._wait(queue, job_id, wait) if wait > 0 else self._find(queue, job_id))
+        return None if found is None else found.job
+
+    async def _wait(self, queue: str, job_id: str, wait: float) -> _Found | None:
+        now = asyncio.get_running_loop().time
+        deadline = now() + wait
+        if queue not in self._endings:
+            self._endings[queue] = Endings(self._runner, queue)
+
+        with self._endings[queue].waiter(job_id) as signal:
+            await self._endings[queue].listen()
+            while True:
+                found = await self._find(queue, job_id, waits=True)
+                pause = deadline - now()
+                if found is None or found.job.state in ENDED or found.job.moved_to or pause <= 0:
+                    return found
+
+                if found.lapses_in_ms is not None:
+                    pause = min(pause, found.lapses_in_ms / 1000)
+                if queue in self._runner.shared:
+                    pause = min(pause, POLL_INTERVAL)
+                await wait_for_event(signal, pause)
+
+    async def _find(self, queue: str, job_id: str, *, waits: bool = False) -> _Found | None:
+        found = _found(await self._importer.ask(scripts.GET, queue, job_id=job_id, waits=waits))
+
+        depends_on_letters = found is None or found.job.state is JobState.FAILED
+        if depends_on_letters and await self._look_again(queue):
+            return _found(await self._importer.ask(scripts.GET, queue, job_id=job_id, waits=waits))
+        return found
+
+    async def _look_again(self, queue: str) -> bool:
+        """Import from all feeds in other slots, also from brand-new ones. Returns False if there can be none."""
+        await self._importer.is_shared(queue, max_age=0.0)
+        return await self._importer.catch_up(queue)
+
+    async def page(
+        self, queue: str, state: JobState | None, task: str | None, before: tuple[int, str] | None, limit: int
+    ) -> list[StoredJob]:
+        """See `JobTable.page`."""
+        await self._importer.catch_up(queue)
+
+        filters = {"state": state, "task": task, "before": before}
+        given = {name: value for name, value in filters.items() if value is not None}
+        rows = await self._importer.ask(scripts.PAGE, queue, limit=limit, value_bytes=LISTED_PROGRESS_BYTES, **given)
+        return [_job(description, value) for description, value in rows]
+
+    async def count(self, queue: str) -> list[JobCount]:
+        """See `JobTable.count`."""
+        await self._importer.catch_up(queue)
+
+        counts = Counter[tuple[str, str]]()
+        for task, state, count in await self._importer.ask(scripts.COUNT, queue):
+            counts[_text(task), state.decode()] += count
+        return [JobCount(task or None, JobState(state), count) for (task, state), count in sorted((+counts).items())]
+
+    async def completed_group(self, queue: str, key: str) -> dict[str, bytes] | None:
+        """See `JobTable.completed_group`."""
+        await self._importer.is_shared(queue, max_age=0.0)  # A group whose plan is overlooked would never end.
+
+        subject, _, name = key.rpartition("/")
+        entries = await self._importer.ask(scripts.GROUP, queue, group_id=subject.removeprefix("group:"), name=name)
+        if entries is None:
+            return None
+        return {f"{subject}/{_text(entry)}": body for _, entry, body in sorted(entries)}
+
+    # ---- changing one job --------------------------------------------------------------------------------------------
+
+    async def cancel(self, queue: str, job_id: str) -> bool:
+        """See `JobTable.cancel`."""
+        return bool(await self._importer.ask(scripts.CANCEL, queue, job_id=job_id))
+
+    async def dead_letter(self, queue: str, job_id: str) -> Record | None:
+        """See `JobTable.dead_letter`."""
+        letter = await self._letter(queue, await self._find(queue, job_id))
+        return None if letter is None else letter.record
+
+    async def retry(self, queue: str, job_id: str, writes: JobWrites, unique_key: str) -> Conflict | bool:
+        """See `JobTable.retry`."""
+        letter = await self._letter(queue, await self._find(queue, job_id))
+        if letter is None:
+            return False
+
+        routed = await Router(self._runner, self._importer, queue, letter.owner, LOOK_AGAIN).route(writes)
+        failed = FailedJob(job_id, letter.entry)
+        answer = await self._take_failed(queue, failed, letter, Change(routed, unique_key=unique_key))
+        return _conflict_of(answer) or answer != ["missing"]
+
+    async def delete(self, queue: str, job_id: str) -> None:
+        """See `JobTable.delete`."""
+        found = await self._find(queue, job_id)
+        if found is None:
+            return
+
+        failed = FailedJob(job_id, found.letter.decode() if found.letter else None, forgets=True)
+        await self._take_failed(queue, failed, await self._letter(queue, found), Change())
+
+    async def _letter(self, queue: str, found: _Found | None) -> _Letter | None:
+        if found is None or found.letter is None:
+            return None
+
+        status = await self._runner.status(queue)
+        feed = status.of("letter")
+        if feed is None or status.owner is None:
+            return None
+
+        entry = found.letter.decode()
+        reply = await self._runner.run_on_feed(scripts.LETTER, feed, entry=entry)
+        if reply is None:
+            return None
+
+        fields, holder, is_leased = reply
+        record = from_entry(found.letter, fields)
+        return _Letter(record, feed, status.owner, entry, holder and _text(holder), bool(is_leased))
+
+    async def _take_failed(self, queue: str, failed: FailedJob, letter: _Letter | None, change: Change) -> list[str]:
+        """Store a change in place of a failed job's dead letter."""
+        change.failed = failed
+        if letter is not None:
+            if letter.is_leased:
+                raise _held_by_redrive(failed.job_id)
+
+            failed.stale_holder = letter.holder
+            change.writes.insert(0, Write("remove", letter.feed.prefix, [], None, letter.feed, {"entry": letter.entry}))
+
+        (answer,) = await self._writer.store(scripts.WRITE, queue, [change])
+        if answer == ["busy"]:
+            raise _held_by_redrive(failed.job_id)
+        return answer
+
+
+def _text(data: bytes) -> str:
+    """Decode what may have come from any client."""
+    return data.decode(errors="replace")
+
+
+def _job(description: bytes, value: bytes | None) -> StoredJob:
+    job = _read_job(_text(description))
+    job.value = value or b""
+    return job
+
+
+def _found(reply: Sequence[Any] | None) -> _Found | None:
+    if reply is None:
+        return None
+
+    description, call, value, secrets, attempts, letter, lapses_in_ms = reply
+    job = _job(description, value)
+    job.call = call
+    if secrets:
+        job.secrets = msgspec.msgpack.decode(secrets)
+    if attempts:
+        job.attempts = _read_attempts(_text(attempts))
+    return _Found(job, letter, lapses_in_ms)
+
+
+def _conflict_of(answer: list[str]) -> Conflict | None:
+    if answer[0] != "conflict":
+        return None
+
+    _, job_id, *state = answer
+    return Conflict(job_id, *map(JobState, state))
+
+
+def _held_by_redrive(job_id: str) -> OMSRuntimeException:
+    text = f"a redrive holds the dead letter of the job {job_id}"
+    return error(Code.STORAGE_SERVICE_BUSY, text, next_step="Try again when it has ended")
