@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import ExitStack
 from functools import cached_property
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple, cast
 from weakref import WeakKeyDictionary
 
 import msgspec
@@ -109,8 +109,8 @@ class RedisDriver(Admin):
     # ---- jobs ------------------------------------------------------------------------------------------------------
 
     @cached_property
-    def job_table(self) -> RedisJobTable | None:
-        """The rows of jobs, or None if the account lacks a command that they need."""
+    def job_table(self) -> object:  # type: ignore[override]
+        """The `RedisJobTable`, or None if the account lacks a command that they need."""
         if not self._has_job_table:
             return None
 
@@ -129,8 +129,7 @@ class RedisDriver(Admin):
         if not self._has_job_table or not await self._ask("EXISTS", key):
             return None
 
-        assert self.job_table is not None
-        return self.job_table.commands
+        return cast("RedisJobTable", self.job_table).commands
 
     # ---- sending ---------------------------------------------------------------------------------------------------
 

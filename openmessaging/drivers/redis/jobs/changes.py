@@ -114,7 +114,7 @@ class _CallBuilder:
         self._request: dict[str, Any] = {}
         self._arguments: list[Argument] = []
         self._feeds: dict[str, Feed] = {}
-        self._destinations: set[str | None] = set()
+        self._destinations: set[str] = set()
 
     def build(self, script: Script, changes: Sequence[Change]) -> Call:
         self._request["changes"] = [self._change(change) for change in changes]
@@ -150,7 +150,7 @@ class _CallBuilder:
             encoded["queue"] = self._number(write.queue)
         if write.feed is not None:
             encoded["feed"] = self._feeds[write.feed.stream] = write.feed
-        if write.kind == "message":
+        if write.kind == "message" and write.queue is not None:
             self._destinations.add(write.queue)
             self._request["has_messages"] = True
         return encoded

@@ -41,7 +41,7 @@ class QueueCommands:
             counts, _ = await self._runner.connection.write(*[("XTRIM", each, "MAXLEN", 0) for each in side.streams])
             purged += sum(counts)
 
-        purged += await self._importer.ask(scripts.PURGE, name)
+        purged += int(await self._importer.ask(scripts.PURGE, name))
         await self._sweep(name)
         return purged
 
@@ -83,7 +83,5 @@ class QueueCommands:
     async def _side_queues(self, name: str, *suffixes: str) -> list[Queue]:
         sides = []
         with suppress(OMSSecurityException):  # Then this account's workers do not read them either.
-            for suffix in suffixes:
-                if can_exist(name + suffix) and (side := await self._runner.catalog.find(name + suffix)):
-                    sides.append(side)
-        return sides
+            sides = [await self._runner.catalog.find(name + each) for each in suffixes if can_exist(name + each)]
+        return [side for side in sides if side is not None]
