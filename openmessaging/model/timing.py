@@ -57,6 +57,10 @@ class Timing(msgspec.Struct, gc=False):
     """Whether a message expires."""
 
 
+class AbsoluteTiming(Timing, gc=False):
+    """The timing of a batch with a `deliver_at`, which a driver must not correct for the sender's clock."""
+
+
 class DelayedInfo(msgspec.Struct, frozen=True):
     """A delayed message that is not due yet: an item of `list_delayed`."""
 

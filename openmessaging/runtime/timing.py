@@ -11,7 +11,7 @@ from openmessaging.model.errors import bad_argument
 from openmessaging.model.headers import LONG_MAX, LONG_MIN
 from openmessaging.model.message import Message, Record
 from openmessaging.model.spi import Capability, Timing, missing_capability
-from openmessaging.model.timing import NEVER, Seconds, due_ms, expires_ms, pack_times, seconds
+from openmessaging.model.timing import NEVER, AbsoluteTiming, Seconds, due_ms, expires_ms, pack_times, seconds
 from openmessaging.runtime import clock
 from openmessaging.system.clock import timestamp_of
 
@@ -94,8 +94,10 @@ def timing_of(records: Sequence[Record], born_ms: int, capabilities: Collection[
     Raises OMSUnsupportException for what the system cannot do, OMSRuntimeException 1418 for a delay over a century.
     """
     owned = [headers for record in records if (headers := record.headers)]
+    kind = Timing
     for headers in owned:
         if DELIVER_AT in headers:
+            kind = AbsoluteTiming
             headers["delayTime"] = max(0, headers.pop(DELIVER_AT) - born_ms)
         if headers.pop(LIFETIME, False):
             headers["expireTime"] = max(headers["expireTime"], due_ms(born_ms, headers))
@@ -106,7 +108,7 @@ def timing_of(records: Sequence[Record], born_ms: int, capabilities: Collection[
     if len(dues) != len(records) or max(dues) == born_ms:
         return Timing(None, expires) if expires else None
     _check_delay(max(dues) - born_ms, capabilities)
-    return Timing(pack_times(dues), expires)
+    return kind(pack_times(dues), expires)
 
 
 def timing_of_delays(delays: Sequence[int], born_ms: int, capabilities: Collection[Capability]) -> Timing:

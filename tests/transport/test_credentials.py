@@ -78,3 +78,11 @@ def test_a_malformed_secret_is_refused_and_not_shown(use) -> None:
     with pytest.raises(OMSRuntimeException, match="1418") as caught:
         use()
     assert "SECRET" not in str(caught.value)
+
+
+def test_an_async_function_is_refused_where_it_cannot_be_awaited():
+    async def token():
+        return "secret"
+
+    with pytest.raises(OMSRuntimeException, match="Give a plain function"):
+        key_of({"ACCOUNT_KEY": token})()

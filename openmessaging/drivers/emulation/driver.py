@@ -32,7 +32,6 @@ from openmessaging.model.spi import (
     Subscription,
     SubscriptionSpec,
 )
-from openmessaging.model.timing import Timing
 
 _compiled = lru_cache(256)(compile_condition)
 
@@ -95,7 +94,7 @@ class EmulatingDriver(Layer):
             return batch
         dues = None if self._holds_all else timing.dues
         expires = timing.expires and Capability.EXPIRY not in self.adds
-        return replace(batch, timing=Timing(dues, expires) if dues or expires else None)
+        return replace(batch, timing=replace(timing, dues=dues, expires=expires) if dues or expires else None)
 
     # Receiving
 

@@ -11,7 +11,6 @@ from openmessaging.model import dead_letter
 from openmessaging.model.batch import HOLE, encode_own, with_own
 from openmessaging.model.driver.replay import Delivery, contents
 from openmessaging.model.spi import Driver, OutgoingBatch
-from openmessaging.model.timing import Timing
 
 HIDDEN = "oms-expires"
 """The property that carries the header field `expireTime`."""
@@ -36,7 +35,7 @@ class HiddenExpiryLayer(DivertingLayer):
         for record in records:
             if record.headers and (expires := record.headers.pop("expireTime", None)):
                 record.properties = {**(record.properties or {}), HIDDEN: expires}
-        timing = Timing(batch.timing.dues) if batch.timing.dues else None
+        timing = replace(batch.timing, expires=False) if batch.timing.dues else None
         return [replace(batch, batch=encode_own(records, batch.batch.decoded()[0].born_ms), timing=timing)]
 
 

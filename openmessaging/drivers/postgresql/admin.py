@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
 import time
 from collections.abc import Sequence
@@ -35,6 +36,8 @@ class Admin(Reader):
     _default_partitions: int | None
     _queues: dict[str, tuple[float, QueueInfo]]
     """Cached queue metadata by name, with its expiry time."""
+    _refreshes: dict[str, asyncio.Task[QueueInfo]]
+    """The running requests for that, which concurrent callers share."""
 
     # Namespaces
 
@@ -122,15 +125,26 @@ class Admin(Reader):
 
     async def _provide(self, name: str) -> QueueInfo:
         until, info = self._queues.get(name, (0.0, None))
-        if info is None or until < time.monotonic():
-            try:
-                info = await self.outline_queue(name)
-            except OMSDestinationException:
-                await self._pool.call("lock_queue", name, self._default_partitions)
-                info = await self.outline_queue(name)
-            if len(self._queues) >= _MAX_CACHED:
-                self._queues.clear()
-            self._queues[name] = time.monotonic() + _CACHED_FOR, info
+        if info is not None and time.monotonic() <= until:
+            return info
+
+        if name not in self._refreshes:
+            refresh = self._refreshes[name] = asyncio.create_task(self._refresh(name))
+            refresh.add_done_callback(lambda task: task.cancelled() or task.exception())  # All callers may have left.
+        return await asyncio.shield(self._refreshes[name])
+
+    async def _refresh(self, name: str) -> QueueInfo:
+        try:
+            info = await self.outline_queue(name)
+        except OMSDestinationException:
+            await self._pool.call("lock_queue", name, self._default_partitions)
+            info = await self.outline_queue(name)
+        finally:
+            del self._refreshes[name]
+
+        if len(self._queues) >= _MAX_CACHED:
+            self._queues.clear()
+        self._queues[name] = time.monotonic() + _CACHED_FOR, info
         return info
 
     # Groups

@@ -6,6 +6,7 @@ safe behind a pooler.
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterable, Sequence
 from typing import Any
 
@@ -15,7 +16,7 @@ from openmessaging.drivers.mapping import from_fields, to_fields, unpacked
 from openmessaging.model.destination import full_name
 from openmessaging.model.message import Record
 from openmessaging.model.spi import Original, OutgoingBatch
-from openmessaging.model.timing import unpack_times
+from openmessaging.model.timing import AbsoluteTiming, unpack_times
 
 _DEFAULT_PRIORITY = 5  # the standard's; `model.headers` has it too, but is not public
 _decode_fields = msgspec.json.Decoder(dict[str, Any]).decode
@@ -36,6 +37,8 @@ class Batch(msgspec.Struct, omit_defaults=True):
     delayed: bool = False
     once: dict[str, Any] | None = None
     """The batch's deduplication key, or its producer and sequence numbers."""
+    sent_ms: int | None = None
+    """The time by this machine's clock, if the database is to convert the due times to its own."""
 
 
 class Stored(msgspec.Struct):
@@ -63,6 +66,8 @@ def to_batch(outgoing: OutgoingBatch, create: int | None = None) -> Batch:
     )
     if outgoing.timing is not None and outgoing.timing.dues is not None:
         batch.delayed = True
+        if not isinstance(outgoing.timing, AbsoluteTiming):
+            batch.sent_ms = time.time_ns() // 1_000_000
         for at, due_ms in enumerate(unpack_times(outgoing.timing.dues, len(records))):
             messages[at] += (due_ms, (records[at].headers or {})["messageId"])
     if (unique := outgoing.unique) is not None:

@@ -86,6 +86,7 @@ class PostgresDriver(Admin, SchedulingDriver):
         self._database = database
         self._default_partitions = default_partitions
         self._queues = {}
+        self._refreshes = {}
         self._subscriptions: WeakSet[ForeignSubscription] = WeakSet()
         self._pool = Pool(database, timeout)
         self._poller = Poller(self._poll)

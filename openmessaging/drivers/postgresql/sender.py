@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import secrets
+import time
 from collections import deque
 from collections.abc import Callable, Sequence
 
@@ -119,11 +120,16 @@ def _merged(batches: list[Batch]) -> tuple[list[Batch], list[tuple[int, int]]]:
     places: list[tuple[int, int]] = []
     last: dict[str, tuple[object, int]] = {}
     for batch in batches:
-        kind = (batch.partition, batch.priority, batch.delayed, batch.create) if batch.once is None else object()
+        kind: object = batch.partition, batch.priority, batch.delayed, batch.create, batch.sent_ms is None
+        if batch.once is not None:
+            kind = object()
+
         if batch.queue not in last or last[batch.queue][0] != kind:
             last[batch.queue] = kind, len(merged)
             merged.append(replace(batch, messages=[]))
         index = last[batch.queue][1]
         places.append((index, len(merged[index].messages)))
         merged[index].messages += batch.messages
+        if batch.sent_ms is not None:  # The wait for this statement is no error of the clock.
+            merged[index].sent_ms = time.time_ns() // 1_000_000
     return merged, places

@@ -32,6 +32,7 @@ from openmessaging.runtime.membership import Membership
 from openmessaging.runtime.requirements import Requirements, requirements_of
 from openmessaging.runtime.result import SendResult
 from openmessaging.runtime.rpc import Request
+from openmessaging.runtime.shared_failure import SharedFailure
 from openmessaging.runtime.state import ServiceState, not_started
 from openmessaging.runtime.transaction_check import CheckFunction, TransactionStateCheckListener
 
@@ -80,6 +81,7 @@ class _Scope:
 
     def __init__(self) -> None:
         self.opening = Lock()
+        self.open_failure = SharedFailure()
         self.driver: Driver | None = None
         self.services: list[Service] = []
         self.producers: dict[str, Producer] = {}
@@ -560,12 +562,14 @@ class AccessPoint(Openable):
         """The driver, opened on first use. Raises OMSRuntimeException 1503 after `shutdown`."""
         scope = self._scope()
         if scope.driver is None:
+            attempt = scope.open_failure.attempt()
             async with scope.opening:
                 if self._scopes.get(current_scope()) is not scope:  # closed while this call waited
                     raise not_started("access point", ServiceState.STOPPED)
                 if scope.driver is None:
                     options = Options(self._attributes)
-                    driver = await open_driver(self._parsed, options, self._requirements)
+                    with attempt:
+                        driver = await open_driver(self._parsed, options, self._requirements)
                     try:
                         options.check_unused(self._parsed)
                     except OMSRuntimeException:

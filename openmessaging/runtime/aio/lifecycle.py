@@ -14,6 +14,7 @@ from weakref import WeakSet
 from openmessaging.model.errors import Code, error
 from openmessaging.runtime.aio.primitives import Entered, Lock, Task, current_scope, has_ended
 from openmessaging.runtime.aio.waits import Worker
+from openmessaging.runtime.shared_failure import SharedFailure
 from openmessaging.runtime.state import ServiceState, not_started
 from openmessaging.system.fork import at_fork
 
@@ -27,6 +28,7 @@ class Service(Entered):
 
     def __init__(self) -> None:
         self._state = ServiceState.INITIALIZED
+        self._start_failure = SharedFailure()
         self._transition = Lock()
         self._scope: object = None
         """The event loop or process it was started in."""
@@ -39,6 +41,7 @@ class Service(Entered):
 
     async def start(self) -> None:
         """Start, unless already started. May be called again after `stop`, or after its event loop has closed."""
+        attempt = self._start_failure.attempt()
         async with self._transition:
             if self._state is ServiceState.STARTED:
                 if not has_ended(self._scope):
@@ -47,7 +50,8 @@ class Service(Entered):
             before = self._state
             self._enter(ServiceState.STARTING)
             try:
-                await self._open()
+                with attempt:
+                    await self._open()
             except BaseException:
                 self._enter(before)
                 raise

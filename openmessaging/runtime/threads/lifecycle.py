@@ -13,6 +13,7 @@ from typing import Self
 from weakref import WeakSet
 
 from openmessaging.model.errors import Code, error
+from openmessaging.runtime.shared_failure import SharedFailure
 from openmessaging.runtime.state import ServiceState, not_started
 from openmessaging.runtime.threads.primitives import Entered, Lock, Task, current_scope, has_ended
 from openmessaging.runtime.threads.waits import Worker
@@ -28,6 +29,7 @@ class Service(Entered):
 
     def __init__(self) -> None:
         self._state = ServiceState.INITIALIZED
+        self._start_failure = SharedFailure()
         self._transition = Lock()
         self._scope: object = None
         """The event loop or process it was started in."""
@@ -40,6 +42,7 @@ class Service(Entered):
 
     def start(self) -> None:
         """Start, unless already started. May be called again after `stop`, or after its event loop has closed."""
+        attempt = self._start_failure.attempt()
         with self._transition:
             if self._state is ServiceState.STARTED:
                 if not has_ended(self._scope):
@@ -48,7 +51,8 @@ class Service(Entered):
             before = self._state
             self._enter(ServiceState.STARTING)
             try:
-                self._open()
+                with attempt:
+                    self._open()
             except BaseException:
                 self._enter(before)
                 raise

@@ -95,6 +95,34 @@ async def test_tls(secured, postgresql_server, monkeypatch):
         await select(1, f"{postgresql_server.url}?sslmode=require")
 
 
+async def test_prefer_uses_its_files_and_does_without_tls_where_there_is_none(secured, postgresql_server):
+    options = f"sslmode=prefer&sslrootcert={secured.folder}/ca.pem"
+    assert await select(ENCRYPTED, f"{LOGIN}127.0.0.1:{secured.port}?{options}")
+    assert not await select(ENCRYPTED, f"{postgresql_server.url}?{options}")
+
+
+async def test_hostaddr_is_dialled_and_the_host_is_verified(secured):
+    options = f"hostaddr=127.0.0.1&sslmode=verify-full&sslrootcert={secured.folder}/ca.pem"
+    assert await select(ENCRYPTED, f"{LOGIN}localhost:{secured.port}?{options}")
+    assert await select(1, f"{LOGIN}/shop?hostaddr=127.0.0.1&port={secured.port}")
+
+    with pytest.raises(OMSRuntimeException, match=r"not valid for 'db\.invalid'"):
+        await select(1, f"{LOGIN}db.invalid:{secured.port}?{options}")
+
+
+@pytest.mark.parametrize(("bound", "version"), [("min", "TLSv1.3"), ("max", "TLSv1.2")])
+async def test_rarer_options_of_libpq(secured, bound, version):
+    url = f"{LOGIN}127.0.0.1:{secured.port}?sslcompression=0&connect_timeout=-1&ssl_{bound}_protocol_version={version}"
+    assert await select("version FROM pg_stat_ssl WHERE pid = pg_backend_pid()", url) == version
+
+
+async def test_an_async_token_function_is_awaited(secured):
+    async def token():
+        return PASSWORD
+
+    assert await select("current_user", f"postgres://shop@127.0.0.1:{secured.port}", ACCOUNT_KEY=token) == "shop"
+
+
 async def test_variables_a_socket_and_the_password_file(secured, monkeypatch, tmp_path):
     for name, value in {"HOME": tmp_path, "PGHOST": secured.folder, "PGPORT": secured.port, "PGUSER": "shop"}.items():
         monkeypatch.setenv(name, str(value))

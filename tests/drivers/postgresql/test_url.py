@@ -129,3 +129,20 @@ def test_protection_that_cannot_be_given_is_refused(option):
     context.check_hostname = False
     with pytest.raises(OMSRuntimeException, match="1418"):
         encryption(f"db.invalid?{option}", TLS=context)
+
+
+@pytest.mark.parametrize(
+    "option",
+    [
+        "max_connections=0",
+        "max_connections=many",
+        "connect_timeout=soon",
+        "hostaddr=name",
+        "hostaddr=127.0.0.1,127.0.0.2",
+        "ssl_min_protocol_version=3",
+        "ssl_max_protocol_version=TLSv1",
+    ],
+)
+def test_an_invalid_value_is_refused_with_its_option(option):
+    with pytest.raises(OMSRuntimeException, match=f"1418.*{option.partition('=')[0]}"):
+        encryption(f"db.invalid?{option}")

@@ -1,0 +1,126 @@
+"""Upgrading a schema that 0.4.0 created and still uses, and repairing one that was copied or renamed."""
+
+import asyncio
+import sys
+
+import pytest
+
+import openmessaging as oms
+from openmessaging.drivers.postgresql import migrations
+from tests.drivers.postgresql.test_driver import take
+from tests.drivers.postgresql.test_traps import transaction
+from tests.released import FOURTH, environment, released, run
+from tests.waiting import PATIENCE
+
+OLD_CLIENT = """
+import select, sys
+import psycopg2
+import openmessaging.blocking as oms
+
+url = sys.argv[1]
+dsn = url.removeprefix("oms:").partition("?")[0]
+with oms.connect(url) as mq, mq.create_pull_consumer("orders", "g") as consumer:
+    quick = psycopg2.connect(dsn)
+
+    def expect(text):
+        message = consumer.receive(30)
+        assert message.text == text, message.text
+        message.ack()
+
+    def work():
+        for options in ({}, {"delay": 0.01}, {"connection": quick}):
+            with quick:
+                mq.send("orders", "work", **options)
+            expect("work")
+
+    with psycopg2.connect(dsn) as slow:
+        slow.cursor().execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
+        mq.send("orders", "before", connection=slow)
+        print("ready", flush=True)
+        while not select.select([sys.stdin], [], [], 0)[0]:
+            work()
+        work()
+        mq.send("orders", "after", connection=slow)
+    expect("before")
+    expect("after")
+
+with oms.connect(url) as restarted:
+    restarted.send("orders", "again")
+"""
+TABLES = "SELECT string_agg(schemaname || '.' || tablename, ',') FROM pg_tables WHERE schemaname = current_schema"
+
+
+@pytest.fixture
+def granted_url(server, direct_url, schema, sql):
+    """The URL of a role that was granted version 1, whose functions no other role may call."""
+    sql(f"CREATE ROLE {schema} LOGIN PASSWORD 'x'")
+    script = run(released(FOURTH), "-m", "openmessaging.drivers.postgresql", "--schema", schema, "--grant", schema)
+    server.execute(script, role="oms")
+    sql(f"REVOKE ALL ON ALL FUNCTIONS IN SCHEMA {schema} FROM PUBLIC")
+    return direct_url.replace("oms@", f"{schema}:x@")
+
+
+async def use(url):
+    async with oms.connect(url) as mq, mq.create_pull_consumer("new") as consumer:
+        await mq.send("new", b"", delay=0.01)
+        await take(consumer, 1)
+
+
+async def test_an_old_client_and_its_open_transaction_work_through_the_upgrade(granted_url, direct_url):
+    pipe = asyncio.subprocess.PIPE
+    old = await asyncio.create_subprocess_exec(
+        sys.executable, "-c", OLD_CLIENT, granted_url, env=environment(released(FOURTH)), stdin=pipe, stdout=pipe
+    )
+    try:
+        assert await old.stdout.readline() == b"ready\n"
+        await use(direct_url)
+    finally:
+        await asyncio.wait_for(old.communicate(b"\n"), PATIENCE)
+
+    assert old.returncode == 0
+    await use(granted_url)
+
+
+async def test_the_upgrade_takes_no_lock_that_a_writer_holds_or_needs(granted_url, server, dsn, schema, sql):
+    [(tables,)] = sql(TABLES)
+    async with transaction(dsn) as writer:
+        await writer.execute(f"LOCK {tables} IN ROW EXCLUSIVE MODE; SELECT FROM {schema}.progress")
+        server.execute(f"SET lock_timeout = '5s'; {migrations.script(schema, after=1)}", role="oms")
+
+
+async def test_new_objects_get_the_owner_and_the_rights_of_the_old(granted_url, server, schema, sql):
+    reader = f'"{schema} Reader"'
+    sql(f"CREATE ROLE {reader}; GRANT SELECT ON ALL TABLES IN SCHEMA {schema} TO {reader} WITH GRANT OPTION")
+    rights = """
+        SELECT relowner, acl::text FROM pg_class, unnest(relacl) acl
+        WHERE relnamespace = current_schema::regnamespace AND relkind IN ('r', 'v')
+        UNION SELECT proowner, acl::text FROM pg_proc, unnest(coalesce(proacl, acldefault('f', proowner))) acl
+        WHERE pronamespace = current_schema::regnamespace ORDER BY 2
+    """
+    before = sql(rights)
+
+    assert server.execute(f"BEGIN; {migrations.script(schema)} SELECT current_user; COMMIT") == "postgres"
+
+    assert sql(rights) == before
+    assert sql("SELECT has_table_privilege(%s, 'pending_floors', 'SELECT')", reader.strip('"')) == [(True,)]
+    async with oms.connect(granted_url) as mq:
+        assert [each for each in await (await mq.get_driver()).check_uses([]) if each.fatal] == []
+
+
+async def test_a_role_that_may_not_upgrade_is_told_what_to_ask_for(granted_url, schema):
+    with pytest.raises(oms.OMSRuntimeException, match=rf"1403.*upgraded from version 1.*owner.*--grant {schema}"):
+        await use(granted_url)
+
+
+async def test_a_schema_without_its_rows_gets_them_at_either_version(granted_url, direct_url, sql):
+    for url in (direct_url, granted_url):
+        [(tables,)] = sql(TABLES)
+        sql(f"TRUNCATE {tables}")
+        await use(url)
+        assert sql("SELECT version FROM installation") == [(migrations.VERSION,)]
+
+
+async def test_a_renamed_schema_works_under_its_new_name(direct_url, schema, sql):
+    await use(direct_url)
+    sql(f"ALTER SCHEMA {schema} RENAME TO {schema}_renamed")
+    await use(f"{direct_url}_renamed")
