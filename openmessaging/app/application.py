@@ -224,7 +224,7 @@ class App(Declared, Declarations):
         access_point = connect(url, self.attributes, namespace=self.namespace, emulate=self.emulate)
         async with allow_ordered_runs(self, access_point):
             missing = await checking.missing_features(self, chosen, access_point, is_asked=True)
-            asked = await checking.asked_of_system(self, chosen, access_point)
+            asked = await checking.asked_of_system(self, chosen, access_point, is_asked=True)
             return missing + list(dict.fromkeys(asked + await checking.of_patterns(chosen, access_point)))
 
     async def launch(self, access_point: AccessPoint, watch: Watch) -> None:

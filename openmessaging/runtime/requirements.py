@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 import msgspec
@@ -94,7 +94,9 @@ class CheckedFactory:
         return driver
 
 
-def require(capabilities: frozenset[Capability], wanted: Capability) -> None:
+def require(
+    capabilities: frozenset[Capability], wanted: Capability, enabled_by: Mapping[Capability, str] | None = None
+) -> None:
     """Raises OMSUnsupportException when a driver lacks a capability."""
     if wanted not in capabilities:
-        raise missing_capability(wanted, wanted.value)
+        raise missing_capability(wanted, wanted.value, enabled_by)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from functools import lru_cache
 from typing import TYPE_CHECKING
 
@@ -40,12 +40,14 @@ class JobClient:
         self.capabilities: frozenset[Capability] = frozenset()
         """What the system can do with jobs, once the store is open. Any thread may read them."""
         self._producer = producer
+        self._enabled_by: Mapping[Capability, str] = {}
         self._store: JobStore | None = None
 
     async def store(self) -> JobStore:
         """Return the system's job store: its own if it has one, and otherwise the emulation."""
         if self._store is None:
             driver = await self.access_point.get_driver()
+            self._enabled_by = driver.enabled_by
             self.capabilities = driver.capabilities
             if driver.job_table is not None:
                 self.capabilities |= {Capability.DELAY, Capability.PRIORITY}
@@ -109,7 +111,7 @@ class JobClient:
                 if step.delay or (step.call.due_ms and step.call.due_ms > now_ms()):
                     require(self.capabilities, Capability.DELAY)
                 if step.priority not in (None, DEFAULT_PRIORITY):
-                    require(self.capabilities, Capability.PRIORITY)
+                    require(self.capabilities, Capability.PRIORITY, self._enabled_by)
 
     def _conditions(self, tasks: TaskRegistry, request: EnqueueRequest) -> JobConditions:
         if not request.chosen_ids:

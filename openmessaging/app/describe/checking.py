@@ -147,7 +147,9 @@ def _sends(listener: Listener) -> bool:
     return listener.sends_to is not None or has_messages(listener.signature.result)
 
 
-async def asked_of_system(app: Declared, chosen: Selection, access_point: AccessPoint) -> list[Problem]:
+async def asked_of_system(
+    app: Declared, chosen: Selection, access_point: AccessPoint, *, is_asked: bool = False
+) -> list[Problem]:
     """List the problems that the system reports: rights, settings, and queues and groups that others made."""
     full = access_point.full
     uses = [
@@ -160,6 +162,7 @@ async def asked_of_system(app: Declared, chosen: Selection, access_point: Access
     own, found = await _own_queues(chosen, access_point)
     uses += own
     uses += await _uses_of_scheduler(app, access_point)
+    found += await _of_stored_queues(chosen, access_point, is_asked)
     targets = [each.queue for each in app.publishers] + [queue for queue, _, _ in app.schedules.values()]
     targets += [queue for route in app.routes for queue in route.targets]
     targets += [queue for each in chosen.windows for queue in (each.sends_to, each.late_queue, each.invalid_queue)]
@@ -193,6 +196,18 @@ async def of_patterns(chosen: Selection, access_point: AccessPoint) -> list[Prob
                 found.append(not_checked([pattern], failure))
             else:
                 found += await _ask(_uses_of([replace(listener, queues=tuple(queues))], access_point), access_point)
+    return found
+
+
+async def _of_stored_queues(chosen: Selection, access_point: AccessPoint, is_asked: bool) -> list[Problem]:
+    if access_point.is_own:
+        return []
+
+    from openmessaging.app.describe.stored_queues import problems_of  # Our own broker needs none of it.
+
+    found = []
+    for listener in chosen.listeners:
+        found += await problems_of(listener, access_point, is_asked=is_asked)
     return found
 
 

@@ -49,6 +49,7 @@ from openmessaging.runtime.slots import Slots
 from openmessaging.system.threads import in_thread
 from openmessaging.tasks.definition import TaskDefinition
 from openmessaging.tasks.presence import present
+from openmessaging.tasks.store.queues import driver_for_jobs
 from openmessaging.tasks.worker.worker import Worker
 
 if TYPE_CHECKING:
@@ -259,10 +260,16 @@ class AppResources(Connection):
                     await stop.wait()
 
     async def _groups(self) -> list[tuple[Listener, GroupInfo]]:
-        manager = self.access_point.resource_manager()
         bound = [(consumer.get_bind_queues() or (), listener) for listener, consumer in self.consumers.items()]
         pairs = [(queue, listener) for queues, listener in bound for queue in sorted(queues)]
-        return [(listener, await manager.describe_group(queue, listener.group)) for queue, listener in pairs]
+        return [(listener, await self._describe_group(queue, listener)) for queue, listener in pairs]
+
+    async def _describe_group(self, queue: str, listener: Listener) -> GroupInfo:
+        driver = await self.access_point.get_driver()
+        if listener.has_tasks:
+            driver = driver_for_jobs(self.access_point, driver)
+            return await driver.describe_group(self.access_point.full(queue), listener.group)
+        return await self.access_point.resource_manager().describe_group(queue, listener.group)
 
     def _slots_of(self, listener: Listener) -> Slots | None:
         if self._limits.concurrency or self._uses_children(listener):

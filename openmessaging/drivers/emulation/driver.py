@@ -51,7 +51,7 @@ class EmulatingDriver(Layer):
             self._own_settings.add("expired_queue")
         self._holds_all = Capability.DELAY in adds
         """Whether consumers hold every delayed message, however long its delay."""
-        if self._holds_all and {Capability.KEEP, Capability.ADMIN} <= inner.capabilities:
+        if self._holds_all and WaitingLayer.needs <= inner.capabilities:
             self.inner, self._holds_all = WaitingLayer(inner).as_driver(), False
         if Capability.EXPIRY in inner.capabilities and self._settings.obstacle is None:
             self.inner = HiddenExpiryLayer(self.inner, self._settings).as_driver()

@@ -133,13 +133,19 @@ class PrioritySubscription(LayerSubscription):
     """A subscription to a queue, with one `Lane` per priority in use. `join` subscribes to a priority's side queue."""
 
     def __init__(
-        self, layer: Layer, inner: Subscription, join: Callable[[int], Awaitable[Lane]], on_close: Callable[[], None]
+        self,
+        layer: Layer,
+        inner: Subscription,
+        join: Callable[[int], Awaitable[Lane]],
+        on_close: Callable[[], None],
+        look_every: float = LOOK_EVERY,
     ) -> None:
         super().__init__(layer, inner)
         self._main = Lane(DEFAULT_PRIORITY, inner)
         self.lanes = {DEFAULT_PRIORITY: self._main}
         self._join = join
         self._on_close = on_close
+        self._look_every = look_every
         self._joining: asyncio.Task[None] | None = None
         self._wanted: set[int] = set()
         self._unjoined: str | None = None
@@ -192,7 +198,7 @@ class PrioritySubscription(LayerSubscription):
         while True:
             if self._joining is not None:
                 await asyncio.wait([self._joining], timeout=min(wait, LOOK_EVERY))
-            left = min(max(deadline - self._loop.time(), 0.0), LOOK_EVERY)
+            left = min(max(deadline - self._loop.time(), 0.0), self._look_every)
             if len(self.lanes) == 1 and self._main.fetching is None and not self._main.found:
                 found = await self.inner.fetch(max_messages, max_bytes, left)
             else:

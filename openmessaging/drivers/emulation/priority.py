@@ -57,8 +57,8 @@ class PriorityLayer(SideQueueLayer):
 
     provides = frozenset((Capability.PRIORITY,))
 
-    def __init__(self, inner: Driver, adds: frozenset[Capability]) -> None:
-        super().__init__(inner, adds, _SUFFIXES.values(), LOOK_EVERY)
+    def __init__(self, inner: Driver, adds: frozenset[Capability], look_every: float = LOOK_EVERY) -> None:
+        super().__init__(inner, adds, _SUFFIXES.values(), look_every)
         self._queues: dict[str, tuple[float, QueueInfo]] = {}
         self._partitions: dict[str, int] = {}
         """The partition counts of side queues, which do not change when their queue gains partitions."""
@@ -116,7 +116,7 @@ class PriorityLayer(SideQueueLayer):
                 created = await create_missing(self.inner, side, main.partitions, {})
             info = await outline(self.inner, side)
         if created:
-            logger.warning("only consumers that emulate priorities get the messages for %s in %s", queue, side)
+            logger.warning("only task workers and consumers that emulate priorities get the messages in %s", side)
         self._partitions[side] = info.partitions
         # The system deletes messages once all existing groups have consumed them.
         if info.config.get("retention") != "keep":
@@ -157,7 +157,8 @@ class PriorityLayer(SideQueueLayer):
         def found(suffixes: frozenset[str]) -> None:
             subscription.include(_priorities(suffixes))
 
-        subscription = PrioritySubscription(self, inner, join, partial(self.sides.unwatch, queue, found))
+        unwatch = partial(self.sides.unwatch, queue, found)
+        subscription = PrioritySubscription(self, inner, join, unwatch, self.sides.look_every)
         for lane in subscription.lanes.values():
             lane.patience = patience
         for lane in lanes:

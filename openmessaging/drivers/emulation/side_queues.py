@@ -84,6 +84,12 @@ class SideQueues:
         self._watchers: dict[str, list[Watcher]] = {}
         self._looking: dict[str, asyncio.Task[None]] = {}
 
+    def register(self, suffixes: frozenset[str], look_every: float) -> None:
+        """Look for the side queues of another layer too, at least every `look_every` seconds."""
+        self.suffixes |= suffixes
+        self.look_every = min(self.look_every, look_every)
+        self._known.clear()
+
     async def of(self, queue: str) -> frozenset[str]:
         """Look for a queue's side queues, and return their suffixes."""
         now = asyncio.get_running_loop().time()
@@ -180,8 +186,7 @@ class SideQueueLayer(DivertingLayer):
         super().__init__(inner, adds)
         self.sides: SideQueues = vars(self.native).setdefault("_side_queues", SideQueues(self.native))
         self._suffixes = frozenset(suffixes)
-        self.sides.suffixes |= self._suffixes
-        self.sides.look_every = min(self.sides.look_every, look_every)
+        self.sides.register(self._suffixes, look_every)
 
     async def own_sides(self, queue: str) -> list[str]:
         """Return the full names of the side queues that this layer keeps for a queue."""

@@ -46,7 +46,7 @@ logger = logging.getLogger("openmessaging.emulation")
 
 PERIODS = (20.0, 300.0, 3_600.0, 43_200.0, 604_800.0)
 """The delay levels in seconds. Delays below one and a half times the first go to the queue at once."""
-_WAIT = ".oms-wait"
+WAIT = ".oms-wait"
 _NOTE = "oms-wait"
 """The property of a waiting message: when it moves next (ms since the epoch), and its partition or -1."""
 _SLACK = 7 * 86_400.0
@@ -72,11 +72,14 @@ class WaitingLayer(SideQueueLayer):
     """The layer that parks messages with long delays in side queues. It adds no capability: the layer above holds the
     messages that are nearly due."""
 
+    needs = frozenset((Capability.KEEP, Capability.ADMIN))
+    """The capabilities that the driver below must have."""
+
     def __init__(self, inner: Driver, periods: Sequence[float] = PERIODS) -> None:
         self._periods = periods
         self._retries = {Capability.SHARE, Capability.NACK_DELAY} <= inner.capabilities
         """Whether the system keeps a failed message for its retry delay, outside any consumer."""
-        self._suffix_of = {each: _WAIT if self._retries else f"{_WAIT}-{each:g}s" for each in periods}
+        self._suffix_of = {each: WAIT if self._retries else f"{WAIT}-{each:g}s" for each in periods}
         super().__init__(inner, frozenset(), self._suffix_of.values(), periods[0] / 2)
         self._forbidden: set[str] = set()
         """The queues whose side queues this account may not create."""

@@ -50,6 +50,8 @@ class NatsDriver(Admin):
     """A driver on one NATS connection."""
 
     compacts = True
+    delays_are_optional = True
+    """Other clients may emulate delays although this one does not: with `native_delays=false`, or before an upgrade."""
     deduplicates = True
     """Whether a send honours the `unique.key` of a batch, within the queue's `deduplication_window`."""
 

@@ -11,6 +11,7 @@ import msgspec
 from openmessaging.drivers.partial import PartialDriver
 from openmessaging.drivers.queues import no_group
 from openmessaging.drivers.rabbitmq import probes
+from openmessaging.drivers.rabbitmq.backfill import Backfill
 from openmessaging.drivers.rabbitmq.client import Channel
 from openmessaging.drivers.rabbitmq.connection import Link
 from openmessaging.drivers.rabbitmq.groups import REDRIVE, Groups
@@ -32,6 +33,7 @@ from openmessaging.model.errors import (
     OMSUnsupportException,
     bad_argument,
     error,
+    unsupported,
 )
 from openmessaging.model.spi import GroupConfig, GroupInfo, QueueInfo
 
@@ -114,6 +116,16 @@ class RabbitmqAdmin(PartialDriver):
         plan = plan_of(layout.partitions, config, streams=False)
         await self._check_update(layout, plan, config)
         await self._topology.add(layout, None if await self._keeps(layout) else plan.stream, plan.bindings)
+
+    async def add_stream(self, name: str) -> None:
+        """Make a queue readable by offset if it is not, including the messages that wait in it.
+
+        Raises 1404, OMSSecurityException, and OMSUnsupportException for a queue that another library has created.
+        """
+        layout = await self._afresh(name)
+        if not layout.is_whole:
+            raise unsupported(f"a stream for {name}, which another library has created,", next_step="Use a new queue")
+        await Backfill(self._link, self._locks, self._topology, self._copier).run(layout)
 
     async def _keeps(self, layout: Layout) -> bool:
         if layout.is_whole or not layout.queues:

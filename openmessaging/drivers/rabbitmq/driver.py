@@ -141,11 +141,13 @@ class RabbitmqDriver(RabbitmqChecks):
             if record.properties and isinstance(mailbox := record.properties.get(REPLY_TO), str):
                 record.properties[REPLY_TO] = self._mailboxes.queue_of(mailbox)
             address = ("", queues[partition]) if queues else layout.address(partition, record)
-            publications.append(self._publication(address, record, now_ms))
+            publications.append(self._publication(address, record, now_ms, batch.priority is not None))
         return partition, publications
 
-    def _publication(self, address: tuple[str, str], record: Record, now_ms: int) -> Publication:
-        properties = to_native(record, now_ms, self._link.user, self._options.priorities)
+    def _publication(
+        self, address: tuple[str, str], record: Record, now_ms: int, has_priority: bool = False
+    ) -> Publication:
+        properties = to_native(record, now_ms, self._link.user, has_priority or self._options.priorities)
         if self._options.streams and properties.headers is not None:
             properties.headers[PUBLISHED] = time.time_ns() // 1_000_000  # `now_ms` is from before its queue was made
         return Publication(*address, properties, record.data, not address[1].startswith(DIRECT_REPLY))

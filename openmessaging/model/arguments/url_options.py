@@ -18,9 +18,9 @@ _SECRET = re.compile(r"password|secret|token\Z|account_key|jaas|\.key\.pem|seed\
 
 
 def options_of(query: str, url: str) -> dict[str, Any]:
-    """Parse what follows the `?` of a URL; `url` is what comes before it.
+    """Parse what follows the `?` of a URL; `url` is what comes before it. The values of `emulate` add up.
 
-    Raises OMSRuntimeException 10001 for a part that is not NAME=VALUE, a name given twice, or a secret.
+    Raises OMSRuntimeException 10001 for a part that is not NAME=VALUE, another name given twice, or a secret.
     """
     options: dict[str, Any] = {}
     for part in filter(None, query.split("&")):
@@ -30,6 +30,8 @@ def options_of(query: str, url: str) -> dict[str, Any]:
             raise bad_url(url, f"the option {name} is a secret", next_step=step)
         if not (name and equals):
             raise bad_url(url, "an option has no name or no value", next_step="Write `?NAME=VALUE&NAME=VALUE`")
+        if name == "emulate" and name in options:  # Each error that asks for an emulation names only its own.
+            text = f"{options.pop(name)},{text}"
         outer, dot, inner = name.partition(".")
         place, key = (options.setdefault(outer, {}), inner) if dot else (options, name)
         if not isinstance(place, dict) or key in place:

@@ -54,11 +54,23 @@ def has_job_store(access_point: AccessPoint, driver: Driver) -> bool:
     return access_point.is_own and hasattr(driver, "finish_jobs")
 
 
+def driver_for_jobs(access_point: AccessPoint, driver: Driver) -> Driver:
+    """Return a driver that finds every job of a queue, also those whose sender has emulated a delay or a priority."""
+    if access_point.is_own:
+        return driver
+
+    from openmessaging.drivers.emulation.adapting import adapted  # Our own broker needs none of it.
+
+    return adapted(driver)
+
+
 def require_support(access_point: AccessPoint) -> None:
     """Raise OMSUnsupportException if the system cannot keep the state of jobs."""
     if missing := sorted(NEEDED - access_point.capabilities):
         text = f"keep_results needs {', '.join(missing)}, which this system lacks"
         step = "Write keep_results=None, or use a system that can replay its queues; see `oms check`"
+        if option := _option_for_results(access_point):
+            step = f"Add {option} to the URL"
         raise OMSUnsupportException(Code.BAD_REQUEST, text, next_step=step, field="keep_results")
 
 
@@ -71,10 +83,15 @@ def obstacle_to_tasks(access_point: AccessPoint) -> OMSUnsupportException | None
     else:
         return None
 
-    other = "add streams=true to the URL" if access_point.system == "rabbitmq" else "use another system"
+    option = _option_for_results(access_point)
+    other = f"add {option} to the URL" if option else "use another system"
     step = f'Write App(…, tasks={{"keep_results": None}}) and do without results, unique and steps; or {other}'
     text = f"tasks keep results by default, but {why}"
     return OMSUnsupportException(Code.BAD_REQUEST, text, next_step=step, field="keep_results")
+
+
+def _option_for_results(access_point: AccessPoint) -> str | None:
+    return access_point._opened().enabled_by.get(Capability.BROWSE)
 
 
 def needed_queues(access_point: AccessPoint, driver: Driver, queue: JobQueue) -> dict[str, tuple[int, dict[str, Any]]]:
@@ -112,7 +129,7 @@ async def create_queues(access_point: AccessPoint, driver: Driver, queue: JobQue
     require_support(access_point)
 
     for name, (partitions, wanted) in needed_queues(access_point, driver, queue).items():
-        found = await _create_if_missing(driver, name, partitions, wanted)
+        found = await _create_if_missing(access_point, driver, name, partitions, wanted)
         if not update:
             continue
 
@@ -123,7 +140,9 @@ async def create_queues(access_point: AccessPoint, driver: Driver, queue: JobQue
             await driver.update_queue(name, {**wanted, "retention_age": None, "retention_bytes": None})
 
 
-async def _create_if_missing(driver: Driver, name: str, partitions: int, settings: dict[str, Any]) -> dict[str, Any]:
+async def _create_if_missing(
+    access_point: AccessPoint, driver: Driver, name: str, partitions: int, settings: dict[str, Any]
+) -> dict[str, Any]:
     """Return a queue's settings. It is looked up first, because that needs no `manage` permission."""
     with suppress(OMSDestinationException):
         return (await driver.describe_queue(name)).config
@@ -133,6 +152,8 @@ async def _create_if_missing(driver: Driver, name: str, partitions: int, setting
             await driver.create_queue(name, partitions, settings)
     except OMSSecurityException as refusal:
         step = "Grant that right, or first start a worker that has it, which creates the queue"
+        if not access_point.is_own:  # A worker with more rights may use a job table, and create no such queue.
+            step = f"{refusal.next_step}. Or do without results, with keep_results=None"
         raise error(refusal.code, refusal.reason, next_step=step) from refusal
     return settings
 

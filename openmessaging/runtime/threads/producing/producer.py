@@ -85,6 +85,8 @@ class Producer(Service):
         self._preparer: Preparer = None  # type: ignore[assignment] # set once started
         self._interceptors: list[ProducerInterceptor] = [make(access_point.server) for make in for_producers]
         self._plain = False
+        self._layered_driver: Driver | None = None
+        """The driver to send through, if that has more layers than the access point's."""
         self._outbox: Outbox = None  # type: ignore[assignment] # set once started, which `_plain` and checks ensure
 
     def create_message(
@@ -484,6 +486,11 @@ class Producer(Service):
         self._interceptors = [each for each in self._interceptors if each is not interceptor]
         self._enter(self._state)
 
+    def _intercept_like(self, other: Producer) -> None:
+        if self._interceptors != other._interceptors:
+            self._interceptors = list(other._interceptors)
+            self._enter(self._state)
+
     def get_extension(self) -> Extension:
         """Return the accessor for queue metadata."""
         from openmessaging.runtime.threads.admin.resources import Extension
@@ -537,7 +544,7 @@ class Producer(Service):
         self._plain = state is ServiceState.STARTED and not self._interceptors
 
     def _open(self) -> None:
-        driver = self._access_point.get_driver()
+        driver = self._layered_driver or self._access_point.get_driver()
         self._max_body = driver.max_body_bytes
         self._packer.namespace = self._access_point.namespace
         self._driver = driver

@@ -137,6 +137,9 @@ class Scan:
         group = self._group = await self._describe_group(jobs.queue, jobs.group)
         self._floors = await jobs.committed_offsets()
         notes, queue = await jobs.describe(jobs.notes.queue), await jobs.describe(jobs.queue)
+        if notes and queue and self._state in (None, JobState.WAITING):
+            jobs.require_readable(queue)
+
         name = group.dead_letter_queue if group else dead_letter.queue_of(jobs.queue, jobs.group)
         letters, states = await jobs.describe(name), await jobs.describe(jobs.stem + STATES)
         self._redriving = letters and await self._describe_group(name, dead_letters.GROUP)

@@ -46,6 +46,7 @@ from openmessaging.tasks.store.base import state_message
 from openmessaging.tasks.store.emulated.cancellations import Cancellations
 from openmessaging.tasks.store.emulated.index import Index
 from openmessaging.tasks.store.emulated.notes import Notes
+from openmessaging.tasks.store.emulated.streams import missing_stream
 from openmessaging.tasks.store.interface import JobQueue
 from openmessaging.tasks.store.queues import outline, stem_of
 
@@ -64,6 +65,7 @@ class JobLookup:
         self.known_group = queue.group
         self.group = queue.group_name
         self.stem = stem_of(queue)
+        self._has_tasks = queue.has_tasks
         self._driver = driver
         self._producer = producer
         self._states = Index(driver, self.stem + STATES, _take_record)
@@ -318,8 +320,15 @@ class JobLookup:
             return False
         if await self._is_noted(job_id, info.delayed):
             return True
+
+        self.require_readable(info)
         may_wait = info.delayed > 0 or Capability.DELAY in self._driver.emulated  # RabbitMQ cannot count them
         return may_wait and await self._delayed(job_id) is not None
+
+    def require_readable(self, queue: QueueInfo) -> None:
+        """Raise OMSUnsupportException if the jobs of tasks could wait in their queue without being found."""
+        if self._has_tasks and (refusal := missing_stream(self._driver, queue)):
+            raise refusal
 
     async def _is_noted(self, job_id: str, delayed: int) -> bool:
         """Whether a task's job waits for its time or for an earlier step. `delayed`: as `QueueInfo.delayed`."""

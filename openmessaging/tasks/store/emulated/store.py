@@ -26,7 +26,7 @@ from openmessaging.model.jobs.types import (
     JobState,
 )
 from openmessaging.model.message import Message
-from openmessaging.model.spi import Capability, Driver
+from openmessaging.model.spi import Capability, Driver, SubscriptionSpec
 from openmessaging.runtime.sending import is_pending, send_and_ack, send_in_order
 from openmessaging.system.attempts import Attempts, no_jitter
 from openmessaging.tasks.store.base import QueueJobStore, dead_letter_traceback
@@ -35,8 +35,10 @@ from openmessaging.tasks.store.emulated import failed
 from openmessaging.tasks.store.emulated.listing import Scan
 from openmessaging.tasks.store.emulated.locks import id_lock, require_unused, take_unique_lock
 from openmessaging.tasks.store.emulated.lookup import JobLookup, locate, state_of
+from openmessaging.tasks.store.emulated.streams import add_streams
 from openmessaging.tasks.store.groups import GroupReader
-from openmessaging.tasks.store.interface import LEASE_SECONDS, SCAN, JobFilter, JobQueue
+from openmessaging.tasks.store.interface import LEASE_SECONDS, SCAN, JobFilter, JobQueue, JobSubscription
+from openmessaging.tasks.store.queues import driver_for_jobs
 
 if TYPE_CHECKING:
     from openmessaging.runtime.aio.access_point import AccessPoint
@@ -45,12 +47,44 @@ if TYPE_CHECKING:
 
 
 class EmulatedJobStore(QueueJobStore):
-    """A `JobStore` that needs only sends, receives and reads. Changes are as atomic as the system allows."""
+    """A `JobStore` that needs only sends, receives and reads. Changes are as atomic as the system allows.
+
+    It reads and claims jobs with the emulations that any sender may have used, whatever this client's URL allows.
+    """
 
     def __init__(self, access_point: AccessPoint, driver: Driver, producer: Producer) -> None:
-        super().__init__(access_point, driver, producer)
+        super().__init__(access_point, driver_for_jobs(access_point, driver), producer)
+        self._is_adapted = self._driver is not driver
+        self._adapted_producer: Producer | None = None
+        self._readable: set[JobQueue] = set()
         self._lookups: dict[tuple[str, str | None], JobLookup] = {}
         self._groups = cache(lambda lookup: GroupReader(lookup.notes.body))
+
+    async def prepare(self, queue: JobQueue, *, update: bool = False) -> None:
+        """See `JobStore.prepare`."""
+        await super().prepare(queue, update=update)
+
+        if queue.has_tasks and queue.retention and queue not in self._readable:
+            await add_streams(self._driver, queue)
+            self._readable.add(queue)
+
+    async def subscribe(self, queue: JobQueue, spec: SubscriptionSpec) -> JobSubscription:
+        """See `JobStore.subscribe`."""
+        # A worker commits what it has claimed, and sends steps with the delays and priorities that their sender chose.
+        if self._is_adapted and self._adapted_producer is None:
+            producer = self._access_point.create_producer()
+            producer._layered_driver = self._driver
+            await producer.start()
+            self._adapted_producer = producer
+
+        return await super().subscribe(queue, spec)
+
+    def _job_producer(self) -> Producer:
+        if self._adapted_producer is None:
+            return self._producer
+
+        self._adapted_producer._intercept_like(self._producer)
+        return self._adapted_producer
 
     async def _lookup(self, queue: JobQueue) -> JobLookup:
         await self.prepare(queue)
@@ -61,7 +95,7 @@ class EmulatedJobStore(QueueJobStore):
         return self._lookups[key]
 
     async def _send(self, messages: list[Message]) -> None:
-        await send_in_order(self._producer, self._driver.capabilities, messages)
+        await send_in_order(self._job_producer(), self._driver.capabilities, messages)
 
     # ---- sending -----------------------------------------------------------------------------------------------------
 
@@ -140,7 +174,7 @@ class EmulatedJobStore(QueueJobStore):
 
     async def _acknowledge(self, message: ReceivedMessage, messages: list[Message]) -> None:
         if messages and Capability.TRANSACTIONS in self._driver.capabilities:
-            await send_and_ack(self._producer, [message], messages)
+            await send_and_ack(self._job_producer(), [message], messages)
             return
 
         await self._send(messages)

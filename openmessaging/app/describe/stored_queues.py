@@ -1,0 +1,59 @@
+"""The problems that an app's existing queues show: what other clients and earlier releases have left beside them."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from openmessaging.app.declare.listener import Listener
+from openmessaging.drivers.emulation.adapting import missing_emulations
+from openmessaging.model.destination import is_pattern
+from openmessaging.model.driver.checking import Problem
+from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.model.spi import Capability, Driver
+from openmessaging.tasks.store.emulated.streams import has_optional_streams, missing_stream
+
+if TYPE_CHECKING:
+    from openmessaging.runtime.aio.access_point import AccessPoint
+
+_EFFECTS = {
+    Capability.DELAY: "gets delayed messages early or never",
+    Capability.PRIORITY: "gets only the messages of the default priority",
+}
+
+
+async def problems_of(listener: Listener, access_point: AccessPoint, *, is_asked: bool) -> list[Problem]:
+    """List the problems of a listener's queues, none of which is fatal. Those that a start mends need `is_asked`."""
+    driver = await access_point.get_driver()
+    queues = [access_point.full(name) for name in listener.queues if not is_pattern(name)]
+
+    found = []
+    for queue in queues:
+        with suppress(OMSRuntimeException):  # The driver's own checks report missing queues and rights.
+            if not listener.has_tasks:
+                found += await _of_emulations(listener, queue, driver)
+            elif is_asked and listener.keep_results is not None:
+                found += await _of_stream(queue, driver)
+    return found
+
+
+async def _of_emulations(listener: Listener, queue: str, driver: Driver) -> list[Problem]:
+    found = []
+    for capability in sorted(await missing_emulations(driver, queue)):
+        option = f"emulate={capability}"
+        if capability in driver.capabilities:  # The system's own delays would be preferred.
+            option = f"native_delays=false&{option}"
+
+        text = f"a sender to {queue} has emulated {capability}, so {listener.name} {_EFFECTS[capability]}"
+        found.append(Problem(text, f"Add {option} to the URL", fatal=False))
+    return found
+
+
+async def _of_stream(queue: str, driver: Driver) -> list[Problem]:
+    if not has_optional_streams(driver):
+        return []
+
+    lack = missing_stream(driver, await driver.describe_queue(queue))
+    if lack is None:
+        return []
+    return [Problem(lack.reason, lack.next_step, fatal=False)]
