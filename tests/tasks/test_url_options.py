@@ -3,6 +3,7 @@
 import asyncio
 import re
 import time
+from functools import partial
 
 import pytest
 
@@ -125,6 +126,22 @@ async def test_a_job_in_a_side_queue_keeps_its_unique_key(url, queue):
 
         assert (await plain.double.using(unique=True).aenqueue(1)).id == first.id
         assert await listed(url, queue) == {first.id}
+
+
+@on([("nats", {"emulate": "transactions"}), ("kafka", {})])
+async def test_middleware_may_acknowledge_a_job_in_a_transaction_of_its_own(url, queue):
+    worker, sender = shop_on(url, queue), shop_on(emulating(url), queue)
+
+    async def settle(handle, message, context):
+        async with worker.app.producer.transaction() as transaction:
+            await transaction.ack(message)
+        return await handle(message, context)
+
+    worker.app.middleware(lambda handle: partial(settle, handle))
+    async with sender.app.sending():
+        jobs = [await sender.double.using(priority=priority).aenqueue(1) for priority in (5, 9)]
+        async with worker.app:
+            assert [await job.aresult(PATIENCE) for job in jobs] == [2, 2]
 
 
 @on([("nats", {})])

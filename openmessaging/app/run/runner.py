@@ -266,7 +266,7 @@ class AppResources(Connection):
 
     async def _describe_group(self, queue: str, listener: Listener) -> GroupInfo:
         driver = await self.access_point.get_driver()
-        if listener.has_tasks:
+        if listener.has_tasks and driver.job_table is None:
             driver = driver_for_jobs(self.access_point, driver)
             return await driver.describe_group(self.access_point.full(queue), listener.group)
         return await self.access_point.resource_manager().describe_group(queue, listener.group)

@@ -6,6 +6,7 @@ not agree on `emulate=`, and nothing has to be stored that earlier releases did 
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from functools import partial
 
 from openmessaging.drivers.emulation.driver import EmulatingDriver
@@ -31,21 +32,27 @@ def adapted(driver: Driver) -> Driver:
     if not hasattr(driver, "__dict__"):  # Side queues cannot be emulated over a driver with `__slots__`.
         return driver
 
-    if "_adapted" not in vars(driver):
-        vars(driver)["_adapted"] = _with_delays(_with_priorities(driver))
-    found: Driver = vars(driver)["_adapted"]
-    return found
+    top: Driver | None = vars(driver).get("_adapted")
+    if top is None:
+        top = vars(driver)["_adapted"] = _with_delays(_with_priorities(driver))
+        for layer in _layers_between(top, driver):
+            layer.is_adapter = True
+    return top
 
 
 async def missing_emulations(driver: Driver, queue: str) -> set[Capability]:
     """Return the emulations that have side queues beside a queue, and that a driver does not apply."""
     found = set()
-    layer: object = adapted(driver)
-    while layer is not driver and isinstance(layer, Layer):
+    for layer in _layers_between(adapted(driver), driver):
         if isinstance(layer, SideQueueLayer) and await layer.own_sides(queue):
             found.add(Capability.PRIORITY if isinstance(layer, PriorityLayer) else Capability.DELAY)
-        layer = layer.inner
     return found - driver.emulated
+
+
+def _layers_between(top: object, bottom: Driver) -> Iterator[Layer]:
+    while top is not bottom and isinstance(top, Layer):
+        yield top
+        top = top.inner
 
 
 def _with_priorities(driver: Driver) -> Driver:

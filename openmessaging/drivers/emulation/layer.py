@@ -59,6 +59,8 @@ class Layer:
 
     provides: ClassVar[frozenset[Capability]]
     """The capabilities that this class can emulate."""
+    is_adapter = False
+    """Whether it lies above the access point's driver, whose `commit` therefore does not know its subscriptions."""
 
     def __init__(self, inner: Driver, adds: frozenset[Capability]) -> None:
         self.inner = inner
@@ -149,6 +151,11 @@ class LayerSubscription(SubscriptionDefaults):
         self.layer = layer
         self.inner = inner
         self.probe = inner.probe
+
+    @property
+    def is_adapter(self) -> bool:
+        """See `Layer.is_adapter`."""
+        return self.layer.is_adapter
 
     @contextmanager
     def committing(self, asked: Settlement) -> Iterator[list[Settlement]]:

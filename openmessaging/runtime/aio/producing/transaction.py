@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Iterable, Sequence
+from contextlib import ExitStack
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Self, Unpack, overload
 
@@ -140,7 +141,8 @@ class Transaction:
         settlements = [Settlement(lease.settler, lease.id, offsets) for lease, offsets in leases]
         try:
             if self._messages or settlements:
-                self.results = await self._outbox.put_many(self._messages, settlements)
+                with ExitStack() as stack:
+                    self.results = await self._outbox.put_many(self._messages, _below_adapters(settlements, stack))
         except BaseException as failure:
             self._report(failure)
             raise
@@ -300,3 +302,15 @@ def stored_message(doubt: InDoubt) -> Message:
     delivery = Delivery(doubt.destination, doubt.partition or 0, 0, doubt.prepared_ms, doubt.data, 0, 1)
     origin = DeliveryOrigin(delivery)
     return Message(origin.records[0], doubt.destination, origin, 0)
+
+
+def _below_adapters(settlements: Sequence[Settlement], stack: ExitStack) -> list[Settlement]:
+    """Map settlements to subscriptions that the driver knows. A worker of tasks may have put layers above those."""
+    found = []
+    for settlement in settlements:
+        subscription: Any = settlement.subscription
+        if getattr(subscription, "is_adapter", False):
+            found += _below_adapters(stack.enter_context(subscription.committing(settlement)), stack)
+        else:
+            found.append(settlement)
+    return found

@@ -70,7 +70,7 @@ class EmulatedJobStore(QueueJobStore):
 
     async def subscribe(self, queue: JobQueue, spec: SubscriptionSpec) -> JobSubscription:
         """See `JobStore.subscribe`."""
-        # A worker commits what it has claimed, and sends steps with the delays and priorities that their sender chose.
+        # A worker sends later steps with the delays and priorities that their sender chose.
         if self._is_adapted and self._adapted_producer is None:
             producer = self._access_point.create_producer()
             producer._layered_driver = self._driver
