@@ -22,6 +22,7 @@ nav:
       - how-to/background-jobs.md
       - how-to/steps.md
       - how-to/django-tasks.md
+      - how-to/django-database.md
       - how-to/write-an-application.md
       - how-to/run-an-application.md
       - how-to/test-your-application.md

@@ -6,7 +6,6 @@ import re
 import sys
 import textwrap
 from collections.abc import Callable, Iterator
-from importlib.metadata import entry_points
 from pathlib import Path
 from typing import Any, Literal, get_args, get_origin, get_type_hints
 
@@ -26,7 +25,7 @@ from openmessaging.model import errors
 from openmessaging.model.driver.settings import QueueConfig
 from openmessaging.model.headers import FIELDS, INT_MAX, LONG_MAX, LONG_MIN
 from openmessaging.model.spi import Backoff, GroupConfig
-from openmessaging.runtime.drivers import resolve
+from openmessaging.runtime.drivers import BUILT_IN, resolve
 from openmessaging.server.config import Config
 from openmessaging.server.http.api.openapi import document_text
 
@@ -102,6 +101,7 @@ SYSTEMS = {
     "redis": "[Redis Streams](../how-to/redis.md)",
     "postgresql": "[PostgreSQL](../how-to/postgresql.md)",
     "postgres": "the same",
+    "django": "[a PostgreSQL database of Django](../how-to/django-database.md)",
     "mqtt": "[MQTT 5](../how-to/mqtt.md)",
     "amqp": "[ActiveMQ Artemis, over AMQP 1.0](../how-to/amqp.md)",
 }
@@ -110,14 +110,14 @@ SYSTEMS = {
 
 def url_table() -> Iterator[str]:
     """A row per driver."""
-    installed = {each.name for each in entry_points(group="openmessaging.drivers") if each.module.startswith("openm")}
-    assert installed == SYSTEMS.keys(), "SYSTEMS names each driver of pyproject.toml"
+    assert BUILT_IN.keys() == SYSTEMS.keys(), "SYSTEMS names each driver of pyproject.toml"
     yield "| short form | standard form | system | default port |"
     yield "|---|---|---|---|"
+    short_forms = {"embedded": "PATH", "memory": "memory://NAME", "django": "django://ALIAS"}
     for driver, system in SYSTEMS.items():
-        place = {"embedded": "//PATH", "memory": "NAME"}.get(driver, "//HOST/REGION")
+        place = {"embedded": "//PATH", "memory": "NAME", "django": "//ALIAS"}.get(driver, "//HOST/REGION")
         port = resolve(f"{driver}://host").addresses[0][1] if place.endswith("REGION") else ""
-        short = {"embedded": "PATH", "memory": "memory://NAME"}.get(driver, f"{driver}://HOST")
+        short = short_forms.get(driver, f"{driver}://HOST")
         yield f"| `{short}` | `oms:{driver}:{place}` | {system} | {port} |"
 
 

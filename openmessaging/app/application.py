@@ -17,6 +17,7 @@ from openmessaging.app.declare.callee import Middleware, Rule, Rules, Watch, unw
 from openmessaging.app.declare.declared import Declared, Lifespan, StartedInChild
 from openmessaging.app.declare.decorators import Declarations
 from openmessaging.app.declare.selection import Names, Selection, select
+from openmessaging.app.django_alias import is_under_test
 from openmessaging.app.module import Module
 from openmessaging.app.run.health import Health
 from openmessaging.app.run.limits import Limits
@@ -63,7 +64,8 @@ class App(Declared, Declarations):
     `sends_to`. If the system has transactions, it is sent atomically with the acknowledgement; otherwise just before.
 
     Args:
-        url: a directory or URL as for `connect`; opened when the app starts.
+        url: a directory or URL as for `connect`; opened when the app starts. With `django://ALIAS`, the queues
+            are in that database of Django, and sends and jobs join its current transaction.
         attributes: connection options, see `connect`.
         namespace: the namespace of bare queue names.
         requires: required capabilities, see `connect`.
@@ -207,7 +209,10 @@ class App(Declared, Declarations):
         Raises OMSRuntimeException 1418 for an unknown name, with the known ones.
         """
         access_point = allow_ordered_runs(self, self._connect())
-        await self._launch(access_point, self._watch, self.schemas, select(self, only, exclude))
+        chosen = select(self, only, exclude)
+        # In Django's tests it starts no child process, which would find the real database in the settings.
+        self._borrowed |= self._running is None and is_under_test(access_point)
+        await self._launch(access_point, self._watch, self.schemas, chosen)
 
     async def check(self) -> list[Problem]:
         """List all that the app lacks on its system: features, rights and guarantees. Nothing is started or changed.

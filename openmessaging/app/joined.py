@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from openmessaging.drivers.postgresql.exchange import Exchange
 from openmessaging.model.arguments.keywords import settings_for
+from openmessaging.model.errors import unsupported
 from openmessaging.model.message import Message
 from openmessaging.runtime.aio.primitives import call
 from openmessaging.runtime.aio.producing import joined_send
@@ -43,7 +44,24 @@ def sending(app: Sender, messages: Sequence[Message]) -> Exchange[Sequence[SendR
 def enqueuing(app: Sender, request: EnqueueRequest) -> Exchange[str | None]:
     """Return the exchange that stores jobs. It returns and raises as `JobClient.enqueue`."""
     own = app._connection()
-    messages = yield ProducerCall(partial(own.jobs.messages, app._declared().tasks, request), needs_driver=True)
+    tasks = app._declared().tasks
+
+    if own.access_point._is_test_kit:
+        joined_send.warn_of_test_kit()
+        holder: str | None = yield ProducerCall(partial(own.jobs.enqueue, tasks, request), needs_driver=True)
+        return holder
+
+    database = own.access_point._joined_database
+    if database is not None:
+        return (yield from own.jobs.enqueue_joined(database, tasks, request, _declared_queues(app)))
+
+    # Another driver may offer `send_statement`, which can store messages but decide no conflict.
+    messages = None
+    if not request.unique and not request.chosen_ids:
+        messages = yield ProducerCall(partial(own.jobs.messages, tasks, request), needs_driver=True)
+    if messages is None:
+        raise unsupported("this job with connection=", next_step="Use a postgresql:// URL, or enqueue after the commit")
+
     yield from sending(app, messages)
     return None
 

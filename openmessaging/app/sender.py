@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Gener
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar, Unpack, overload
 
-from openmessaging.app import joined
+from openmessaging.app import django_alias, joined
 from openmessaging.app.compat.call_site import (
     in_place_of,
     is_discarded,
@@ -18,6 +18,7 @@ from openmessaging.app.compat.call_site import (
     warn_of_sync_call,
 )
 from openmessaging.app.mistakes import check_message, refuse_function
+from openmessaging.drivers.django.url import alias_of
 from openmessaging.model.arguments.keywords import MessageFields, Properties, SendHeaders
 from openmessaging.model.errors import bad_argument
 from openmessaging.model.formats.codec import Codec, decoder, encode
@@ -64,15 +65,20 @@ def await_optional(method: F) -> F:
         elif (sender._is_paused() and not is_discarded(caller)) or wants_coroutine(caller):
             return logged_if_dropped(name, sender._in_own_loop(lambda: method(self, *arguments, **named)), caller)
         warn_of_sync_call(name, caller)
+        if name == "send" and sender._joins_django():  # The transaction belongs to this thread.
+            return _awaitable(self.send_sync(*arguments, **named))
         if name != "resume":
             at, codec = (0, self.codec) if isinstance(self, Publisher) else (1, named.get("codec"))
             arguments = tuple(sender._body(each, codec) if n == at else each for n, each in enumerate(arguments))
             if "value" in named:
                 named["value"] = sender._body(named["value"], codec)
-        result = sender._block(lambda: method(self, *arguments, **named))
-        return _AwaitableResult(result.origin, result.position) if type(result) is SendResult else result
+        return _awaitable(sender._block(lambda: method(self, *arguments, **named)))
 
     return in_place_of(method, call)
+
+
+def _awaitable(result: Any) -> Any:
+    return _AwaitableResult(result.origin, result.position) if type(result) is SendResult else result
 
 
 class _AwaitableResult(SendResult, frozen=True, gc=False, eq=False):
@@ -135,17 +141,40 @@ class StandaloneConnection(Connection):
     def __init__(self, access_point: AccessPoint, prepare: Callable[[], Awaitable[None]]) -> None:
         super().__init__(access_point, None)
         self._prepare = prepare
+        self._test_calls = 0
+        self._reopening = asyncio.Lock()
 
     def run(self, call: Callable[[Connection], Coroutine[Any, Any, T]]) -> Awaitable[T]:
         """See `Connection.run`."""
+        if django_alias.is_under_test(self.access_point):
+            return super().run(lambda _: self._call_and_close(call))
+        return super().run(lambda _: self._open_and_call(call))
 
-        async def opened(connection: Connection) -> T:
-            if self.producer.current_state is not ServiceState.STARTED:
-                await self._prepare()  # or the send would create a declared queue with default settings
-                await self.producer.start()
-            return await call(connection)
+    async def _open_and_call(self, call: Callable[[Connection], Coroutine[Any, Any, T]]) -> T:
+        if self.producer.current_state is not ServiceState.STARTED:
+            await self._prepare()  # or the send would create a declared queue with default settings
+            await self.producer.start()
+        return await call(self)
 
-        return super().run(opened)
+    async def _call_and_close(self, call: Callable[[Connection], Coroutine[Any, Any, T]]) -> T:
+        """Keep nothing open or cached between calls, since a test's database is rolled back, flushed and dropped."""
+        async with self._reopening:
+            if not self._test_calls:
+                await self._close()  # An import may have opened it on the real database.
+                await self.access_point.startup()
+            self._test_calls += 1
+
+        try:
+            return await self._open_and_call(call)
+        finally:
+            async with self._reopening:
+                self._test_calls -= 1
+                if not self._test_calls:
+                    await self._close()
+
+    async def _close(self) -> None:
+        self.jobs = JobClient(self.access_point, self.producer)
+        await self.access_point.shutdown()
 
 
 class Sender:
@@ -195,6 +224,7 @@ class Sender:
             properties: your own fields.
             codec: None: the app's.
             connection: a database connection or session whose transaction the send joins; see `Producer.send`.
+                With a `django://` URL, it defaults to that database's.
             **headers: as in `Producer.create_message`, such as `correlation_id` or `delay`.
 
         Raises as `Producer.send`, and TypeError for a value that the codec cannot encode.
@@ -203,6 +233,9 @@ class Sender:
         if connection is not None:
             results = await joined.run(self, connection, joined.sending(self, messages_of(queue)))
             return results[0] if isinstance(queue, Message) else results
+        if self._joins_django():
+            return await django_alias.in_orm_thread(lambda: self.send_sync(queue))
+
         sent: SendResult | Sequence[SendResult] = await self._connection().run(lambda its: its.producer.send(queue))
         return sent
 
@@ -237,6 +270,8 @@ class Sender:
 
         Raises as `send`, and OMSRuntimeException 1418 in the thread of the app's event loop, which it would block.
         """
+        if connection is None:
+            connection = self._django_connection()
         if connection is not None:
             queue = self._outgoing(queue, value, key, properties, codec, headers)
             results = joined.run_sync(self, connection, joined.sending(self, messages_of(queue)))
@@ -469,6 +504,23 @@ class Sender:
     def _own_loop(self) -> asyncio.AbstractEventLoop | None:
         """The event loop that started the app; None if it was never started in this process."""
         raise NotImplementedError
+
+    def _joins_django(self) -> bool:
+        """Whether a send from here uses Django's connection. Code in the app's event loop has no transaction."""
+        if alias_of(self._connection().access_point._parsed) is None:
+            return False
+
+        loop = self._own_loop()
+        return loop is None or not runs_here(loop)
+
+    def _django_connection(self) -> Any:
+        """Return the connection of Django that a send from this thread uses by default, or None."""
+        if not self._joins_django():
+            return None
+
+        from openmessaging.drivers.django.settings import connection_of
+
+        return connection_of(str(alias_of(self._connection().access_point._parsed)))
 
     def _is_paused(self) -> bool:
         """Whether the app's event loop is not running, as between two calls of `run_until_complete`."""

@@ -68,7 +68,7 @@ class Backend(BaseTaskBackend):
             step, job = adapter.prepare(task, args, kwargs)
             result = adapter.result(replace(job, id=step.enqueue().id))
         announce = partial(task_enqueued.send, type(self), task_result=result)
-        if database := adapter.database or adapter.options.on_commit:
+        if database := adapter.database or adapter.options.on_commit or self._own_database():
             transaction.on_commit(announce, None if database is True else database)
         else:
             announce()
@@ -77,7 +77,7 @@ class Backend(BaseTaskBackend):
     async def aenqueue(self, task: Task, args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskResult:
         """`enqueue` for asyncio."""
         adapter = self._adapter(task)
-        if adapter.database or adapter.options.on_commit:  # the transaction belongs to a thread
+        if adapter.database or adapter.options.on_commit or self.app._joins_django():  # a thread has the transaction
             return await super().aenqueue(task, args, kwargs)
         with _as_invalid_task():
             step, job = adapter.prepare(task, args, kwargs)
@@ -97,6 +97,10 @@ class Backend(BaseTaskBackend):
             await sync_to_async(self._registry.discover)()
         self._require_results()
         return self._result(await self.app.job(str(result_id)))
+
+    def _own_database(self) -> str | None:
+        connection = self.app._django_connection()
+        return None if connection is None else str(connection.alias)
 
     def _adapter(self, task: Task) -> Adapter:
         self.validate_task(task)

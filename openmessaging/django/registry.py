@@ -44,7 +44,7 @@ class Registry:
         try:
             if "url" not in options:
                 raise TypeError(
-                    '"url" is missing. Give a directory, such as BASE_DIR / "store", or the URL of a broker'
+                    '"url" is missing. Give "django://default", a directory such as BASE_DIR / "store", or a URL'
                 )
             if isinstance(self._imports, str):
                 raise TypeError(f'"imports" is a list. Write [{self._imports!r}]')

@@ -37,6 +37,7 @@ BUILT_IN = {
     "amqp": "openmessaging.drivers.amqp.factory:driver",
     "postgresql": "openmessaging.drivers.postgresql.factory:driver",
     "postgres": "openmessaging.drivers.postgresql.factory:driver",
+    "django": "openmessaging.drivers.django.factory:driver",
 }
 """This package's own entry points, repeated here because scanning the installed ones takes 20 ms."""
 _STANDARD = frozenset((*DEFAULT_PORTS, "embedded", "file", "memory", "http"))

@@ -40,9 +40,15 @@ def joined_database(access_point: AccessPoint, attributes: Mapping[str, Any]) ->
 
 
 def intercepted(
-    interceptors: Sequence[ProducerInterceptor], messages: Sequence[Message], exchange: Exchange[T]
+    interceptors: Sequence[ProducerInterceptor],
+    messages: Sequence[Message],
+    exchange: Exchange[T],
+    refusal_for: Callable[[T], Exception | None] = lambda _: None,
 ) -> Exchange[T]:
-    """Run an exchange that stores messages between the hooks of interceptors."""
+    """Run an exchange that stores messages between the hooks of interceptors.
+
+    `refusal_for` returns the error that they hear for a result which means that nothing was stored.
+    """
     if not interceptors:
         return (yield from exchange)
 
@@ -55,7 +61,7 @@ def intercepted(
         yield ProducerCall(partial(hooks.finish, failure))
         raise
 
-    yield ProducerCall(partial(hooks.finish, None))
+    yield ProducerCall(partial(hooks.finish, refusal_for(result)))
     return result
 
 

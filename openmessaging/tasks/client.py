@@ -18,15 +18,19 @@ from openmessaging.model.jobs.types import ENDED, JobRecord, JobState
 from openmessaging.model.message import Message
 from openmessaging.model.spi import Capability
 from openmessaging.runtime.clock import now_ms
+from openmessaging.runtime.joined import intercepted
 from openmessaging.runtime.requirements import require
 from openmessaging.tasks.definition import TaskRegistry
 from openmessaging.tasks.request import EnqueueRequest
 from openmessaging.tasks.store.broker import open_store
 from openmessaging.tasks.store.changes import Changes
 from openmessaging.tasks.store.interface import JobQueue, JobStore
+from openmessaging.tasks.store.native.writes import holder_of, refusal_for, writes_of
 from openmessaging.tasks.workflow import Workflow, jobs_in
 
 if TYPE_CHECKING:
+    from openmessaging.drivers.postgresql.exchange import Exchange
+    from openmessaging.drivers.postgresql.joined import Declaration, JoinedDatabase
     from openmessaging.runtime.aio.access_point import AccessPoint
     from openmessaging.runtime.aio.producing.producer import Producer
 
@@ -81,6 +85,32 @@ class JobClient:
         queue, changes = self._begin(tasks, request)
         return self._store.enqueue_directly(queue, changes)
 
+    def enqueue_joined(
+        self,
+        database: JoinedDatabase,
+        tasks: TaskRegistry,
+        request: EnqueueRequest,
+        declared: Mapping[str, Declaration],
+    ) -> Exchange[str | None]:
+        """Return the exchange that does an `enqueue` on an application's connection. Any thread may run it.
+
+        `declared` has the app's queues, by their full names.
+        """
+        queue, changes = self._changes_of(tasks, request)
+        conditions = self._conditions(tasks, request)
+        draft = writes_of(queue, changes, conditions)
+
+        def store() -> Exchange[str | None]:
+            writes = draft.finish(database.max_body_bytes)
+            yield from database.guard.check()
+            for name in sorted({message.queue for message in writes.messages}):
+                yield from database.provide(name, declared.get(name))
+
+            conflict = yield from database.enqueue(queue.name, queue.group_name, writes, conditions)
+            return holder_of(conflict)
+
+        return intercepted(self._producer._interceptors, draft.messages, store(), refusal_for)
+
     async def messages(self, tasks: TaskRegistry, request: EnqueueRequest) -> list[Message] | None:
         """Check a request without storing anything, and return as `JobStore.messages`. Raises as `enqueue`."""
         store = await self.store()
@@ -91,7 +121,9 @@ class JobClient:
 
     def _begin(self, tasks: TaskRegistry, request: EnqueueRequest) -> tuple[JobQueue, Changes]:
         self._require_features(request.steps)
+        return self._changes_of(tasks, request)
 
+    def _changes_of(self, tasks: TaskRegistry, request: EnqueueRequest) -> tuple[JobQueue, Changes]:
         first, *later = request.steps
         if request.unique and isinstance(first, TaskStep):
             lock = unique_lock_key(request.unique, first.id)

@@ -38,6 +38,12 @@ class TaskOwner(Protocol):
     def _block(self, call: Callable[[], Awaitable[T]]) -> T:
         """Await a call from sync code."""
 
+    def _joins_django(self) -> bool:
+        """Return whether jobs from here are stored on a connection of Django, because the app's URL names one."""
+
+    def _django_connection(self) -> Any:
+        """Return that connection, or None."""
+
     async def _enqueue_joined(self, connection: object, request: EnqueueRequest) -> str | None:
         """Store jobs in the transaction of a database connection for asyncio. Returns as `JobClient.enqueue`."""
 

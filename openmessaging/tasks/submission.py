@@ -31,8 +31,7 @@ class Submission(Generic[R_co]):
     def send(self) -> JobHandle[R_co]:
         """Enqueue the jobs from sync code."""
         if self.connection is not None:
-            self._check_can_join()
-            self._owner._enqueue_joined_sync(self.connection, self.request)
+            self._store_joined(self.connection)
         elif database := _database_of(self._options):
             self._store_on_commit(database)
         else:
@@ -42,23 +41,33 @@ class Submission(Generic[R_co]):
     async def asend(self) -> JobHandle[R_co]:
         """Enqueue the jobs from asyncio."""
         if self.connection is not None:
-            self._check_can_join()
-            await self._owner._enqueue_joined(self.connection, self.request)
-        elif database := _database_of(self._options):
-            # The transaction belongs to the thread of the sync code that awaits this.
-            await sys.modules["asgiref.sync"].sync_to_async(self._store_on_commit)(database)
+            self._note_holder(await self._owner._enqueue_joined(self.connection, self.request))
+        elif _database_of(self._options) or self._owner._joins_django():
+            from asgiref.sync import sync_to_async
+
+            await sync_to_async(self.send)()  # The transaction belongs to the thread of the sync code that awaits this.
         else:
             await self._store()
         return self.handle
 
     def _store_blocking(self) -> None:
+        if (connection := self._owner._django_connection()) is not None:
+            self._store_joined(connection)
+            return
+
         client = self._owner._job_client()
         if not client.enqueue_directly(self._owner._task_registry(), self.request):
             self._owner._block(self._store)
 
+    def _store_joined(self, connection: object) -> None:
+        self._note_holder(self._owner._enqueue_joined_sync(connection, self.request))
+
     async def _store(self) -> None:
         tasks = self._owner._task_registry()
-        holder = await self._owner._run_connected(lambda client: client.enqueue(tasks, self.request))
+        self._note_holder(await self._owner._run_connected(lambda client: client.enqueue(tasks, self.request)))
+
+    def _note_holder(self, holder: str | None) -> None:
+        """Point the handle at the job that holds the unique key, if another does."""
         if holder is not None:
             self.handle.id = holder
 
@@ -68,6 +77,10 @@ class Submission(Generic[R_co]):
 
     def _store_on_commit(self, database: str) -> None:
         connection = sys.modules["django.db"].connections[database]
+        if connection is self._owner._django_connection():  # Joining is better: no crash can come in between.
+            self._store_joined(connection)
+            return
+
         if connection.connection is None and not connection.in_atomic_block:  # Django would connect to find that out.
             self._store_blocking()
             return
@@ -82,13 +95,6 @@ class Submission(Generic[R_co]):
         self.handle._awaits_commit = False
         if not self.handle._is_withdrawn:
             self._store_blocking()
-
-    def _check_can_join(self) -> None:
-        reason = "cannot be combined with connection=, since the jobs of open transactions cannot be seen"
-        if self.request.unique:
-            raise bad_argument(f"unique {reason}", next_step="Write task.using(unique=False)", field="unique")
-        if self.request.chosen_ids:
-            raise bad_argument(f"job_id {reason}", next_step="Store the id of the handle instead", field="job_id")
 
 
 def _connection_of(options: Sequence[Options]) -> object:

@@ -235,7 +235,11 @@ NIGHTLY = (
         "jobs, Django, the client library, the command line and the manual's programs",
         tests=[_tests()],
         # Django 6 needs Python 3.12. In an older .venv its tests are not collected.
-        commands=["python -m tests.environments 3.13 tests/django tests/releases tests/test_docs.py -k django"],
+        commands=[
+            "python -m tests.environments 3.13 tests/django tests/releases tests/test_docs.py -k django",
+            "python -m tests.environments 3.13 tests/drivers/django --system=postgresql",
+        ],
+        needs=["postgresql"],
     ),
 )
 """What the hosted workflow runs every night."""

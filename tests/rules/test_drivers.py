@@ -49,9 +49,9 @@ def state():
 load(sys.argv[1])
 libraries = {name.partition(".")[0] for name in sys.argv[1].split()}
 owners = {name: module for name, module in sys.modules.items() if name.partition(".")[0] in libraries}
-for _ in range(2):  # classes, and classes within them
+for _ in range(2):  # classes, and classes within them; isinstance would wake Django's lazy objects
     for title, owner in list(owners.items()):
-        owners |= {f"{title}.{name}": each for name, each in vars(owner).items() if isinstance(each, type)}
+        owners |= {f"{title}.{name}": each for name, each in vars(owner).items() if issubclass(type(each), type)}
 before = state()
 load(sys.argv[2])
 after = state()

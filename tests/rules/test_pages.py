@@ -21,7 +21,8 @@ def test_a_saved_program_is_run_further_down() -> None:
         for line, language, text in reversed(blocks(page)):
             if language == "python" and (saved := SAVED.match(text)):
                 name = saved[1].removesuffix(".py")
-                if not re.search(rf"(?:python|pytest\b.*) {name}\.py|from {name} import|\b{name}:\w", later):
+                uses = rf'(?:python|pytest\b.*) {name}\.py|from {name} import|\b{name}:\w|"test", "{name}"'
+                if not re.search(uses, later):
                     idle.append(f"{page_id(page)}:{line}: {saved[1]}")
             later += text
     assert not idle, "\n".join(idle)

@@ -26,6 +26,7 @@ ELSEWHERE = {
     "endpoint/security/identity.py": "likewise",
     "server/native.py": "likewise",
     "server/notify.py": "systemd's socket",
+    "drivers/django/settings.py": "where libpq keeps services",
     "drivers/postgresql/dialer.py": "where libpq keeps passwords",
     "endpoint/security/users.py": "Windows has no mode bits",
     "ledger/peers/dialler.py": "TCP_USER_TIMEOUT",

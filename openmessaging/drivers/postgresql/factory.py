@@ -42,8 +42,9 @@ class PostgresFactory(FactoryDefaults):
             from openmessaging.drivers.postgresql.guard import Guard
             from openmessaging.drivers.postgresql.joined import JoinedDatabase
 
-        dialer = self.dialer_for(access_point, attributes)
-        guard = Guard(dialer, partial(self.names, access_point), schema_of(attributes), operation_timeout(attributes))
+        new_dialer = partial(self.dialer_for, access_point, attributes)
+        is_own = partial(self.names, access_point)
+        guard = Guard(new_dialer, is_own, schema_of(attributes), operation_timeout(attributes))
         partitions = default_partitions(attributes)
         return JoinedDatabase(guard, partitions, PostgresDriver.capabilities, PostgresDriver.max_body_bytes)
 

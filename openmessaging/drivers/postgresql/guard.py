@@ -36,9 +36,11 @@ END $set_up$"""
 class Guard:
     """Checks each address once. `is_own` tells whether the URL names an address. Any thread may use a guard."""
 
-    def __init__(self, dialer: Dialer, is_own: Callable[[Address], bool], schema: str, timeout: float) -> None:
+    def __init__(
+        self, new_dialer: Callable[[], Dialer], is_own: Callable[[Address], bool], schema: str, timeout: float
+    ) -> None:
         self.schema = migrations.check_schema(schema)
-        self._dialer = dialer
+        self._new_dialer = new_dialer
         self._is_own = is_own
         self._timeout = timeout
         self._checked: set[Address] = set()
@@ -117,11 +119,12 @@ class Guard:
 
         This is better than a migration in the caller's transaction, for whose end all other clients would wait.
         """
-        await open_database(self._dialer, self.schema, self._timeout)
+        dialer = self._new_dialer()
+        await open_database(dialer, self.schema, self._timeout)
         self._may_be_uncommitted = False
 
         try:
-            connection = await self._dialer.dial(statement_cache_size=0)
+            connection = await dialer.dial(statement_cache_size=0)
             try:
                 async with asyncio.timeout(self._timeout):
                     return str(await connection.fetchval(_IDENTITY))

@@ -14,10 +14,13 @@ from openmessaging.drivers.postgresql.admin import SETTINGS, check_partitions
 from openmessaging.drivers.postgresql.codec import Batch, to_batch, to_json
 from openmessaging.drivers.postgresql.exchange import Exchange, Statement, is_schema_missing
 from openmessaging.drivers.postgresql.guard import Guard
+from openmessaging.drivers.postgresql.jobs.codec import to_conflict, to_enqueue
 from openmessaging.drivers.postgresql.sender import checked_size
 from openmessaging.drivers.queues import checked_settings, no_namespace, no_queue
 from openmessaging.model.destination import split_name
 from openmessaging.model.errors import bad_argument
+from openmessaging.model.jobs.operations import JobConditions
+from openmessaging.model.jobs.table import Conflict, JobWrites
 from openmessaging.model.spi import Capability, OutgoingBatch
 
 Declaration = tuple[int, Mapping[str, Any]]
@@ -25,6 +28,10 @@ Declaration = tuple[int, Mapping[str, Any]]
 
 _CACHED_FOR = 5.0
 _MAX_CACHED = 10_000
+_CALLS = """
+    SELECT json_agg(ARRAY[queue, encode(call, 'hex')] ORDER BY enqueued_ms, ctid)::text FROM "{schema}".job_rows
+    WHERE task = $1 AND message_id IS NOT NULL AND state <> 'unknown'
+"""
 
 
 class Target(msgspec.Struct, frozen=True):
@@ -76,6 +83,21 @@ class JoinedDatabase:
         """Store batches in the queues that `provide` has described. Raises as `encode_batches`."""
         request = {"batches": encode_batches(batches, targets)}
         yield from self._call("send_in_transaction", to_json(request))
+
+    def enqueue(
+        self, queue: str, group: str, writes: JobWrites, conditions: JobConditions
+    ) -> Exchange[Conflict | None]:
+        """Store jobs as `JobTable.enqueue` does."""
+        answer = yield from self._call("enqueue_in_transaction", to_enqueue(queue, group, [writes], conditions))
+        return to_conflict(answer)
+
+    def calls_of(self, task: str, namespace: str) -> Exchange[list[bytes]]:
+        """Return the calls of all jobs of a task that the connection sees, the oldest first. This is for tests."""
+        yield from self.guard.check()
+        found = yield Statement(_CALLS.format(schema=self.guard.schema), task, is_occasional=True)
+
+        jobs = msgspec.json.decode(found or "[]", type=list[tuple[str, str]])
+        return [bytes.fromhex(call) for queue, call in jobs if split_name(queue)[0] == namespace]
 
     def _call(self, function: str, argument: str, *, is_occasional: bool = False) -> Exchange[Any]:
         try:

@@ -232,7 +232,7 @@ COMMANDS = {
 SCHEMES = {
     "sqlite sqla+sqlite db+sqlite filesystem": "A store is a directory, with no database: write `./queues`",
     "db+postgresql sqla+postgresql jdbc:postgresql postgis pgsql psql": "Write `postgresql://user@host/database`",
-    "mysql db+mysql sqla+mysql django": (
+    "mysql db+mysql sqla+mysql": (
         "Write a directory such as `./queues`, `postgresql://host/database`, or `oms://host` for `oms serve`. "
         "To send with a commit of yours, use the outbox"
     ),

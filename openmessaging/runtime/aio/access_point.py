@@ -133,8 +133,8 @@ class AccessPoint(Openable):
 
     @property
     def system(self) -> str:
-        """The name of the driver in the URL: `embedded`, `oms`, `kafka`…"""
-        return self._parsed.driver
+        """The name of the driver in the URL: `embedded`, `oms`, `kafka`… For `django://` it is `postgresql`."""
+        return "postgresql" if self._parsed.driver == "django" else self._parsed.driver
 
     @property
     def spec_version(self) -> str:

@@ -13,6 +13,7 @@ import psycopg2
 import pytest
 import sqlalchemy
 from opentelemetry.sdk.trace import TracerProvider
+from psycopg2.extras import RealDictCursor
 from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session, async_sessionmaker, create_async_engine
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
@@ -23,6 +24,17 @@ from openmessaging.testing import SyncTestApp, TestApp
 from openmessaging.tracing import ProducerTracing
 from tests.waiting import PATIENCE
 
+BLOCKING = [
+    "psycopg",
+    "psycopg-raw",
+    "psycopg-dict",
+    "psycopg2",
+    "psycopg2-dict",
+    "Connection",
+    "Session",
+    "scoped_session",
+]
+AWAITED = ["psycopg", "asyncpg", "asyncpg-pool", "AsyncConnection", "AsyncSession", "scoped"]
 AWKWARD = "100% 's \\ :send $1 %s é\0"
 
 
@@ -38,6 +50,8 @@ def open_sync(kind, dsn, stack):
     make = {
         "psycopg": lambda: psycopg.connect(dsn),
         "psycopg-raw": lambda: psycopg.connect(dsn, cursor_factory=psycopg.RawCursor),
+        "psycopg-dict": lambda: psycopg.connect(dsn, row_factory=psycopg.rows.dict_row),
+        "psycopg2-dict": lambda: psycopg2.connect(dsn, cursor_factory=RealDictCursor),
         "psycopg2": lambda: psycopg2.connect(dsn),
         "Connection": lambda: engine_of(dsn, "psycopg2").connect(),
         "Session": lambda: Session(engine_of(dsn, "psycopg")),
@@ -112,7 +126,7 @@ async def total(numbers: list[int]) -> int:
     return sum(numbers)
 
 
-@pytest.mark.parametrize("kind", ["psycopg", "psycopg-raw", "psycopg2", "Connection", "Session", "scoped_session"])
+@pytest.mark.parametrize("kind", BLOCKING)
 async def test_a_blocking_send_takes_effect_with_the_commit(kind, dsn, mq, app):
     def view(send):
         with ExitStack() as stack:
@@ -135,7 +149,7 @@ async def test_a_blocking_send_takes_effect_with_the_commit(kind, dsn, mq, app):
             await app.send("orders", "lost", connection=open_sync(kind, dsn, stack))
 
 
-@pytest.mark.parametrize("kind", ["psycopg", "asyncpg", "asyncpg-pool", "AsyncConnection", "AsyncSession", "scoped"])
+@pytest.mark.parametrize("kind", AWAITED)
 async def test_an_awaited_send_takes_effect_with_the_commit(kind, dsn, mq, app):
     async def view(send):
         async with AsyncExitStack() as stack:
@@ -291,7 +305,7 @@ def test_options_that_cannot_hold_in_a_transaction_are_refused():
     app = oms.App("memory://unused")
     task = app.task(double).using(connection=Session())
     for option in ("unique", "job_id"):
-        with refused(f"{option} cannot be combined with connection="):
+        with refused("Use a postgresql:// URL"):
             task.using(**{option: "a"}).enqueue(1)
     with refused("two database connections"):
         task.step(1).then(task.using(connection=Session())).enqueue()

@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 from msgspec.structs import replace
 
 from openmessaging.model import dead_letter
-from openmessaging.model.errors import Code, error
 from openmessaging.model.jobs.call import is_parked
 from openmessaging.model.jobs.operations import LARGEST_PAGE, JobConditions, key_in_use
 from openmessaging.model.jobs.records import digest_of, unique_locks_of
@@ -35,7 +34,7 @@ from openmessaging.tasks.store.groups import GroupReader
 from openmessaging.tasks.store.interface import JobFilter, JobQueue, JobStore, JobSubscription
 from openmessaging.tasks.store.native.ownership import Ownership
 from openmessaging.tasks.store.native.rows import position_of, to_record, to_row
-from openmessaging.tasks.store.native.writes import Draft, holder_of, size_of, writes_of
+from openmessaging.tasks.store.native.writes import Draft, holder_of, refusal_for, size_of, writes_of
 from openmessaging.tasks.store.queues import find_queues
 
 if TYPE_CHECKING:
@@ -119,10 +118,7 @@ class NativeJobStore:
             hooks.finish(failure)
             raise
 
-        if holder is None:
-            hooks.finish(None)
-        else:
-            hooks.finish(error(Code.DESTINATION_ALREADY_EXISTS, f"the job {holder} has the same unique key"))
+        hooks.finish(refusal_for(holder))
         return holder
 
     async def _enqueue_batch(self, queue: JobQueue, batch: list[JobWrites]) -> list[None]:

@@ -7,6 +7,7 @@ import os
 import msgspec
 
 from openmessaging.model.batch import PRODUCER_BITS, SEQUENCE_BITS
+from openmessaging.model.errors import Code, error
 from openmessaging.model.jobs.operations import JobConditions, id_in_use
 from openmessaging.model.jobs.records import unique_lock_key, waiting_key
 from openmessaging.model.jobs.table import Conflict, JobWrites, MessageWrite, NoteWrite, RecordWrite
@@ -71,6 +72,13 @@ def holder_of(conflict: Conflict | None) -> str | None:
     if conflict.state is not None:
         raise id_in_use(conflict.job_id, conflict.state)
     return conflict.job_id
+
+
+def refusal_for(holder: str | None) -> Exception | None:
+    """Return what interceptors are told if another job holds the unique key."""
+    if holder is None:
+        return None
+    return error(Code.DESTINATION_ALREADY_EXISTS, f"the job {holder} has the same unique key")
 
 
 def size_of(writes: JobWrites | None) -> int:
