@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import ExitStack
 from functools import cached_property
-from typing import TYPE_CHECKING, NamedTuple, cast
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
 from weakref import WeakKeyDictionary
 
 import msgspec
@@ -30,8 +30,10 @@ from openmessaging.model.spi import Capability, GroupInfo, OutgoingBatch, Placem
 
 if TYPE_CHECKING:
     from openmessaging.drivers.redis.jobs.commands import QueueCommands
+    from openmessaging.drivers.redis.jobs.source import RedisJobSource
     from openmessaging.drivers.redis.jobs.table import RedisJobTable
     from openmessaging.model.driver.transaction import Settlement
+    from openmessaging.model.jobs.table import HeldJob
 
 OLDEST = (7, 0)
 _PLAIN = frozenset(
@@ -157,9 +159,11 @@ class RedisDriver(Admin):
         if not prefixes:
             return []
         with ExitStack() as stack:
-            taken = []
+            taken: list[tuple[RedisSource | RedisJobSource, Any]] = []
             for source, each in zip(sources, settlements, strict=True):
-                assert isinstance(each.subscription, ForeignSubscription)
+                if not isinstance(each.subscription, ForeignSubscription):
+                    taken.append((source, [cast("HeldJob", each.subscription).job.receipt]))
+                    continue
                 taken.append((source, stack.enter_context(each.subscription.committing(each.lease_id, each.offsets))))
             acks = [held for source, messages in taken for held in source.held(messages)]
             placements = await self._sender.commit(prefixes.pop(), batches, acks)
@@ -177,8 +181,13 @@ class RedisDriver(Admin):
         `commit`."""
         await self._sender.producers.check(name, epoch)
 
-    def _source_of(self, subscription: object) -> RedisSource:
-        source = self._sources.get(subscription) if isinstance(subscription, ForeignSubscription) else None
+    def _source_of(self, subscription: object) -> RedisSource | RedisJobSource:
+        source: RedisSource | RedisJobSource | None = None
+        if isinstance(subscription, ForeignSubscription):
+            source = self._sources.get(subscription)
+        elif job_table := vars(self).get("job_table"):
+            source = job_table.source_of(subscription)
+
         if source is None:
             step = "Receive and commit through one access point"
             raise bad_argument("the message came through another access point", next_step=step, field="receipt")

@@ -3,94 +3,104 @@
 from __future__ import annotations
 
 import asyncio
-import math
 from collections.abc import Sequence
-from contextlib import suppress
+from typing import Any
 
 from openmessaging.drivers.redis import names
 from openmessaging.drivers.redis.connection import Connection
+from openmessaging.drivers.redis.idle import progress_of
 from openmessaging.drivers.redis.jobs.layout import Layout
-from openmessaging.drivers.redis.jobs.signals import stop
-from openmessaging.drivers.redis.node import ConnectionLost, as_dict
-from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.drivers.redis.jobs.signals import Position, Signals, position_of
+from openmessaging.system.alarm import Alarm
 
-_BLOCK = 20.0
-"""Seconds of one read. After it the group is looked at, since other programs give no signal when they change it."""
+_MAX_UNHEEDED = 3
+"""The number of reads without a claim after which a worker counts as busy, and is told no more."""
 
 
 class Arrivals:
-    """Waits for what a claim has said to wait for: a time, a new entry or a signal. Its reads take nothing."""
+    """Waits for what the last claim has said to wait for: a time, a new entry or a signal. It takes no job."""
 
-    def __init__(self, connection: Connection, group: str) -> None:
-        self._connection = connection
+    def __init__(self, signals: Signals, layout: Layout, group: str) -> None:
+        self._signals = signals
+        self._layout = layout
         self._group = group
         self._now = asyncio.get_running_loop().time
-        self._due_at = 0.0
-        self._cursors: dict[str, bytes] = {}
-        self._paused_in: str | None = None
-        """While the group is paused, the hash that says so."""
-        self._reading: asyncio.Task[None] | None = None
-        """It outlives a cancelled wait, which would otherwise cost a connection."""
 
-    def expect(self, layout: Layout, wait_ms: int, cursors: Sequence[bytes], is_paused: bool) -> None:
-        """Take note of the answer to a claim."""
-        self._due_at = math.inf if wait_ms < 0 else self._now() + wait_ms / 1000
-        if not wait_ms:
-            return
+        self._may_have_jobs = asyncio.Event()
+        self._may_have_jobs.set()
+        self._due_at: float | None = None
+        self._alarm = Alarm(self._check_time)
+        self._cursors: Sequence[bytes] = ()
+        self._is_paused = False
 
-        # A read that began earlier can go on, unless it leaves out a stream.
-        reading = self._reading
-        if reading is not None and (reading.done() or len(cursors) > len(self._cursors)):
-            reading.cancel()
-            self._reading = None
-
-        self._cursors = dict(zip([layout.keys.of("job-wakeups"), *layout.streams], cursors, strict=False))
-        self._paused_in = layout.keys.groups if is_paused else None
-
-    def reset(self) -> None:
-        """End the wait, because the server may have failed."""
-        self._due_at = 0.0
-        if self._reading is not None:
-            self._reading.cancel()
+        self._seen: dict[str, Position] = {}
+        """The newest entries that were read since the last claim."""
+        self._unheeded = 0
 
     async def wait(self) -> None:
         """See `JobSource.wait_for_jobs`."""
-        left = self._due_at - self._now()
-        if left <= 0:
+        await self._may_have_jobs.wait()
+
+    def expect(self, layout: Layout, wait_ms: int, cursors: Sequence[bytes], is_paused: bool) -> None:
+        """Take note of the answer to a claim. See `claim.lua`."""
+        seen = self._seen
+        self._seen = {}
+
+        streams = [layout.keys.of("job-wakeups"), *layout.streams]
+        positions = dict(zip(streams, map(position_of, cursors), strict=False))
+        has_more = not wait_ms or any(seen.get(stream, at) > at for stream, at in positions.items())
+        if has_more:
+            self.wake()
             return
 
-        if self._reading is None:
-            self._reading = asyncio.create_task(self._read())
-        await asyncio.wait([self._reading], timeout=None if left == math.inf else left)
+        self._layout = layout
+        self._cursors = cursors
+        self._is_paused = is_paused
+        self._unheeded = 0
+        self._due_at = None if wait_ms < 0 else self._now() + wait_ms / 1000
 
-    async def _read(self) -> None:
-        with suppress(ConnectionLost, OMSRuntimeException):  # The claim meets it too, and retries or reports it.
-            while True:
-                cursors = self._cursors
-                command = ("XREAD", "COUNT", 1, "BLOCK", int(_BLOCK * 1000), "STREAMS", *cursors, *cursors.values())
-                (reply,) = await self._connection.ask(command, wait=_BLOCK)
-                if reply is not None or await self._has_group_changed():
-                    return
+        self._may_have_jobs.clear()
+        self._signals.follow(self._on_entries, positions)
+        self._check_time()
 
-    async def _has_group_changed(self) -> bool:
-        if self._paused_in is not None:
+    def wake(self) -> None:
+        """End the wait."""
+        self._may_have_jobs.set()
+
+    def _check_time(self) -> None:
+        if self._due_at is None:
+            return
+
+        if self._now() >= self._due_at:
+            self.wake()
+        else:
+            self._alarm.set(self._due_at)
+
+    def _on_entries(self, stream: str | None, entries: Sequence[Any]) -> None:
+        self.wake()
+        if stream is not None:
+            self._seen[stream] = position_of(entries[-1][0])
+
+        self._unheeded += 1
+        if self._unheeded >= _MAX_UNHEEDED:
+            self._signals.unfollow(self._on_entries)
+
+    async def check_group(self, connection: Connection) -> None:
+        """End the wait if another program has changed the group, which gives no signal. Raises ConnectionLost."""
+        cursors = self._cursors
+        if self._is_paused:
             paused, _, _ = names.throttle(self._group)
-            return await self._connection.ask(("HEXISTS", self._paused_in, paused)) != [1]
+            is_unchanged = await connection.ask(("HEXISTS", self._layout.keys.groups, paused)) == [1]
+        else:
+            (groups,) = await connection.ask(("XINFO", "GROUPS", self._layout.streams[0]))
+            progress = progress_of(groups, self._group)
+            is_unchanged = progress is not None and progress[0] in cursors[1:2]
 
-        _, *entries = self._cursors.items()
-        if not entries:  # It waits for its turn under a rate limit, which may have been lifted.
-            return True
+        if not is_unchanged:
+            self.wake()
 
-        stream, delivered = entries[0]
-        (groups,) = await self._connection.ask(("XINFO", "GROUPS", stream))
-        if not isinstance(groups, list):
-            return True
-
-        positions = {each[b"name"]: each[b"last-delivered-id"] for each in map(as_dict, groups)}
-        return positions.get(self._group.encode()) != delivered
-
-    async def close(self) -> None:
-        """End the wait, and disconnect."""
-        self._due_at = 0.0
-        await stop(self._reading)
-        await self._connection.close()
+    def close(self) -> None:
+        """End the wait for good."""
+        self._signals.unfollow(self._on_entries)
+        self._alarm.cancel()
+        self.wake()

@@ -16,6 +16,7 @@ from openmessaging.drivers.redis.failures import translate_error
 from openmessaging.drivers.redis.jobs import scripts
 from openmessaging.drivers.redis.jobs.layout import Feed, Feeds, Layout, Status, find_feeds
 from openmessaging.drivers.redis.jobs.scripts import Script, text_of
+from openmessaging.drivers.redis.jobs.signals import Signals
 
 _MAX_STALE = 3
 """How often a call describes its queues anew before it gives up."""
@@ -49,6 +50,7 @@ class Runner:
         """The queues with feeds in other slots that clients which emulate are known to use."""
         self._layouts: dict[str, Layout] = {}
         self._feeds: dict[tuple[str, str], tuple[Layout, Feeds]] = {}
+        self._signals: dict[str, Signals] = {}
         self._is_closed = False
 
     async def layout(self, name: str, *, must_exist: bool = False) -> Layout:
@@ -74,6 +76,13 @@ class Runner:
         if known is None or known[0] is not layout:
             known = self._feeds[name, group] = layout, await find_feeds(self.catalog, layout, group)
         return known[1]
+
+    def signals(self, layout: Layout) -> Signals:
+        """Return the reader of the streams in a queue's slot."""
+        prefix = layout.keys.prefix
+        if prefix not in self._signals:
+            self._signals[prefix] = Signals(self.connection, prefix)
+        return self._signals[prefix]
 
     async def status(self, name: str) -> Status:
         """Return what the server knows of a queue's table."""
@@ -137,4 +146,6 @@ class Runner:
     async def close(self) -> None:
         """Disconnect, and refuse further calls."""
         self._is_closed = True
+        for signals in list(self._signals.values()):
+            await signals.close()
         await self.connection.close()

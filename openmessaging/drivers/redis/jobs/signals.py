@@ -1,129 +1,149 @@
-"""Wakes those who wait for a job's end or cancellation, by a blocking read of streams.
+"""One blocking read for all of a client's workers and waiters, or in a cluster for those of one slot.
 
-Pub/Sub would be simpler, but an ACL user has no channels unless someone grants them.
+Pub/Sub would be simpler, but an ACL user has no channels by default, and a plain XADD publishes nothing.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+import secrets
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Any
 
-from redis.exceptions import ResponseError
-
-from openmessaging.drivers.redis.connection import Connection
-from openmessaging.drivers.redis.jobs.runner import Runner
-from openmessaging.drivers.redis.node import ConnectionLost, as_dict
-from openmessaging.drivers.redis.topology import Topology
+from openmessaging.drivers.redis.connection import Connection, script
+from openmessaging.drivers.redis.jobs import scripts
+from openmessaging.drivers.redis.node import ConnectionLost
 from openmessaging.model.errors import OMSRuntimeException
 
 POLL_INTERVAL = 0.25
 """Seconds between looks at what clients which emulate write to other slots, where no read can follow them."""
+_BLOCK = 20.0
+"""Seconds of one read."""
 _AFTER_FAILURE = 0.5
-_BATCH = 200
-_WAITERS_BLOCK = 10.0
-"""Seconds of one read for waiters. Their connection is closed after a read that has left none."""
+_BATCH = 16
 
-Listener = Callable[[str | None, str], None]
-"""Gets the stream and the key of each entry. Without a stream, any entry may have been missed."""
-
-
-class StreamReader:
-    """Follows streams of one slot from a time on. All but the first are left out if the server refuses them."""
-
-    def __init__(self, topology: Topology, streams: Sequence[str], since_ms: int, listener: Listener) -> None:
-        self.connection = Connection(topology)
-        self._cursors: dict[str, str | bytes] = dict.fromkeys(streams, f"{since_ms - 1}-0")
-        self._listener = listener
-
-    async def read(self, seconds: float) -> None:
-        """Wait for entries, and give them to the listener. A failure is left to the calls that it then makes."""
-        cursors = self._cursors
-        command = ("XREAD", "COUNT", _BATCH, "BLOCK", int(seconds * 1000), "STREAMS", *cursors, *cursors.values())
-        try:
-            (reply,) = await self.connection.ask(command, wait=seconds)
-        except (ConnectionLost, OMSRuntimeException) as failure:
-            reply = failure
-
-        if isinstance(reply, Exception):
-            await self._recover(reply)
-            return
-
-        for stream, entries in reply or ():
-            cursors[stream.decode()] = entries[-1][0]
-            for _, fields in entries:
-                self._listener(stream.decode(), as_dict(fields).get(b"key", b"").decode(errors="replace"))
-
-    async def _recover(self, failure: Exception) -> None:
-        first = next(iter(self._cursors))
-        if isinstance(failure, ResponseError) and len(self._cursors) > 1:
-            self._cursors = {first: self._cursors[first]}
-            return
-
-        self._cursors[first] = "0-0"  # The clock of the next master may be behind.
-        await asyncio.sleep(_AFTER_FAILURE)
-        self._listener(None, "")
+Position = tuple[int, int]
+"""The two numbers of an entry's id."""
+Listener = Callable[[str | None, Sequence[Any]], None]
+"""Gets a stream and its new entries. Without a stream, the read has failed, and anything may have happened."""
 
 
-class Endings:
-    """Lets any number of tasks wait for the jobs of one queue, over one connection."""
+def position_of(entry: bytes) -> Position:
+    """Parse the id of an entry."""
+    ms, _, sequence = entry.partition(b"-")
+    return int(ms), int(sequence)
 
-    def __init__(self, runner: Runner, queue: str) -> None:
-        self._runner = runner
-        self._queue = queue
-        self._waiters: dict[str, set[asyncio.Event]] = {}
-        self._starting = asyncio.Lock()
-        self._task: asyncio.Task[None] | None = None
 
-    @contextmanager
-    def waiter(self, job_id: str) -> Iterator[asyncio.Event]:
-        """Yield an event that is set whenever a job may have ended, once `listen` has returned."""
-        event = asyncio.Event()
-        events = self._waiters.setdefault(job_id, set())
-        events.add(event)
-        try:
-            yield event
-        finally:
-            events.remove(event)
-            if not events:
-                del self._waiters[job_id]
+class Signals:
+    """Follows streams whose keys have one prefix. `commands` is a connection that does not block."""
 
-    async def listen(self) -> None:
-        """Make sure that no signal is missed from now on."""
-        async with self._starting:
-            if self._task is not None:
+    def __init__(self, commands: Connection, prefix: str) -> None:
+        self._commands = commands
+        self._connection = Connection(commands.topology)
+        self._cursors: dict[Listener, dict[str, Position]] = {}
+        self._reading: dict[str, Position] | None = None
+        """The cursors of the read that is under way, unless it is being interrupted."""
+
+        self._own_stream = f"{prefix}sent/{secrets.token_hex(8)}"
+        """An entry in it interrupts the read, which keeps the connection open."""
+        self._own_cursor = (0, 0)
+        self._reader: asyncio.Task[None] | None = None
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._is_closed = False
+
+    def follow(self, listener: Listener, cursors: dict[str, Position]) -> None:
+        """Give a listener all entries after these positions, in place of those that it has followed so far."""
+        self._cursors[listener] = cursors
+        reading = self._reading
+        if self._reader is None:
+            self.reconnect()
+        elif reading and any(stream not in reading or reading[stream] > at for stream, at in cursors.items()):
+            self._reading = None
+            self._keep(asyncio.create_task(self._interrupt()))
+
+    async def follow_since(self, listener: Listener, streams: Sequence[str], since_ms: int) -> None:
+        """Follow streams from a time on. Those that the server refuses are left out, or they would fail every read."""
+        lengths = await self._commands.replies(*[("XLEN", stream) for stream in streams])
+        readable = [stream for stream, length in zip(streams, lengths, strict=True) if isinstance(length, int)]
+        self.follow(listener, dict.fromkeys(readable, (since_ms - 1, 0)))
+
+    def unfollow(self, listener: Listener) -> None:
+        """Stop calling a listener. The connection is closed after a read that has left none."""
+        self._cursors.pop(listener, None)
+
+    def reconnect(self) -> None:
+        """Begin a new read, because the master of the current one may be frozen."""
+        if self._reader is not None:
+            self._reader.cancel()
+
+        self._reading = None
+        if not self._is_closed:
+            self._reader = self._keep(asyncio.create_task(self._read_all()))
+
+    def _keep(self, task: asyncio.Task[None]) -> asyncio.Task[None]:
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        return task
+
+    async def _interrupt(self) -> None:
+        with suppress(ConnectionLost, OMSRuntimeException):
+            if await self._commands.ask(script(scripts.text_of(scripts.INTERRUPT), [self._own_stream])) == [1]:
                 return
+        self.reconnect()
 
-            layout = await self._runner.layout(self._queue)
-            status = await self._runner.status(self._queue)
-            streams = [layout.keys.of("job-endings")]
-            if not layout.is_spread and (records := status.of("record")):
-                streams.append(records.stream)
+    async def _read_all(self) -> None:
+        while self._cursors:
+            reply = await self._read()
+            self._reading = None
 
-            reader = StreamReader(self._runner.connection.topology, streams, status.now_ms, self._wake)
-            self._task = asyncio.create_task(self._follow(reader))
+            if isinstance(reply, Exception):
+                await self._recover()
+                continue
+            for stream, entries in reply or ():
+                self._dispatch(stream.decode(), entries)
 
-    async def _follow(self, reader: StreamReader) -> None:
-        now = asyncio.get_running_loop().time
-        needed_at = now()
+        self._reader = None
+        await self._connection.close()
+
+    async def _read(self) -> Any:
+        earliest = self._reading = {self._own_stream: self._own_cursor}
+        for cursors in self._cursors.values():
+            for stream, at in cursors.items():
+                earliest[stream] = min(at, earliest.get(stream, at))
+
+        ids = [f"{ms}-{sequence}" for ms, sequence in earliest.values()]
+        command = ("XREAD", "COUNT", _BATCH, "BLOCK", int(_BLOCK * 1000), "STREAMS", *earliest, *ids)
         try:
-            while self._waiters or now() - needed_at < _WAITERS_BLOCK:
-                await reader.read(_WAITERS_BLOCK)
-                if self._waiters:
-                    needed_at = now()
-        finally:
-            self._task = None
-            await reader.connection.close()
+            return (await self._connection.ask(command, wait=_BLOCK))[0]
+        except (ConnectionLost, OMSRuntimeException) as failure:  # The listeners meet it too, and retry or report it.
+            return failure
 
-    def _wake(self, stream: str | None, job_id: str) -> None:
-        for each in self._waiters if stream is None else (job_id,):
-            for event in self._waiters.get(each, ()):
-                event.set()
+    def _dispatch(self, stream: str, entries: Sequence[Any]) -> None:
+        newest = position_of(entries[-1][0])
+        if stream == self._own_stream:
+            self._own_cursor = newest
+
+        for listener, cursors in list(self._cursors.items()):
+            if cursors.get(stream, newest) < newest:
+                cursors[stream] = newest
+                listener(stream, entries)
+
+    async def _recover(self) -> None:
+        self._own_cursor = (0, 0)
+        for listener in list(self._cursors):
+            listener(None, ())
+        await asyncio.sleep(_AFTER_FAILURE)
 
     async def close(self) -> None:
-        """Wake all waiters, and disconnect."""
-        self._wake(None, "")
-        await stop(self._task)
+        """Wake all listeners, and disconnect."""
+        self._is_closed = True
+        self._reading = None
+        for listener in list(self._cursors):
+            listener(None, ())
+
+        await stop(*self._tasks)
+        await self._connection.close()
 
 
 async def wait_for_event(event: asyncio.Event, timeout: float | None) -> bool:
@@ -137,10 +157,9 @@ async def wait_for_event(event: asyncio.Event, timeout: float | None) -> bool:
     return was_set
 
 
-async def stop(*tasks: asyncio.Task[None] | None) -> None:
+async def stop(*tasks: asyncio.Task[None]) -> None:
     """Cancel tasks, and wait for their end."""
-    running = [task for task in tasks if task is not None]
-    for task in running:
+    for task in tasks:
         task.cancel()
-    if running:
-        await asyncio.wait(running)
+    if tasks:
+        await asyncio.wait(tasks)

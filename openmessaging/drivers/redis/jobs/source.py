@@ -6,38 +6,41 @@ import asyncio
 import math
 import secrets
 from collections import deque
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from itertools import count
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
 from openmessaging.drivers.queues import no_group
 from openmessaging.drivers.redis import names
 from openmessaging.drivers.redis.codec import from_entry
-from openmessaging.drivers.redis.connection import Connection, Outage
+from openmessaging.drivers.redis.connection import Outage
 from openmessaging.drivers.redis.jobs import scripts
 from openmessaging.drivers.redis.jobs.arrivals import Arrivals
 from openmessaging.drivers.redis.jobs.changes import Change, Lease
 from openmessaging.drivers.redis.jobs.importer import LOOK_AGAIN, Importer
+from openmessaging.drivers.redis.jobs.layout import Layout
 from openmessaging.drivers.redis.jobs.mover import Mover
 from openmessaging.drivers.redis.jobs.routing import Router
 from openmessaging.drivers.redis.jobs.runner import Call, Runner
-from openmessaging.drivers.redis.jobs.signals import POLL_INTERVAL, StreamReader, stop, wait_for_event
+from openmessaging.drivers.redis.jobs.signals import POLL_INTERVAL, stop, wait_for_event
 from openmessaging.drivers.redis.jobs.writer import Writer, read_plans
 from openmessaging.drivers.redis.node import ConnectionLost
 from openmessaging.drivers.redis.reader import TRIM_INTERVAL
+from openmessaging.drivers.redis.sender import Acks
 from openmessaging.model.arguments.rate import BURST_MS
 from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.model.jobs.records import Report
 from openmessaging.model.jobs.table import GRACE_SHARE, JobUpdate, JobWrites, LeaseAction, LeasedJob, RecordWrite
 from openmessaging.model.jobs.types import ClaimStatus, JobState
-from openmessaging.model.spi import SubscriptionSpec
+
+if TYPE_CHECKING:
+    from openmessaging.drivers.redis.driver import Membership
 
 _PROBE_INTERVAL = 5.0
 """Seconds for which an answer of the server makes a probe needless. Some hosts charge for each command."""
-_SIGNALS_BLOCK = 60.0
 _CLOSE_TIMEOUT = 2.0
 _TIDY_BATCH = 1_000
 _MAX_FINISHED = 50_000
@@ -45,24 +48,20 @@ _MAX_FINISHED = 50_000
 _CANCELLATION = Report(JobState.CANCELLED, 86_400.0)
 
 
-class _Receipt(msgspec.Struct, eq=False, gc=False):
+class Receipt(msgspec.Struct, eq=False, gc=False):
+    """The proof of one lease."""
+
+    source: RedisJobSource
     partition: int
     entry: str
     attempt: int
 
 
 class RedisJobSource:
-    """A `JobSource`. `group` is the name in Redis, and `rejoin` creates it again if the server has lost its data."""
+    """A `JobSource`. Its leases are pending entries of the group, so consumers of any kind respect them."""
 
-    def __init__(
-        self,
-        runner: Runner,
-        importer: Importer,
-        writer: Writer,
-        spec: SubscriptionSpec,
-        group: str,
-        rejoin: Callable[[], Awaitable[bool]],
-    ) -> None:
+    def __init__(self, runner: Runner, importer: Importer, writer: Writer, layout: Layout, member: Membership) -> None:
+        spec, self.queue, group, rejoin = member
         self._runner = runner
         self._importer = importer
         self._writer = writer
@@ -75,14 +74,17 @@ class RedisJobSource:
         self._topology = runner.connection.topology
         self._router = Router(runner, importer, self._queue, spec.group, LOOK_AGAIN)
         self._mover = Mover(runner, importer, writer, spec)
-        self._arrivals = Arrivals(Connection(self._topology), group)
+        self._signals = runner.signals(layout)
+        self._sides: set[str] = set()
+        self._arrivals = Arrivals(self._signals, layout, group)
         self._cancellation = asyncio.Event()
         self._tasks: dict[str, asyncio.Task[None]] = {}
 
-        self._consumer = names.consumer(f"job-{secrets.token_hex(8)}", spec.config.invisible_time)
+        self._token = secrets.token_hex(8)
+        self._consumer = names.consumer(f"job-{self._token}", spec.config.invisible_time)
         self._lease_ms = round(spec.config.invisible_time * 1000)
         self._turns = count()
-        self._held: dict[tuple[int, str], _Receipt] = {}
+        self._held: dict[tuple[int, str], Receipt] = {}
         self._finished: deque[tuple[int, str]] = deque(maxlen=_MAX_FINISHED)
         self._has_finished = asyncio.Event()
         self._may_hold_unknown = False
@@ -140,7 +142,7 @@ class RedisJobSource:
 
         jobs = []
         for partition, entry, attempt, is_cancelled, fields in entries:
-            receipt = _Receipt(partition, entry.decode(), attempt)
+            receipt = Receipt(self, partition, entry.decode(), attempt)
             self._held[partition, receipt.entry] = receipt
             jobs.append(LeasedJob(from_entry(entry, fields), partition, attempt, bool(is_cancelled), receipt))
         return jobs
@@ -169,7 +171,7 @@ class RedisJobSource:
 
     def _holds(self, receipt: object) -> bool:
         """The server cannot tell two leases of this worker apart if the first was not counted."""
-        if not isinstance(receipt, _Receipt):
+        if not isinstance(receipt, Receipt):
             return True
         return self._held.get((receipt.partition, receipt.entry)) is receipt
 
@@ -177,7 +179,7 @@ class RedisJobSource:
         lease = Lease(
             update.job_id, self._group, self._consumer, self._lease_ms, update.action, update.attempts, update.delay_ms
         )
-        if isinstance(receipt := update.receipt, _Receipt):
+        if isinstance(receipt := update.receipt, Receipt):
             lease.partition = receipt.partition
             lease.entry = receipt.entry
             lease.attempt = receipt.attempt
@@ -203,14 +205,28 @@ class RedisJobSource:
     def _track(self, update: JobUpdate, status: ClaimStatus) -> None:
         receipt = update.receipt
         goes_on = update.action is LeaseAction.RENEW and status is not ClaimStatus.LOST
-        if goes_on or not isinstance(receipt, _Receipt) or not self._holds(receipt):
+        if goes_on or not isinstance(receipt, Receipt) or not self._holds(receipt):
             return
 
-        place = receipt.partition, receipt.entry
-        del self._held[place]
         if update.action is LeaseAction.ACKNOWLEDGE:
+            self.committed([receipt])
+        else:
+            del self._held[receipt.partition, receipt.entry]
+
+    def held(self, receipts: Sequence[Receipt]) -> list[Acks]:
+        """Return leases in the form that a transaction needs to acknowledge them."""
+        streams = self.queue.streams
+        return [
+            Acks(streams[each.partition], self._group, self._token, [(each.entry, each.attempt)]) for each in receipts
+        ]
+
+    def committed(self, receipts: Sequence[Receipt]) -> None:
+        """Forget leases whose messages are acknowledged."""
+        for receipt in receipts:
+            place = receipt.partition, receipt.entry
+            self._held.pop(place, None)
             self._finished.append(place)
-            self._has_finished.set()
+        self._has_finished.set()
 
     # ---- in the background -------------------------------------------------------------------------------------------
 
@@ -218,29 +234,20 @@ class RedisJobSource:
         """Start the background work. This waits for the first claim, since only the owner of the rows may do it."""
         layout = await self._runner.layout(self._queue)
         feeds = [] if layout.is_spread else (await self._runner.feeds(self._queue, self._spec.group)).feeds
-        sides = {feed.stream for feed in feeds if feed.kind == "side"}
-        streams = [layout.keys.of("job-cancellations"), *sides]
+        self._sides = {feed.stream for feed in feeds if feed.kind == "side"}
+        streams = [layout.keys.of("job-cancellations"), *self._sides]
         streams += [feed.stream for feed in feeds if feed.kind == "cancellation"]
+        await self._signals.follow_since(self._on_signal, streams, (await self._runner.status(self._queue)).now_ms)
 
-        def listen(stream: str | None, _job_id: str) -> None:
-            if stream in sides:
-                self._mover.has_news.set()
-            else:
-                self._cancellation.set()
-
-        since_ms = (await self._runner.status(self._queue)).now_ms
-        self._signals = StreamReader(self._topology, streams, since_ms, listen)
-        self._tasks["signals"] = asyncio.create_task(self._follow_signals())
         self._tasks["mover"] = asyncio.create_task(self._mover.run())
         self._tasks["tidying"] = asyncio.create_task(self._keep_tidy())
         await self._mover.has_looked.wait()
 
-    async def _follow_signals(self) -> None:
-        try:
-            while True:
-                await self._signals.read(_SIGNALS_BLOCK)
-        finally:
-            await self._signals.connection.close()
+    def _on_signal(self, stream: str | None, _entries: Sequence[Any]) -> None:
+        if stream in self._sides:
+            self._mover.has_news.set()
+        else:
+            self._cancellation.set()
 
     async def _keep_tidy(self) -> None:
         while True:
@@ -279,14 +286,14 @@ class RedisJobSource:
         if self._now() - self._answered_at < _PROBE_INTERVAL and not self._may_hold_unknown:
             return
 
-        keys = (await self._runner.layout(self._queue)).keys
         try:
-            await self._runner.connection.ask(("EXISTS", keys.native))
+            await self._arrivals.check_group(self._runner.connection)
         except ConnectionLost as lost:
-            self._arrivals.reset()
+            self._arrivals.wake()
+            self._signals.reconnect()
             raise error(Code.SERVICE_NOT_AVAILABLE, f"Redis is unavailable: {lost}", next_step=lost.next_step) from lost
         except asyncio.CancelledError:  # The master may be frozen, and a read would not notice its successor.
-            self._arrivals.reset()
+            self._signals.reconnect()
             raise
         self._answered_at = self._now()
 
@@ -299,5 +306,6 @@ class RedisJobSource:
                         await self._claim(0, "")
                     await self._tidy()
         finally:
+            self._signals.unfollow(self._on_signal)
+            self._arrivals.close()
             await stop(*self._tasks.values())
-            await self._arrivals.close()

@@ -7,6 +7,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NamedTuple
+from weakref import WeakSet
 
 import msgspec
 
@@ -16,16 +17,17 @@ from openmessaging.drivers.redis.connection import Connection
 from openmessaging.drivers.redis.jobs import scripts
 from openmessaging.drivers.redis.jobs.changes import Change, FailedJob, Write
 from openmessaging.drivers.redis.jobs.commands import QueueCommands
+from openmessaging.drivers.redis.jobs.endings import Endings
 from openmessaging.drivers.redis.jobs.importer import LOOK_AGAIN, Importer
 from openmessaging.drivers.redis.jobs.layout import Feed
 from openmessaging.drivers.redis.jobs.routing import Router
 from openmessaging.drivers.redis.jobs.runner import Runner
-from openmessaging.drivers.redis.jobs.signals import POLL_INTERVAL, Endings, wait_for_event
-from openmessaging.drivers.redis.jobs.source import RedisJobSource
+from openmessaging.drivers.redis.jobs.signals import POLL_INTERVAL, wait_for_event
+from openmessaging.drivers.redis.jobs.source import Receipt, RedisJobSource
 from openmessaging.drivers.redis.jobs.writer import Writer
 from openmessaging.model.errors import Code, OMSRuntimeException, OMSSecurityException, error
 from openmessaging.model.jobs.operations import JobConditions
-from openmessaging.model.jobs.table import Adoption, Conflict, JobWrites, StoredJob
+from openmessaging.model.jobs.table import Adoption, Conflict, HeldJob, JobWrites, StoredJob
 from openmessaging.model.jobs.types import ENDED, LISTED_PROGRESS_BYTES, AttemptRecord, JobCount, JobState
 from openmessaging.model.message import Record
 from openmessaging.model.spi import SubscriptionSpec
@@ -56,7 +58,7 @@ class _Letter(NamedTuple):
 
 
 class RedisJobTable:
-    """A `JobTable`. It has one connection to each master, one more for each queue with waiters, and two per worker."""
+    """A `JobTable`. It has one connection for scripts, and one on which its workers and waiters are woken."""
 
     def __init__(
         self,
@@ -70,6 +72,7 @@ class RedisJobTable:
         self._writer = Writer(self._runner, self._importer, stored)
         self._join = join
         self._endings: dict[str, Endings] = {}
+        self._sources: WeakSet[RedisJobSource] = WeakSet()
 
         self.commands = QueueCommands(self._runner, self._importer)
 
@@ -90,14 +93,19 @@ class RedisJobTable:
     async def subscribe(self, spec: SubscriptionSpec) -> RedisJobSource:
         """See `JobTable.subscribe`."""
         member = await self._join(spec)
-        await self._runner.layout(spec.destination, must_exist=True)
-        return RedisJobSource(self._runner, self._importer, self._writer, member.spec, member.group, member.rejoin)
+        layout = await self._runner.layout(spec.destination, must_exist=True)
+        source = RedisJobSource(self._runner, self._importer, self._writer, layout, member)
+        self._sources.add(source)
+        return source
+
+    def source_of(self, subscription: object) -> RedisJobSource | None:
+        """Return the source of a job that a transaction is to acknowledge, or None if it is not one of this table's."""
+        receipt = subscription.job.receipt if isinstance(subscription, HeldJob) else None
+        return receipt.source if isinstance(receipt, Receipt) and receipt.source in self._sources else None
 
     async def close(self) -> None:
         """Disconnect."""
         await self._runner.close()
-        for endings in list(self._endings.values()):
-            await endings.close()
 
     # ---- enqueuing ---------------------------------------------------------------------------------------------------
 
