@@ -16,6 +16,7 @@ from docstrings import attribute_docs
 from http_tables import http_reference
 from limits import LIMITS
 from systems import systems_table, works_on
+from task_features import tasks_table
 
 from openmessaging import cli
 from openmessaging.broker.store import StoreOptions
@@ -270,6 +271,7 @@ TABLES: dict[str, Callable[[], Iterator[str]]] = {
     "cases": case_table,
     "connectors": connector_sections,
     "systems": systems_table,
+    "tasks": tasks_table,
     "clusters": clusters_table,
     "http": lambda: http_reference(json.loads(document_text())),
 }

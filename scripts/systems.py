@@ -51,7 +51,8 @@ FEATURES = {
 
 
 @cache
-def _reports() -> dict[str, Report]:
+def reports() -> dict[str, Report]:
+    """Return the stored results by the title of their system."""
     stored = {title: path for name, title in SYSTEMS.items() if (path := RESULTS / f"{name}.json").exists()}
     return {title: msgspec.json.decode(path.read_bytes(), type=Report) for title, path in stored.items()}
 
@@ -66,17 +67,17 @@ def _mark(report: Report, feature: str) -> str:
 
 def systems_table() -> Iterator[str]:
     """A row per feature."""
-    yield f"| | {' | '.join(_reports())} |"
-    yield f"|---|{':-:|' * len(_reports())}"
+    yield f"| | {' | '.join(reports())} |"
+    yield f"|---|{':-:|' * len(reports())}"
     for feature, title in FEATURES.items():
-        yield f"| {title} | {' | '.join(_mark(report, feature) for report in _reports().values())} |"
+        yield f"| {title} | {' | '.join(_mark(report, feature) for report in reports().values())} |"
 
 
 def works_on(features: list[str]) -> str:
     """The systems that have all of the features, as the rest of a guide's line "Works on:"."""
     if unknown := [each for each in features if not any(each in case.needs for case in all_cases())]:
         raise SystemExit(f"A guide names the features {unknown}, which no case needs. Use: {', '.join(FEATURES)}")
-    marks = {_name(title): {_mark(report, each) for each in features} for title, report in _reports().items()}
+    marks = {_name(title): {_mark(report, each) for each in features} for title, report in reports().items()}
     lacking = [name for name in marks if NO in marks[name]]
     having = [name for name in marks if name not in lacking]
     if len(lacking) < len(having) - 1:

@@ -26,6 +26,7 @@ from openmessaging.tasks.store.broker import open_store
 from openmessaging.tasks.store.changes import Changes
 from openmessaging.tasks.store.interface import JobQueue, JobStore
 from openmessaging.tasks.store.native.writes import holder_of, refusal_for, writes_of
+from openmessaging.tasks.store.queues import task_capabilities
 from openmessaging.tasks.workflow import Workflow, jobs_in
 
 if TYPE_CHECKING:
@@ -52,9 +53,7 @@ class JobClient:
         if self._store is None:
             driver = await self.access_point.get_driver()
             self._enabled_by = driver.enabled_by
-            self.capabilities = driver.capabilities
-            if driver.job_table is not None:
-                self.capabilities |= {Capability.DELAY, Capability.PRIORITY}
+            self.capabilities = task_capabilities(driver.capabilities, has_job_table=driver.job_table is not None)
             self._store = self._store or open_store(self.access_point, driver, self._producer)
         return self._store
 

@@ -40,6 +40,7 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("openmessaging.app")
 SEE_ALL = "`oms check MODULE:APP --url URL` shows this list without starting anything"
+_REPEAT_SAFELY = "If you use steps, make their tasks safe to repeat"
 _OF_SERVICE, _OF_REQUESTER = "0" * 16, "1" * 16
 """Stand-ins for the random numbers in the names of mailboxes."""
 
@@ -52,18 +53,20 @@ async def missing_features(
     Any module may put steps together. So what holds for them is listed whenever the check `is_asked` for, and at a
     start only if the source shows one.
     """
-    has, enabled_by = access_point.capabilities, (await access_point.get_driver()).enabled_by
+    driver = await access_point.get_driver()
+    has, enabled_by = driver.capabilities, driver.enabled_by
+    has_job_table = driver.job_table is not None
+    tasks_have = job_queues.task_capabilities(has, has_job_table=has_job_table)
 
     def step_for(capability: Capability) -> str:
         if capability in access_point.not_emulated and capability not in enabled_by:
             return f"It cannot be emulated here (emulate={capability.value!r} says why). Use another system"
         return next_step_for(capability, enabled_by)
 
-    found = [
-        Problem(f"{who} needs {capability}", step_for(capability))
-        for who, capability in _needs(app, chosen)
-        if capability not in has
-    ]
+    unmet = [(who, needed) for who, needed in _needs(app, chosen) if needed not in has]
+    unmet += [(who, needed) for who, needed in _needs_of_tasks(_tasks(app, chosen)) if needed not in tasks_have]
+    found = [Problem(f"{who} needs {needed}", step_for(needed)) for who, needed in unmet]
+
     lacks = [lack_of_support(each, access_point) for each in chosen.listeners]
     keeping = any(each.has_tasks and each.keep_results for each in chosen.listeners)
     lacks += [job_queues.obstacle_to_tasks(access_point)] if keeping else []
@@ -74,19 +77,20 @@ async def missing_features(
     if Capability.TRANSACTIONS not in has and (senders := [each.name for each in chosen.listeners if _sends(each)]):
         text = f"the results of {', '.join(senders)} are sent before the acknowledgement, and twice after a crash"
         found.append(Problem(text, step_for(Capability.TRANSACTIONS), fatal=False))
-    if chosen.windows and not has_exact_windows(has, (await access_point.get_driver()).fences):
+    if chosen.windows and not has_exact_windows(has, driver.fences):
         names = ", ".join(each.name for each in chosen.windows)
         text = f"the results of the windows {names} may be sent twice after a crash, with the same message ids"
         step = "Drop repeats by id, or use a system with transactions and deduplication, which emulate= may add"
         found.append(Problem(text, step, fatal=False))
     functions = [each.function for each in (*chosen.listeners, *chosen.services, *chosen.routes)]
-    calls = feature_calls([*functions, *(each.function for each in _tasks(app, chosen))], has)
+    calls = feature_calls([*functions, *(each.function for each in _tasks(app, chosen))], has, tasks_have)
     for call in calls:
         if call.what != STEPS:
             text = f"{call.place} seems to use {call.what}, which needs {call.capability}"
             found.append(Problem(text, step_for(call.capability), fatal=False))
     if app.tasks.by_name and (is_asked or any(call.what == STEPS for call in calls)):
-        found += _of_steps(access_point, step_for(Capability.TRANSACTIONS))
+        # A job table uses no emulated transactions.
+        found += _of_steps(access_point, _REPEAT_SAFELY if has_job_table else step_for(Capability.TRANSACTIONS))
     return found
 
 
@@ -100,7 +104,7 @@ def _of_steps(access_point: AccessPoint, for_transactions: str) -> list[Problem]
         return [Problem(f"if a worker dies between two steps, none is lost, but {twice}", for_transactions, False)]
     if Capability.TRANSACTIONS in access_point.emulated:
         text = f"if a worker dies within an emulated transaction, no step is lost, but {twice}"
-        return [Problem(text, "If you use steps, make their tasks safe to repeat", fatal=False)]
+        return [Problem(text, _REPEAT_SAFELY, fatal=False)]
     return []
 
 
@@ -127,7 +131,6 @@ def _needs(app: Declared, chosen: Selection) -> Iterator[tuple[str, Capability]]
         yield from ((f"the relay of {each.queue}", capability) for each in chosen.relays)
     for capability in (Capability.BROWSE, Capability.ADMIN):
         yield from ((f"the window {each.name}", capability) for each in chosen.windows)
-    yield from _needs_of_tasks(_tasks(app, chosen))
     for listener in chosen.listeners:
         settings = [
             ("order", listener.order == "key", [Capability.KEY_ORDER]),
@@ -281,7 +284,7 @@ async def _own_queues(chosen: Selection, access_point: AccessPoint) -> tuple[lis
         access_point.full(each.queue): (1, dict(checkpoint_settings(access_point.system))) for each in chosen.relays
     }
     for listener in chosen.listeners:
-        if listener.has_tasks and job_queues.obstacle_to_tasks(access_point):
+        if listener.has_tasks and (driver.job_table is not None or job_queues.obstacle_to_tasks(access_point)):
             continue
         for queue in listener.queues if listener.keep_results is not None else ():
             needed |= job_queues.needed_queues(access_point, driver, job_queue(listener, access_point.full(queue)))

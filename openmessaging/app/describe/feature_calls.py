@@ -44,8 +44,13 @@ class FeatureCall(NamedTuple):
     capability: Capability
 
 
-def feature_calls(functions: Iterable[Callable[..., Any]], has: frozenset[Capability]) -> list[FeatureCall]:
-    """The calls that need a capability other than `has`, in the modules of some functions: the first of each kind."""
+def feature_calls(
+    functions: Iterable[Callable[..., Any]], has: frozenset[Capability], tasks_have: frozenset[Capability] = frozenset()
+) -> list[FeatureCall]:
+    """The calls that need a capability other than `has`, in the modules of some functions: the first of each kind.
+
+    The options of a task may also use the capabilities `tasks_have`.
+    """
     if has >= {*_KEYWORDS.values(), *_METHODS.values()}:
         return []
     found: dict[tuple[str, str], FeatureCall] = {}
@@ -57,13 +62,14 @@ def feature_calls(functions: Iterable[Callable[..., Any]], has: frozenset[Capabi
             file, tree = os.path.basename(inspect.getfile(module)), ast.parse(inspect.getsource(module))
         except (KeyError, OSError, TypeError, SyntaxError):  # no source, or it was edited since
             continue
-        for line, what, capability in sorted(_calls(tree)):
+        for line, what, capability in sorted(_calls(tree, tasks_have)):
             if capability not in has:
                 found.setdefault((name, what), FeatureCall(f"{file}:{line}", what, capability))
     return list(found.values())
 
 
-def _calls(tree: ast.AST) -> Iterator[tuple[int, str, Capability]]:
+def _calls(tree: ast.AST, tasks_have: frozenset[Capability]) -> Iterator[tuple[int, str, Capability]]:
+    of_tasks = {name for name in _OF_TASKS if _KEYWORDS[name] not in tasks_have}
     for node in ast.walk(tree):
         if isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute):
             method, owner = node.func.attr, node.func.value
@@ -76,9 +82,7 @@ def _calls(tree: ast.AST) -> Iterator[tuple[int, str, Capability]]:
                 yield from (
                     (node.lineno, f"{each.arg}=", _KEYWORDS[each.arg])
                     for each in node.keywords
-                    if each.arg
-                    and each.arg in (_OF_TASKS if method == "using" else _KEYWORDS)
-                    and not _is_neutral(each)
+                    if each.arg and each.arg in (of_tasks if method == "using" else _KEYWORDS) and not _is_neutral(each)
                 )
 
 

@@ -48,6 +48,7 @@ _POLL = """
 class PostgresDriver(Admin, SchedulingDriver):
     """A driver for one schema of a database. `default_partitions`: those of a queue that its first use creates."""
 
+    job_table: PostgresJobTable
     capabilities = frozenset(
         {
             Capability.ADMIN,

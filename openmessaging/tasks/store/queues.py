@@ -74,13 +74,26 @@ def require_support(access_point: AccessPoint) -> None:
         raise OMSUnsupportException(Code.BAD_REQUEST, text, next_step=step, field="keep_results")
 
 
+def task_capabilities(capabilities: frozenset[Capability], *, has_job_table: bool) -> frozenset[Capability]:
+    """Return what a system can do with the jobs of tasks, given what it can do with messages."""
+    if has_job_table:
+        return capabilities | {Capability.DELAY, Capability.PRIORITY}
+    return capabilities
+
+
+def why_no_results(system: str, capabilities: frozenset[Capability]) -> str | None:
+    """Return a clause that says why tasks cannot keep results on a system; None if they can."""
+    if missing := sorted(NEEDED - capabilities):
+        return f"this system lacks {', '.join(missing)}"
+    if system == "rocketmq":
+        return "RocketMQ deletes what is noted of a job after some days, even if that still waits"
+    return None
+
+
 def obstacle_to_tasks(access_point: AccessPoint) -> OMSUnsupportException | None:
     """Return the error for tasks that keep results, if the system cannot."""
-    if missing := sorted(NEEDED - access_point.capabilities):
-        why = f"this system lacks {', '.join(missing)}"
-    elif access_point.system == "rocketmq":
-        why = "RocketMQ deletes what is noted of a job after some days, even if that still waits"
-    else:
+    why = why_no_results(access_point.system, access_point.capabilities)
+    if why is None:
         return None
 
     option = _option_for_results(access_point)
