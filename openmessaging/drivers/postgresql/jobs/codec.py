@@ -14,6 +14,7 @@ from openmessaging.model.jobs.call import JOB_ID
 from openmessaging.model.jobs.operations import JobConditions
 from openmessaging.model.jobs.records import NOTES, waiting_key
 from openmessaging.model.jobs.table import Conflict, JobUpdate, JobWrites, MessageWrite, NoteWrite, RecordWrite
+from openmessaging.model.jobs.types import JobState
 
 _LONGEST_ID = 255
 _DEAD_LETTERS = ".dead-letter"
@@ -54,6 +55,7 @@ class _Request(msgspec.Struct, omit_defaults=True):
 
 
 class _Update(msgspec.Struct, omit_defaults=True):
+    number: int
     id: str
     action: str
     attempts: int
@@ -80,18 +82,32 @@ def to_enqueue(
     return to_json(request)
 
 
-def to_updates(updates: Sequence[JobUpdate], group: str, create: int | None) -> tuple[str, str]:
-    """Encode a worker's updates, and the queues that must be locked for them. Raises 1413."""
-    encoded = []
-    for update in updates:
+def to_updates(updates: Sequence[JobUpdate], group: str, create: int | None) -> tuple[str, str, str]:
+    """Encode a worker's updates: the ordinary ones, the plain successes, and the queues to lock. Raises 1413."""
+    others = []
+    other_writes = []
+    successes: dict[str, _Update] = {}
+    for number, update in enumerate(updates):
+        job_id = to_text(update.job_id)
         writes = None if update.writes is None else _to_writes([update.writes], create)
         receipt = cast("JobReceipt | None", update.receipt) or ()
-        encoded.append(
-            _Update(to_text(update.job_id), update.action, update.attempts, update.delay_ms, writes, *receipt)
-        )
+        encoded = _Update(number, job_id, update.action, update.attempts, update.delay_ms, writes, *receipt)
 
-    locked = _queues_to_lock((update.writes for update in updates if update.writes), group)
-    return to_json(encoded), to_json(locked)
+        if _is_plain_success(update) and job_id not in successes:
+            successes[job_id] = encoded
+        else:
+            others.append(encoded)
+            other_writes.append(update.writes or JobWrites())
+
+    return to_json(others), to_json(list(successes.values())), to_json(_queues_to_lock(other_writes, group))
+
+
+def _is_plain_success(update: JobUpdate) -> bool:
+    """Whether a job is done, and has nothing to store but its own result."""
+    match update.writes:
+        case JobWrites(notes=[], messages=[], records=[record], deleted_notes=[]):
+            return record.report.state is JobState.DONE and record.job_id == update.job_id
+    return False
 
 
 def to_conflict(text: str | None) -> Conflict | None:

@@ -9,7 +9,6 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 
 import asyncpg
-import msgspec
 
 from openmessaging.drivers.polling import Poller
 from openmessaging.drivers.postgresql.codec import to_json, to_record
@@ -20,8 +19,6 @@ from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.jobs.table import GRACE_SHARE, JobUpdate, LeasedJob
 from openmessaging.model.jobs.types import ClaimStatus
 from openmessaging.model.spi import SubscriptionSpec
-
-_decode_statuses = msgspec.json.Decoder(list[ClaimStatus]).decode
 
 
 class PostgresJobSource:
@@ -106,11 +103,13 @@ class PostgresJobSource:
     async def update(self, updates: Sequence[JobUpdate]) -> list[ClaimStatus]:
         """See `JobSource.update`."""
         encoded = to_updates(updates, self._group, self._create)
-        statuses = await self._pool.value(
-            "update_jobs", self._queue, self._group, *encoded, self._lease_ms, self._grace_ms
-        )
+        rows = await self._pool.call("update_jobs", self._queue, self._group, *encoded, self._lease_ms, self._grace_ms)
         self._changed(self._queue)
-        return _decode_statuses(statuses)
+
+        statuses = [ClaimStatus.HELD] * len(updates)
+        for number, status in rows:
+            statuses[number] = ClaimStatus(status)
+        return statuses
 
     async def close(self) -> None:
         """See `JobSource.close`."""

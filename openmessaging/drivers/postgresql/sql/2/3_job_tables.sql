@@ -14,10 +14,10 @@ CREATE TABLE job_imports (
 );
 
 CREATE TABLE job_rows (
-    queue text,
+    queue text COLLATE "C",
     id text COLLATE "C",
-    task text,
-    state text NOT NULL DEFAULT 'waiting',
+    task text COLLATE "C",
+    state text COLLATE "C" NOT NULL DEFAULT 'waiting',
     since_ms bigint NOT NULL,
     enqueued_ms bigint NOT NULL DEFAULT 0,
     due_ms bigint,
@@ -145,27 +145,18 @@ CREATE FUNCTION number_in(_text text, _digits int) RETURNS bigint LANGUAGE sql I
     SELECT CASE WHEN length(_text) BETWEEN 1 AND _digits AND ltrim(_text, '0123456789') = '' THEN _text::bigint ELSE 0 END
 $$;
 
--- A quick test that spares ordinary messages the parsing of their fields.
-CREATE FUNCTION may_be_job(_fields json) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
-    SELECT strpos(_fields::text, '"task.name"') > 0
+-- Returns no row for a message that is no job. Names are cut to what an index can hold.
+CREATE FUNCTION identify_job(_fields json) RETURNS SETOF job_identity LANGUAGE sql STABLE ROWS 1 AS $$
+    SELECT
+        left(coalesce(nullif(parsed->>'task.id', ''), parsed->>'oms-messageId'), 255),
+        left(parsed->>'task.name', 255),
+        parsed->>'oms-messageId',
+        (number_in(parsed->>'dead-letter.redrives', 9) + number_in(parsed->>'task.requeues', 9))::int,
+        number_in(parsed->>'oms-bornTimestamp', 14),
+        parsed->>'dead-letter.redriven-for',
+        number_in(parsed->>'task.requeues', 9) % 2 = 1
+    FROM (SELECT parse_json(_fields::text) WHERE strpos(_fields::text, '"task.name"') > 0 OFFSET 0) fields (parsed)
+    WHERE parsed->>'task.name' <> 'oms.join' AND parsed ? 'oms-messageId'
 $$;
-
--- Returns nulls for a message that is no job. Names are cut to what an index can hold.
-CREATE FUNCTION identify_job(_fields json) RETURNS job_identity LANGUAGE plpgsql IMMUTABLE AS $$
-DECLARE
-    _parsed jsonb = parse_json(_fields::text);
-    _job job_identity;
-BEGIN
-    IF _parsed->>'task.name' <> 'oms.join' THEN
-        _job.task = left(_parsed->>'task.name', 255);
-        _job.message_id = coalesce(_parsed->>'oms-messageId', '');
-        _job.id = left(coalesce(nullif(_parsed->>'task.id', ''), _parsed->>'oms-messageId'), 255);
-        _job.redrives = number_in(_parsed->>'dead-letter.redrives', 9) + number_in(_parsed->>'task.requeues', 9);
-        _job.enqueued_ms = number_in(_parsed->>'oms-bornTimestamp', 14);
-        _job.is_parked = number_in(_parsed->>'task.requeues', 9) % 2 = 1;
-        _job.only_for = _parsed->>'dead-letter.redriven-for';
-    END IF;
-    RETURN _job;
-END $$;
 
 PERFORM configure_entry_points('body_as_json');

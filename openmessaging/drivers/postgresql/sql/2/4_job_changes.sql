@@ -13,6 +13,10 @@ AS $$
         || jsonb_build_object('number', _number, 'worker', _worker, 'started_ms', _at)
 $$;
 
+CREATE FUNCTION with_ending(_attempts jsonb, _ending jsonb) RETURNS jsonb LANGUAGE sql IMMUTABLE AS $$
+    SELECT jsonb_set(_attempts, '{-1}', (_attempts->-1) || _ending)
+$$;
+
 CREATE FUNCTION wake_waiters(_queue text, _id text) RETURNS void LANGUAGE sql AS $$
     SELECT pg_notify(current_schema, _queue || ' job ' || _id)
 $$;
@@ -132,7 +136,7 @@ BEGIN
             'traceback', CASE WHEN _report.exception IS NOT NULL THEN body_as_text(_body) END
         );
     END IF;
-    attempts = (attempts - -1) || ((attempts->-1) || _ending);
+    attempts = with_ending(attempts, _ending);
 END $$;
 
 -- Applies a record that belongs to no attempt: a request to cancel, or the end of a step that is skipped.

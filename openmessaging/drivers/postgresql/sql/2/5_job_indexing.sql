@@ -40,8 +40,7 @@ END $$;
 CREATE FUNCTION apply_message(_queue text, _source text, _message messages) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
     IF _source = _queue THEN
-        PERFORM apply_call(_queue, job, _message.body, NULL, _message.stored_ms)
-        FROM identify_job(_message.fields) job WHERE job.id IS NOT NULL;
+        PERFORM apply_call(_queue, job, _message.body, NULL, _message.stored_ms) FROM identify_job(_message.fields) job;
     ELSIF _source LIKE '%.dead-letter' THEN
         PERFORM apply_dead_letter(_queue, _message);
     ELSE
@@ -54,26 +53,31 @@ CREATE FUNCTION belongs_to_group(_name text) RETURNS boolean LANGUAGE sql IMMUTA
     SELECT _name LIKE ANY ('{%.dead-letter,%.job-states,%.job-notes,%.job-cancellations}')
 $$;
 
--- Gives rows to the calls among messages that are being stored.
+-- Gives rows to the calls among messages that are being stored. New jobs, which nearly all are, share one statement.
 CREATE FUNCTION index_calls(_name text, _rows pending[]) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     _now bigint = now_ms();
-    _message record;
-    _job job_identity;
+    _new_jobs int;
 BEGIN
     IF belongs_to_group(_name) THEN
         RETURN;
     END IF;
 
-    FOR _message IN SELECT fields, body, due_ms FROM unnest(_rows) WHERE may_be_job(fields) LOOP
-        _job = identify_job(_message.fields);
-        CONTINUE WHEN _job.id IS NULL;
-        IF _job.only_for IS NOT NULL THEN
-            CONTINUE WHEN EXISTS (SELECT FROM job_queues WHERE name = _name AND owner <> _job.only_for);
-        END IF;
+    PERFORM FROM unnest(_rows) WHERE strpos(fields::text, '"task.name"') > 0 LIMIT 1;
+    IF NOT FOUND THEN
+        RETURN;
+    END IF;
 
-        PERFORM apply_call(_name, _job, _message.body, CASE WHEN _message.due_ms > _now THEN _message.due_ms END, _now);
-    END LOOP;
+    INSERT INTO job_rows (queue, id, task, since_ms, enqueued_ms, due_ms, message_id, redrives, call)
+    SELECT _name, job.id, task, _now, enqueued_ms, CASE WHEN due_ms > _now THEN due_ms END, job.message_id, redrives, body
+    FROM unnest(_rows), identify_job(fields) job WHERE only_for IS NULL ON CONFLICT DO NOTHING;
+    GET DIAGNOSTICS _new_jobs = ROW_COUNT;
+
+    IF _new_jobs < cardinality(_rows) THEN
+        PERFORM apply_call(_name, job, body, CASE WHEN due_ms > _now THEN due_ms END, _now)
+        FROM unnest(_rows), identify_job(fields) job
+        WHERE only_for IS NULL OR NOT EXISTS (SELECT FROM job_queues WHERE name = _name AND owner <> only_for);
+    END IF;
 END $$;
 
 -- Applies what was just appended to a queue of a group, unless an import has yet to get there.
@@ -90,28 +94,33 @@ BEGIN
     WHERE queue_id = _source.id AND partition = _partition AND message_offset >= _first ORDER BY message_offset;
 END $$;
 
--- Forgets the job of a message that is deleted or skipped, unless that job has ended or has another message by now.
-CREATE FUNCTION forget_message(_queue text, _fields json, _was_acknowledged boolean) RETURNS void LANGUAGE plpgsql AS $$
+-- Returns the job of a message, unless that job has ended or has another message by now.
+CREATE FUNCTION job_that_needs(_queue text, _fields json) RETURNS TABLE (id text, state text) LANGUAGE sql STABLE AS $$
+    SELECT job.id, known.state FROM identify_job(_fields) job, LATERAL (
+        SELECT state, message_id, redrives, expires_ms FROM job_rows WHERE queue = _queue AND id = job.id LIMIT 1
+    ) known
+    WHERE expires_ms IS NULL AND known.state <> 'failed' AND (known.message_id, known.redrives) = (job.message_id, job.redrives)
+$$;
+
+-- Forgets the jobs of the messages before an offset, which are deleted or skipped. A running job whose message was
+-- acknowledged, before _committed, goes on without it.
+CREATE FUNCTION forget_messages(_queue queues, _partition int, _end bigint, _committed bigint) RETURNS void
+LANGUAGE plpgsql AS $$
 DECLARE
-    _job job_identity = identify_job(_fields);
-    _row record;
+    _first bigint = (SELECT first_offset FROM partitions WHERE queue_id = _queue.id AND partition = _partition);
+    _job record;
 BEGIN
-    SELECT state, (message_id, redrives) = (_job.message_id, _job.redrives) AND expires_ms IS NULL AS needs_message
-    INTO _row FROM job_rows WHERE queue = _queue AND id = _job.id;
-    IF _row.needs_message IS NOT true OR _row.state = 'failed' THEN
-        RETURN;
-    END IF;
-
-    IF _was_acknowledged AND _row.state = 'running' THEN -- It goes on without its message.
-        UPDATE job_rows SET expires_ms = coalesce(expires_ms, now_ms() + 86400000) WHERE queue = _queue AND id = _job.id;
-    ELSE
-        PERFORM forget_job(_queue, _job.id);
-    END IF;
-END $$;
-
-CREATE FUNCTION has_jobs(_queue text) RETURNS boolean LANGUAGE plpgsql STABLE AS $$
-BEGIN
-    RETURN EXISTS (SELECT FROM job_rows WHERE queue = _queue);
+    FOR _job IN
+        SELECT id, state, message_offset FROM messages, job_that_needs(_queue.name, fields)
+        WHERE queue_id = _queue.id AND partition = _partition AND message_offset BETWEEN _first AND _end - 1
+    LOOP
+        IF _job.state = 'running' AND _job.message_offset < _committed THEN
+            UPDATE job_rows SET expires_ms = coalesce(expires_ms, now_ms() + 86400000)
+            WHERE queue = _queue.name AND id = _job.id;
+        ELSE
+            PERFORM forget_job(_queue.name, _job.id);
+        END IF;
+    END LOOP;
 END $$;
 
 -- Returns whether a group has acknowledged a message. One that does not exist has not.
@@ -133,7 +142,7 @@ DECLARE
 BEGIN
     IF belongs_to_group(_queue.name) THEN
         PERFORM index_group_queue(_queue, (_placement->'partition')::int, (_placement->'base_offset')::bigint);
-    ELSE
+    ELSIF _rows[1].id = 0 THEN -- Otherwise they were pending, and have their rows.
         PERFORM index_calls(_queue.name, _rows);
     END IF;
     RETURN _placement;
@@ -143,10 +152,9 @@ ALTER FUNCTION trim_before RENAME TO trim_messages;
 CREATE FUNCTION trim_before(_name text, _partition int, _offset bigint) RETURNS bigint LANGUAGE plpgsql AS $$
 DECLARE
     _queue queues = lock_queue(_name);
-    _first bigint = (SELECT first_offset FROM partitions WHERE queue_id = _queue.id AND partition = _partition);
     _committed bigint;
 BEGIN
-    IF has_jobs(_name) THEN
+    IF EXISTS (SELECT FROM job_rows WHERE queue = _name) THEN
         SELECT committed_offset INTO _committed FROM job_queues q, groups g JOIN progress ON group_id = g.id
         WHERE q.name = _name AND g.queue = _name AND g.name = q.owner AND partition = _partition;
 
@@ -155,8 +163,7 @@ BEGIN
             FROM job_queues WHERE name = _name;
         END IF;
 
-        PERFORM forget_message(_name, fields, message_offset < _committed) FROM messages
-        WHERE queue_id = _queue.id AND partition = _partition AND message_offset BETWEEN _first AND _offset - 1;
+        PERFORM forget_messages(_queue, _partition, _offset, _committed);
     END IF;
 
     UPDATE job_rows SET letter_queue_id = NULL, expires_ms = since_ms + keep_ms
@@ -197,7 +204,7 @@ BEGIN
     END IF;
 
     IF _due_ms IS NULL THEN
-        PERFORM forget_message(_name, _fields, false);
+        PERFORM forget_job(_name, id) FROM job_that_needs(_name, _fields);
     ELSE
         UPDATE job_rows SET due_ms = _due_ms WHERE queue = _name AND id = _job.id;
     END IF;
@@ -210,10 +217,8 @@ BEGIN
     PERFORM seek_cursors(_name, _group_name, _offsets, _ms);
 
     IF EXISTS (SELECT FROM job_queues WHERE name = _name AND owner = _group_name) THEN
-        PERFORM forget_message(_name, fields, false) FROM groups g JOIN progress p ON group_id = g.id, LATERAL (
-            SELECT fields FROM messages m
-            WHERE m.queue_id = p.queue_id AND m.partition = p.partition AND message_offset < committed_offset OFFSET 0
-        ) skipped WHERE g.queue = _name AND g.name = _group_name;
+        PERFORM forget_messages(lock_queue(_name), partition, committed_offset, NULL)
+        FROM groups g JOIN progress ON group_id = g.id WHERE queue = _name AND name = _group_name;
     END IF;
 END $$;
 

@@ -114,39 +114,63 @@ BEGIN
     RETURN _leased;
 END $$;
 
--- Opens an attempt at a claimed job, unless it is cancelled. Returns whether it is.
-CREATE FUNCTION start_job(_queue text, _job job_identity, _call bytea, _attempt int, _worker text, _lease_ms bigint)
-RETURNS boolean LANGUAGE plpgsql AS $$
+CREATE FUNCTION message_of(_queue_id bigint, _partition int, _offset bigint) RETURNS SETOF messages LANGUAGE sql STABLE AS $$
+    SELECT * FROM messages WHERE queue_id = _queue_id AND partition = _partition AND message_offset = _offset LIMIT 1
+$$;
+
+-- Returns the job of a delivery if claiming it starts an attempt.
+CREATE FUNCTION job_to_start(_fields json, _group_name text) RETURNS SETOF job_identity LANGUAGE sql STABLE AS $$
+    SELECT * FROM identify_job(_fields) WHERE NOT is_parked AND coalesce(only_for, _group_name) = _group_name
+$$;
+
+-- Opens an attempt at each claimed job that is not cancelled or done, and returns their number.
+-- A job has no row if its group was moved back to it.
+CREATE FUNCTION start_jobs(_group groups, _leased deliveries[], _worker text, _lease_ms bigint, OUT started int)
+LANGUAGE plpgsql AS $$
 DECLARE
     _now bigint = now_ms();
 BEGIN
-    FOR _try IN 1 .. 2 LOOP
-        UPDATE job_rows SET
-            state = 'running', since_ms = _now, leased_until_ms = _now + _lease_ms, expires_ms = NULL,
-            redrives = _job.redrives, attempt = _attempt, message_id = _job.message_id,
-            attempts = with_attempt(attempts, _attempt, _worker, _now), has_open_attempt = true,
-            encoding = NULL, value = NULL, error = NULL, letter_queue_id = NULL
-        WHERE queue = _queue AND id = _job.id AND state <> 'done' AND NOT is_cancelled;
-        IF FOUND THEN
-            RETURN false;
-        END IF;
-
-        PERFORM apply_call(_queue, _job, _call, NULL, _now); -- It has no row if its group was moved back to it.
-    END LOOP;
-
-    RETURN (SELECT is_cancelled FROM job_rows WHERE queue = _queue AND id = _job.id);
+    INSERT INTO job_rows AS known (
+        queue, id, task, enqueued_ms, message_id, redrives, call,
+        state, since_ms, leased_until_ms, attempt, attempts, has_open_attempt
+    ) SELECT DISTINCT ON (job.id COLLATE "C")
+        _group.queue, job.id, task, enqueued_ms, message_id, redrives, body,
+        'running', _now, _now + _lease_ms, attempt, with_attempt('[]', attempt, _worker, _now), true
+    FROM unnest(_leased) d, message_of(_group.queue_id, d.partition, d.message_offset), job_to_start(fields, _group.name) job
+    ON CONFLICT (queue, id) DO UPDATE SET
+        state = 'running', since_ms = _now, leased_until_ms = excluded.leased_until_ms, expires_ms = NULL,
+        redrives = excluded.redrives, attempt = excluded.attempt, message_id = excluded.message_id,
+        attempts = with_attempt(known.attempts, excluded.attempt, _worker, _now), has_open_attempt = true,
+        encoding = NULL, value = NULL, error = NULL, letter_queue_id = NULL
+    WHERE known.state <> 'done' AND NOT known.is_cancelled;
+    GET DIAGNOSTICS started = ROW_COUNT;
 END $$;
 
--- Returns a record of a delivery in the form that store_record takes.
-CREATE FUNCTION record_of(_queue text, _job job_identity, _delivery deliveries, _report jsonb, _body bytea) RETURNS jsonb
-LANGUAGE sql STABLE AS $$
-    SELECT jsonb_build_object('queue', _queue, 'id', _job.id, 'body', encode(_body, 'base64'), 'report', (
-        _report || jsonb_build_object(
-            'task', _job.task, 'redrives', _job.redrives, 'enqueued_ms', _job.enqueued_ms,
-            'attempt', _delivery.attempt, 'partition', _delivery.partition, 'offset', _delivery.message_offset
-        )
-    )::text)
-$$;
+CREATE FUNCTION is_job_cancelled(_queue text, _fields json) RETURNS boolean LANGUAGE plpgsql AS $$
+DECLARE
+    _id text = (SELECT id FROM identify_job(_fields));
+BEGIN
+    RETURN (SELECT is_cancelled FROM job_rows WHERE queue = _queue AND id = _id) IS true;
+END $$;
+
+-- Stores a record for the job of each delivery. _report has what they share.
+CREATE FUNCTION record_deliveries(_group groups, _deliveries deliveries[], _report jsonb) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    _route job_route = route_of(_group.queue, _group.name);
+BEGIN
+    PERFORM store_record(jsonb_build_object(
+        'queue', _group.queue,
+        'id', job.id,
+        'body', CASE WHEN _report ? 'worker' THEN encode(body, 'base64') ELSE '' END,
+        'report', (_report || jsonb_build_object(
+            'task', task, 'redrives', redrives, 'enqueued_ms', enqueued_ms,
+            'attempt', attempt, 'partition', d.partition, 'offset', d.message_offset
+        ))::text
+    ), _group.name, _route, false)
+    FROM unnest(_deliveries) d, message_of(_group.queue_id, d.partition, d.message_offset), job_to_start(fields, _group.name) job
+    WHERE NOT is_job_cancelled(_group.queue, fields);
+END $$;
 
 -- See JobSource.claim. After fewer than _limit jobs, a last row has only wait_ms, as `ready_in` returns it.
 -- Beyond 64 kB the messages are left to `read_leased`: a client that is slow to take them would keep the group locked.
@@ -161,43 +185,29 @@ DECLARE
     _has_admitted boolean = admit(_name);
     _group groups = lock_group(_name, _group_name);
     _leased deliveries[] = lease_jobs(_group, _limit, _token, now_ms() + _lease_ms - _grace_ms, _grace_ms, _number);
-    _route job_route = CASE WHEN cardinality(_leased) > 0 THEN route_of(_name, _group_name) END;
-    _bytes_left bigint = 64 << 10;
-    _delivery deliveries;
-    _job job_identity;
+    _started int;
 BEGIN
-    FOREACH _delivery IN ARRAY _leased LOOP
-        SELECT _delivery.message_offset, _delivery.partition, _delivery.attempt, false, stored_ms, key, fields, body
-        INTO message_offset, partition, attempt, is_cancelled, stored_ms, key, fields, body FROM messages
-        WHERE queue_id = _group.queue_id AND partition = _delivery.partition AND message_offset = _delivery.message_offset;
-        IF NOT FOUND THEN
-            PERFORM finish(_group, _delivery.partition, _delivery.message_offset, _delivery.message_offset, _token);
-            CONTINUE;
+    IF cardinality(_leased) > 0 THEN
+        _started = start_jobs(_group, _leased, _worker, _lease_ms);
+        IF (route_of(_name, _group_name)).to_side_queues THEN
+            PERFORM record_deliveries(
+                _group, _leased, jsonb_build_object('state', 'running', 'lasts', _lease_ms / 1000.0, 'worker', _worker)
+            );
         END IF;
 
-        _job = identify_job(fields);
-        IF _job.id IS NOT NULL AND NOT _job.is_parked AND coalesce(_job.only_for, _group_name) = _group_name THEN
-            is_cancelled = start_job(_name, _job, body, attempt, _worker, _lease_ms);
-            IF _route.to_side_queues AND NOT is_cancelled THEN
-                PERFORM store_record(record_of(_name, _job, _delivery,
-                    jsonb_build_object('state', 'running', 'lasts', _lease_ms / 1000.0, 'worker', _worker), body
-                ), _group_name, _route, false);
-            END IF;
-        END IF;
-
-        _bytes_left = _bytes_left - _delivery.size - octet_length(fields::text);
-        IF _bytes_left < 0 THEN
-            SELECT NULL, NULL, NULL INTO key, fields, body;
-        END IF;
-        RETURN NEXT;
-    END LOOP;
-
-    IF cardinality(_leased) = 0 AND NOT _has_admitted THEN -- No client relies on this commit.
+        RETURN QUERY SELECT
+            message_offset, stored_ms, key, CASE WHEN fits THEN fields END, CASE WHEN fits THEN body END, partition,
+            attempt, _started < cardinality(_leased) AND is_job_cancelled(_name, fields), NULL::bigint
+        FROM (
+            SELECT m.*, attempt, sum(size + pg_column_size(fields)) OVER (ROWS UNBOUNDED PRECEDING) <= 64 << 10 AS fits
+            FROM unnest(_leased) d, message_of(_group.queue_id, d.partition, d.message_offset) m
+        ) claimed;
+    ELSIF NOT _has_admitted THEN -- No client relies on this commit.
         SET LOCAL synchronous_commit = off;
     END IF;
 
     IF cardinality(_leased) < _limit THEN
-        SELECT NULL, NULL, NULL, NULL, ready_in(_name, _group_name) INTO message_offset, key, fields, body, wait_ms;
+        wait_ms = ready_in(_name, _group_name);
         RETURN NEXT;
     END IF;
 END $$;
@@ -206,20 +216,17 @@ END $$;
 CREATE FUNCTION release_claim(_name text, _group_name text, _token bigint) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     _group groups = lock_group(_name, _group_name);
+    _leased deliveries[] = ARRAY(SELECT d FROM deliveries d WHERE group_id = _group.id AND token = _token);
 BEGIN
-    PERFORM store_record(
-        record_of(_name, job, d, '{"state": "waiting", "lasts": 0}', ''), _group_name, route_of(_name, _group_name), false
-    ) FROM deliveries d JOIN messages m USING (partition, message_offset), identify_job(fields) job
-    WHERE group_id = _group.id AND token = _token AND queue_id = _group.queue_id
-    AND job.id IS NOT NULL AND coalesce(job.only_for, _group_name) = _group_name;
-
+    PERFORM record_deliveries(_group, _leased, '{"state": "waiting", "lasts": 0}');
     PERFORM postpone(
         jsonb_build_array(jsonb_build_object('queue', _name, 'group', _group_name, 'token', _token)), 'release', 0
     );
 END $$;
 
 CREATE TYPE job_update AS (
-    id text, action text, attempts int, delay_ms bigint, partition int, message_offset bigint, token bigint, writes jsonb
+    number int, id text, action text, attempts int, delay_ms bigint, writes jsonb,
+    partition int, message_offset bigint, token bigint
 );
 
 -- Renews, postpones or deletes the delivery of an update. Returns false if its lease has ended.
@@ -253,16 +260,64 @@ BEGIN
     RETURN true;
 END $$;
 
--- See JobSource.update. Returns the status of each claim.
+-- Ends the jobs that are done and have only a result to store. It has the effect of update_delivery and apply_attempt,
+-- but with one statement for all. Returns the updates that it has left out, because their deliveries have changed.
+CREATE FUNCTION complete_jobs(_group groups, _successes jsonb) RETURNS SETOF job_update LANGUAGE plpgsql AS $$
+DECLARE
+    _now bigint = now_ms();
+    _ending jsonb = jsonb_build_object('ended_ms', _now);
+BEGIN
+    RETURN QUERY WITH successes AS (
+        SELECT * FROM jsonb_populate_recordset(NULL::job_update, _successes)
+    ), acknowledged AS (
+        DELETE FROM deliveries d USING successes s, LATERAL (
+            SELECT ctid FROM deliveries WHERE group_id = _group.id AND partition = s.partition
+            AND message_offset = s.message_offset AND token = s.token LIMIT 1
+        ) held WHERE d.ctid = held.ctid AND d.token = s.token
+        RETURNING number, id, attempts,
+            parse_json(writes#>>'{records,0,report}') AS report, decode(writes#>>'{records,0,body}', 'base64') AS result
+    ), completed AS (
+        INSERT INTO job_rows AS known (queue, id, task, state, since_ms, expires_ms, attempt, encoding, value, secrets)
+        SELECT _group.queue, id, report->>'task', 'done', _now, _now + (report->'lasts')::float8 * 1000, attempts,
+            report->>'body', result, report->'secrets'
+        FROM acknowledged
+        ON CONFLICT (queue, id) DO UPDATE SET
+            state = 'done', since_ms = _now, expires_ms = excluded.expires_ms, attempt = excluded.attempt,
+            encoding = excluded.encoding, value = excluded.value, secrets = excluded.secrets,
+            has_open_attempt = false, letter_queue_id = NULL, attempts = CASE
+                WHEN known.has_open_attempt THEN with_ending(known.attempts, _ending) ELSE known.attempts
+            END
+        RETURNING CASE WHEN is_awaited THEN wake_waiters(queue, id)::text END
+    )
+    SELECT * FROM successes WHERE number NOT IN (SELECT number FROM acknowledged);
+END $$;
+
+-- Stores one update, and returns the status of its claim.
+CREATE FUNCTION update_job(_group groups, _route job_route, _update job_update, _lease_ms bigint, _grace_ms bigint)
+RETURNS text LANGUAGE plpgsql AS $$
+DECLARE
+    _is_cancelled boolean;
+BEGIN
+    IF _update.token IS NOT NULL AND NOT update_delivery(_group, _update, now_ms() + _lease_ms - _grace_ms) THEN
+        RETURN 'lost';
+    END IF;
+
+    PERFORM store_writes(_update.writes, _group.name, false, _group.queue, _route);
+
+    IF _update.action = 'renew' THEN
+        UPDATE job_rows SET leased_until_ms = now_ms() + _lease_ms WHERE queue = _group.queue AND id = _update.id
+        RETURNING is_cancelled INTO _is_cancelled;
+    END IF;
+    RETURN CASE WHEN _is_cancelled THEN 'cancelled' ELSE 'held' END;
+END $$;
+
+-- See JobSource.update. Returns the statuses by the numbers of the updates. One that is left out is `held`.
 CREATE FUNCTION update_jobs(
-    _name text, _group_name text, _updates jsonb, _locked_queues jsonb, _lease_ms bigint, _grace_ms bigint
-) RETURNS jsonb LANGUAGE plpgsql AS $$
+    _name text, _group_name text, _updates jsonb, _successes jsonb, _locked_queues jsonb, _lease_ms bigint, _grace_ms bigint
+) RETURNS TABLE (number int, status text) LANGUAGE plpgsql AS $$
 DECLARE
     _route job_route = route_of(_name, _group_name);
-    _statuses text[] = '{}';
     _group groups;
-    _update job_update;
-    _is_cancelled boolean;
 BEGIN
     IF _locked_queues <> '[]' THEN
         PERFORM lock_queues(_locked_queues);
@@ -279,24 +334,19 @@ BEGIN
         SELECT * INTO _group FROM groups WHERE queue = _name AND name = _group_name;
     END IF;
 
-    FOR _update IN SELECT * FROM jsonb_populate_recordset(NULL::job_update, _updates) LOOP
-        IF _update.token IS NOT NULL AND NOT update_delivery(_group, _update, now_ms() + _lease_ms - _grace_ms) THEN
-            _statuses = _statuses || 'lost'::text;
-            CONTINUE;
-        END IF;
+    IF _route.to_side_queues THEN
+        _updates = _updates || _successes;
+        _successes = '[]';
+    END IF;
 
-        IF _update.writes IS NOT NULL THEN
-            PERFORM store_writes(_update.writes, _group_name, false, _name, _route);
-        END IF;
-
-        _is_cancelled = false;
-        IF _update.action = 'renew' THEN
-            UPDATE job_rows SET leased_until_ms = now_ms() + _lease_ms WHERE queue = _name AND id = _update.id
-            RETURNING is_cancelled INTO _is_cancelled;
-        END IF;
-        _statuses = _statuses || CASE WHEN _is_cancelled THEN 'cancelled' ELSE 'held' END;
-    END LOOP;
-    RETURN to_jsonb(_statuses);
+    IF _updates <> '[]' THEN
+        RETURN QUERY SELECT u.number, update_job(_group, _route, u, _lease_ms, _grace_ms)
+        FROM jsonb_populate_recordset(NULL::job_update, _updates) u;
+    END IF;
+    IF _successes <> '[]' THEN
+        RETURN QUERY SELECT u.number, update_job(_group, _route, u, _lease_ms, _grace_ms)
+        FROM complete_jobs(_group, _successes) u;
+    END IF;
 END $$;
 
 PERFORM configure_entry_points('claim_jobs', 'release_claim', 'update_jobs');

@@ -122,7 +122,7 @@ BEGIN
         UNION ALL
         SELECT (SELECT queue FROM job_rows WHERE queue > name ORDER BY queue LIMIT 1) FROM with_rows WHERE name IS NOT NULL
     )
-    SELECT name, (SELECT owner FROM job_queues q WHERE q.name = known.name AND is_imported) FROM (
+    SELECT name, (SELECT owner FROM job_queues q WHERE q.name = known.name COLLATE "default" AND is_imported) FROM (
         SELECT name FROM with_rows WHERE name IS NOT NULL UNION SELECT name FROM job_queues JOIN queues USING (name)
     ) known;
 END $$;
