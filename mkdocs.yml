@@ -23,6 +23,7 @@ nav:
       - how-to/steps.md
       - how-to/django-tasks.md
       - how-to/django-database.md
+      - how-to/jobs-in-sql.md
       - how-to/write-an-application.md
       - how-to/run-an-application.md
       - how-to/test-your-application.md

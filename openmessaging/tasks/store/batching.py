@@ -45,6 +45,9 @@ class Batcher(Generic[T, R]):
         self._is_busy = True
         try:
             [result] = await self._call([item])
+        except OMSRuntimeException as failure:
+            self._fail_queued_in_outage(failure)
+            raise
         finally:
             self._is_busy = False
             self._send_queued()
@@ -64,6 +67,15 @@ class Batcher(Generic[T, R]):
         finally:
             self._is_busy = False
 
+    def _fail_queued_in_outage(self, failure: Exception) -> None:
+        """Let the waiting items fail with a call that has given up on the store, or each would wait as long again."""
+        if not _concerns_all(failure):
+            return
+
+        while self._queued:
+            _, _, future = self._queued.popleft()
+            settle(future, None, failure)
+
     def _next_batch(self) -> dict[asyncio.Future[R], T]:
         batch: dict[asyncio.Future[R], T] = {}
         total = 0
@@ -81,13 +93,17 @@ class Batcher(Generic[T, R]):
         try:
             results = await self._call(list(batch.values()))
         except Exception as failure:
-            concerns_all = isinstance(failure, OMSRuntimeException) and (failure.retryable or failure.indefinite)
             for future, item in batch.items():
-                if concerns_all or len(batch) == 1:
+                if _concerns_all(failure) or len(batch) == 1:
                     settle(future, None, failure)
                 else:  # One item may be to blame.
                     await self._send({future: item})
+            self._fail_queued_in_outage(failure)
             return
 
         for future, result in zip(batch, results, strict=True):
             settle(future, result, None)
+
+
+def _concerns_all(failure: Exception) -> bool:
+    return isinstance(failure, OMSRuntimeException) and (failure.retryable or failure.indefinite)

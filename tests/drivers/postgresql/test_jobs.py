@@ -106,6 +106,7 @@ QUESTIONS = [
     "claim_jobs('default://tasks', 'tasks', 10, 1, 3600000, 0, 0, 'host:1')",
     "cancel_job('default://tasks', 'unknown')",
     "job_ready_in('default://tasks', NULL)",
+    "jobs WHERE id = 'known'",
     "job_owners()",
     "clean_jobs()",
 ]

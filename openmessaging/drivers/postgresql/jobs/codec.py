@@ -153,11 +153,11 @@ def _to_batches(messages: list[MessageWrite], create: int | None) -> list[Batch]
         is_delayed = message.delay_ms > 0
         kind = message.queue, priority, is_delayed
         if kind not in batches:
-            batches[kind] = Batch(message.queue, None, priority, [], create, is_delayed)
+            batches[kind] = Batch(message.queue, None, priority, [], create, is_delayed, sent_ms=0)
 
         encoded = to_message(message.record)
         if is_delayed:
-            encoded += (headers["bornTimestamp"] + message.delay_ms, headers["messageId"])
+            encoded += (message.delay_ms, headers["messageId"])  # The server adds its time, since `sent_ms` is 0.
         batches[kind].messages.append(encoded)
     return list(batches.values())
 

@@ -40,7 +40,7 @@ CREATE TABLE job_rows (
     letter_queue_id bigint,
     letter_partition int,
     letter_offset bigint,
-    PRIMARY KEY (queue, id)
+    PRIMARY KEY (id, queue)
 );
 
 -- The conditions of these two keep other queries from using them. While the table is small, any index looks as good

@@ -154,7 +154,7 @@ DECLARE
     _queue queues = lock_queue(_name);
     _committed bigint;
 BEGIN
-    IF EXISTS (SELECT FROM job_rows WHERE queue = _name) THEN
+    IF EXISTS (SELECT FROM job_rows WHERE queue = _name AND since_ms >= 0) THEN
         SELECT committed_offset INTO _committed FROM job_queues q, groups g JOIN progress ON group_id = g.id
         WHERE q.name = _name AND g.queue = _name AND g.name = q.owner AND partition = _partition;
 
@@ -182,7 +182,7 @@ BEGIN
         DELETE FROM pending WHERE queue = _name RETURNING id
     ), purged_jobs AS (
         DELETE FROM job_rows
-        WHERE queue = _name AND state IN ('waiting', 'cancelled') AND attempt = 0 AND expires_ms IS NULL
+        WHERE queue = _name AND state IN ('waiting', 'cancelled') AND since_ms >= 0 AND attempt = 0 AND expires_ms IS NULL
     ), purged_locks AS (
         DELETE FROM job_locks WHERE queue = _name
     ), purged_groups AS (
@@ -329,7 +329,8 @@ BEGIN
 
     -- These jobs have records, but their messages were purged.
     PERFORM forget_job(_queue, id) FROM job_rows
-    WHERE queue = _queue AND is_live(state) AND message_id IS NULL AND attempt > 0 AND coalesce(leased_until_ms, 0) < now_ms();
+    WHERE queue = _queue AND is_live(state) AND since_ms >= 0
+    AND message_id IS NULL AND attempt > 0 AND coalesce(leased_until_ms, 0) < now_ms();
 
     UPDATE job_queues SET is_imported = true WHERE name = _queue;
     RETURN 'done';

@@ -118,9 +118,10 @@ CREATE FUNCTION job_owners() RETURNS TABLE (queue text, owner text) LANGUAGE plp
 #variable_conflict use_column
 BEGIN
     RETURN QUERY WITH RECURSIVE with_rows (name) AS (
-        (SELECT queue FROM job_rows ORDER BY queue LIMIT 1)
+        (SELECT queue FROM job_rows WHERE since_ms >= 0 ORDER BY queue LIMIT 1)
         UNION ALL
-        SELECT (SELECT queue FROM job_rows WHERE queue > name ORDER BY queue LIMIT 1) FROM with_rows WHERE name IS NOT NULL
+        SELECT (SELECT queue FROM job_rows WHERE queue > name AND since_ms >= 0 ORDER BY queue LIMIT 1)
+        FROM with_rows WHERE name IS NOT NULL
     )
     SELECT name, (SELECT owner FROM job_queues q WHERE q.name = known.name COLLATE "default" AND is_imported) FROM (
         SELECT name FROM with_rows WHERE name IS NOT NULL UNION SELECT name FROM job_queues JOIN queues USING (name)
