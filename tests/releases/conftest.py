@@ -6,6 +6,7 @@ import pytest
 
 from openmessaging.model.arguments.url_options import with_options
 from openmessaging.testing.servers import SYSTEMS, OmsServer
+from tests.drivers.redis.jobs.servers import OneNodeCluster
 from tests.released import released
 from tests.releases.shop import Shop
 from tests.releases.upgrading import Release
@@ -32,7 +33,7 @@ def url(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[str]:
         server = request.getfixturevalue("postgresql_server")
         yield with_options(server.url, {"schema": f"release_{uuid.uuid4().hex}", **options})
     else:
-        with SYSTEMS[system]() as server:
+        with (OneNodeCluster if system == "redis-cluster" else SYSTEMS[system])() as server:
             yield with_options(server.url, options)
 
 

@@ -127,7 +127,7 @@ async def test_the_job_of_a_killed_worker_runs_again(release, shop):
     assert shop.calls == ["report"]
 
 
-@on("directory", "redis+emulated", "postgresql")
+@on("directory", "redis+emulated", "redis-cluster+emulated", "postgresql")
 async def test_jobs_with_a_delay_or_a_priority_run_when_they_are_due(release, shop):
     async def before(shop):
         async with shop.app.sending():

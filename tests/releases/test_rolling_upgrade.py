@@ -17,7 +17,7 @@ from tests.released import FOURTH, ROOT, environment, run, server, since
 from tests.releases.upgrading import on
 
 pytestmark = [pytest.mark.slow, pytest.mark.parametrize("then", since(FOURTH), indirect=True)]
-on_shared_systems = on("directory", "server", "redis", "postgresql")
+on_shared_systems = on("directory", "server", "redis", "redis-cluster", "postgresql")
 
 
 @on("server")

@@ -24,13 +24,17 @@ def on(*systems: str) -> pytest.MarkDecorator:
     for system in systems:
         name = system.removesuffix("+emulated")
         marks = [] if name in ("directory", "server") else [pytest.mark.system(name)]
+        if name == "redis-cluster":
+            marks = [pytest.mark.system("redis"), pytest.mark.soak]
         cases.append(pytest.param(system, marks=marks))
     return pytest.mark.parametrize("url", cases, indirect=True)
 
 
-on_each_system = on("directory", "redis", "postgresql")
+on_each_system = on("directory", "redis", "redis-cluster", "postgresql")
 # Emulation changes how results, unique keys and steps are stored.
-with_and_without_emulation = on("directory", "redis", "redis+emulated", "postgresql", "postgresql+emulated")
+with_and_without_emulation = on(
+    "directory", "redis", "redis+emulated", "redis-cluster", "postgresql", "postgresql+emulated"
+)
 
 
 class Release:

@@ -189,7 +189,10 @@ class Connection:
         if call.asking:
             commands = [each for command in commands for each in (("ASKING",), command)]
         loading, call.loading = call.loading, []
-        answers = await node.ask(*loading, *commands, wait=call.wait)
+        questions = replicas.questions() if call.confirmed else []
+        answers = await node.ask(*loading, *commands, *questions, wait=call.wait)
+        if questions:
+            replicas.note_role(answers.pop())
         if loading:
             checked(loading, [each for each in answers[: len(loading)] if not _is_detour(each)])
             del answers[: len(loading)]

@@ -8,11 +8,12 @@ falls silent because it was promoted.
 from __future__ import annotations
 
 import asyncio
+from typing import Any
 
 from redis.exceptions import NoPermissionError, ResponseError
 
 from openmessaging.drivers.redis.failures import is_passing, translate_error
-from openmessaging.drivers.redis.node import ConnectionLost, Node, as_dict, shown
+from openmessaging.drivers.redis.node import Command, ConnectionLost, Node, as_dict, shown
 from openmessaging.drivers.redis.topology import Topology
 from openmessaging.model.errors import Code, error
 from openmessaging.model.spi import Durability
@@ -57,13 +58,15 @@ class Replicas:
         if not (self._in_sync or self._topology.sharded or await self._topology.is_master(self._node.address)):
             raise ConnectionLost(f"{shown(self._node.address)} is no longer the master")
 
+    def questions(self) -> list[Command]:
+        """Return the commands to send behind a write, so that counting the replicas takes no round trip of its own."""
+        return [("ROLE",)] if self._loop.time() >= self._count_at else []
+
     async def confirm(self) -> Durability:
         """Wait until the replicas have this connection's writes, and return the durability reached.
 
         Raises ConnectionLost if the server is no longer the master; 1410 if too few replicas acknowledge in time.
         """
-        if self._loop.time() >= self._count_at:
-            await self._count()
         wanted = self._in_sync if self._required is None else self._required
         copies = await self._wait(wanted) if wanted else 0
         return Durability.FSYNC if self._syncs and copies >= self._most else Durability.MEMORY
@@ -99,9 +102,12 @@ class Replicas:
                 )
 
     async def _count(self, lagging: bool = False) -> None:
-        """Count the replicas that have joined or caught up. With `lagging`, record the replication offset that the
-        others must reach."""
         (role,) = await self._node.ask(("ROLE",))
+        self.note_role(role, lagging)
+
+    def note_role(self, role: Any, lagging: bool = False) -> None:
+        """Count the replicas that have joined or caught up, from a reply to ROLE. With `lagging`, record the
+        replication offset that the others must reach."""
         self._count_at = self._loop.time() + _COUNT_INTERVAL
         if isinstance(role, ResponseError):
             self._count_at = self._count_at if is_passing(role) else float("inf")

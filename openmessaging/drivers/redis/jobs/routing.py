@@ -37,6 +37,8 @@ class Router:
         """
         routed = []
         for note in writes.notes:
+            if note.task is not None and self._runner.catalog.default_partitions is not None:
+                await self._runner.layout(note.queue, must_exist=True)  # The server may be full when the step is due.
             routed += await self._state("note", note.queue, note_fields(note), copies_first)
         for message in writes.messages:
             routed.append(await self._message(message))

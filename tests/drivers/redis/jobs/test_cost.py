@@ -1,0 +1,82 @@
+"""The round trips, commands and connections that jobs cost."""
+
+import asyncio
+from collections import Counter
+
+import pytest
+
+from openmessaging.drivers.redis.node import Node
+from tests.tasks.test_job_table import reaches
+from tests.tasks.test_systems import shop_on
+from tests.waiting import ENDLESS, PATIENCE, until_async
+
+
+@pytest.fixture
+def round_trips(monkeypatch):
+    """Count the requests to the server, by their first command."""
+    counts, ask = Counter(), Node.ask
+
+    def counted(node, *commands, **options):
+        counts[commands[0][0]] += 1
+        return ask(node, *commands, **options)
+
+    monkeypatch.setattr(Node, "ask", counted)
+    return counts
+
+
+def commands_since_reset(client):
+    stats = client.info("commandstats")
+    return sum(each["calls"] for name, each in stats.items() if "config" not in name)
+
+
+@pytest.mark.parametrize("options", [{}, {"unique": True}, {"delay": 60}, {"priority": 9}, {"job_id": "mine"}], ids=str)
+async def test_an_enqueue_takes_one_round_trip(server, queue, round_trips, options, monkeypatch):
+    monkeypatch.setattr("openmessaging.drivers.redis.replication._COUNT_INTERVAL", 0)  # as for a sender that is rare
+    shop = shop_on(server.url, queue)
+    async with shop.app.sending():
+        await shop.double.using(unique=True).aenqueue(0)
+        round_trips.clear()
+        await shop.double.using(**options).aenqueue(1)
+        assert round_trips == {"EVALSHA": 1}
+
+
+async def test_a_job_takes_two_round_trips_to_claim_and_finish(server, queue, round_trips):
+    shop = shop_on(server.url, queue)
+    shop.app.concurrency = 1
+    async with shop.app:
+        await reaches(await shop.held.aenqueue(0), "running")
+        await asyncio.gather(*map(shop.double.aenqueue, range(200)))
+        round_trips.clear()
+        shop.gate.set()
+        await until_async(lambda: len(shop.calls) == 201)
+        assert round_trips.total() <= 2 * 200 + 20, "beside trimming, once a second"
+
+
+async def test_waiters_share_a_connection_and_are_woken(server, client, queue):
+    worker, web = shop_on(server.url, queue), shop_on(server.url, queue)
+    async with web.app.sending():
+        handles = [await web.double.aenqueue(n) for n in range(50)]
+        waiting = asyncio.gather(*[each.aresult(ENDLESS) for each in handles])
+
+        async def is_silent():
+            client.config_resetstat()
+            await asyncio.sleep(1.2)  # The silence is what is measured.
+            return commands_since_reset(client) == 0
+
+        await until_async(is_silent)
+        assert len(client.client_list()) <= 4
+        async with worker.app, asyncio.timeout(PATIENCE / 2):  # A wait is renewed after a minute.
+            assert await waiting == list(range(0, 100, 2))
+
+
+@pytest.mark.soak
+async def test_an_idle_queue_costs_a_command_every_few_seconds(server, client, queue):
+    shop = shop_on(server.url, queue)
+    async with shop.app:
+        await shop.double.using(delay=ENDLESS).aenqueue(0)
+        await (await shop.double.aenqueue(1)).aresult(PATIENCE)
+        await asyncio.sleep(25)  # The worker looks once more when that job's lease would have ended.
+
+        client.config_resetstat()
+        await asyncio.sleep(40)
+        assert commands_since_reset(client) <= 0.35 * 40
