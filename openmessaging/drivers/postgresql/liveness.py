@@ -9,14 +9,14 @@ from contextlib import closing, suppress
 
 import asyncpg
 
+from openmessaging.system.keepalive import enable_keepalive
+
 Address = tuple[str, int]
 """A host, or the directory of a Unix socket, and a port."""
 PING_TIMEOUT = 2.0
 _PING_STEPS = 8
 _PING = struct.pack("!ii", 8, 80877104)
 """The protocol's GSSENCRequest. A server answers it with one byte, before any login."""
-_TCP_OPTIONS = {"TCP_KEEPIDLE": 2, "TCP_KEEPALIVE": 2, "TCP_KEEPINTVL": 1, "TCP_KEEPCNT": 3, "TCP_USER_TIMEOUT": 5000}
-"""With these, a connection fails after 5 s without a packet from its peer. Each system has only some of them."""
 
 
 async def is_silent(address: Address) -> bool:
@@ -54,11 +54,5 @@ async def _ping(hosts: list[str], port: int) -> None:
 def keep_alive(connection: asyncpg.Connection) -> None:
     """Have the system end a TCP connection whose packets are lost, although its host's name may answer again."""
     transport = getattr(connection, "_transport", None)  # asyncpg has no public way to its socket.
-    if transport is None or (stream := transport.get_extra_info("socket")) is None:
-        return
-
-    with suppress(OSError):  # A Unix socket has no such options.
-        stream.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        for name, value in _TCP_OPTIONS.items():
-            if hasattr(socket, name):
-                stream.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+    if transport is not None and (stream := transport.get_extra_info("socket")) is not None:
+        enable_keepalive(stream)
