@@ -110,6 +110,16 @@ class JobClient:
 
         return intercepted(self._producer._interceptors, draft.messages, store(), refusal_for)
 
+    def check_unconnected(self, tasks: TaskRegistry, request: EnqueueRequest) -> bool:
+        """Check a request without a connection, of which a pooler may have none. Returns False if it takes one."""
+        database = self.access_point._joined_database
+        if database is None or request.chosen_ids:
+            return False
+
+        queue, changes = self._changes_of(tasks, request)
+        writes_of(queue, changes, JobConditions()).finish(database.max_body_bytes)
+        return True
+
     async def messages(self, tasks: TaskRegistry, request: EnqueueRequest) -> list[Message] | None:
         """Check a request without storing anything, and return as `JobStore.messages`. Raises as `enqueue`."""
         store = await self.store()

@@ -71,9 +71,11 @@ class Submission(Generic[R_co]):
         if holder is not None:
             self.handle.id = holder
 
-    async def _check(self) -> None:
-        tasks = self._owner._task_registry()
-        await self._owner._run_connected(lambda client: client.messages(tasks, self.request))
+    def _check(self) -> None:
+        owner = self._owner
+        tasks = owner._task_registry()
+        if not owner._job_client().check_unconnected(tasks, self.request):
+            owner._block(lambda: owner._run_connected(lambda client: client.messages(tasks, self.request)))
 
     def _store_on_commit(self, database: str) -> None:
         connection = sys.modules["django.db"].connections[database]
@@ -86,7 +88,7 @@ class Submission(Generic[R_co]):
             return
 
         if connection.in_atomic_block:  # A refusal after the commit could not undo it, and would drop the later hooks.
-            self._owner._block(self._check)
+            self._check()
 
         self.handle._awaits_commit = True
         connection.on_commit(self._store_unless_withdrawn)

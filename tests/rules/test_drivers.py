@@ -42,7 +42,7 @@ def state():
             found[f"logger {name}"] = settings if any(settings) else None
     for title, owner in owners.items():
         for name, value in vars(owner).items():
-            if not isinstance(value, type(sys)) and name not in ("__builtins__", "__annotations__"):
+            if not issubclass(type(value), type(sys)) and name not in ("__builtins__", "__annotations__"):
                 found[f"{title}.{name}"] = [value, *value.values()] if type(value) is dict else [value]
     return found
 

@@ -153,6 +153,21 @@ def test_a_job_on_a_second_alias_outlives_a_rollback(project):
     assert project.query("SELECT task FROM openmessaging.jobs") == "shop.welcome"
 
 
+ON_COMMIT = """
+import openmessaging as oms
+from django.db import transaction
+
+app = oms.App("postgresql://nobody@127.0.0.1:{port}/local")
+with transaction.atomic():
+    app.task(lambda: None, name="later", on_commit=True).enqueue()
+    transaction.set_rollback(True)
+"""
+
+
+def test_on_commit_with_a_url_does_not_connect_during_the_transaction(project):
+    project.shell(ON_COMMIT.format(port=project.server.port))
+
+
 def test_djangos_pool(project):
     pytest.importorskip("psycopg_pool")
     project.database["OPTIONS"] = {"pool": {"min_size": 1, "max_size": 1}}
