@@ -193,6 +193,8 @@ nav:
           - spec/batch.md
           - spec/protocol.md
           - spec/client.md
+          - spec/tasks.md
+          - spec/job-table.md
           - spec/replication.md
           - spec/proofs.md
           - spec/http-binding.md

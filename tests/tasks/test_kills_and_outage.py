@@ -113,6 +113,11 @@ def test_no_job_is_lost_doubled_or_charged_for_nothing(server, fleet, tmp_path):
 
     work_with_kills()
 
+    # A worker that cannot connect as it starts gives up after 30 seconds, so all four must be at work first.
+    while not {run.worker for runs in fleet.runs().values() for run in runs} >= fleet.alive.keys():
+        enqueue(1.0)
+        time.sleep(0.1)
+
     first_in_outage = len(handles)
     for seconds in [OUTAGE + 25] * 5 + [OUTAGE / 3] * 3:  # Some outlast the outage, and some end in it.
         enqueue(seconds)
