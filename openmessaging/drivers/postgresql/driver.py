@@ -127,7 +127,9 @@ class PostgresDriver(Admin, SchedulingDriver):
             acks: list[Receipt] = []
             for each in settlements:
                 subscription = each.subscription
-                if isinstance(subscription, HeldJob) and isinstance(held := subscription.job.receipt, JobReceipt):
+                if isinstance(subscription, HeldJob) and isinstance(
+                    held := subscription.join_transaction(), JobReceipt
+                ):
                     spec = subscription.spec
                     acks.append((spec.destination, spec.group, held.partition, held.token, held.message_offset))
                     continue

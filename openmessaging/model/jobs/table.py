@@ -83,6 +83,12 @@ class HeldJob(SubscriptionDefaults):
     def __init__(self, spec: SubscriptionSpec, job: LeasedJob) -> None:
         self.spec = spec
         self.job = job
+        self.is_in_transaction = False
+
+    def join_transaction(self) -> object:
+        """Return the receipt for a transaction. A renewal that finds the message gone no longer means a loss."""
+        self.is_in_transaction = True
+        return self.job.receipt
 
 
 class LeaseAction(StrEnum):

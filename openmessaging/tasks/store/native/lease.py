@@ -133,7 +133,11 @@ class JobLease(HeldJob):
         writes = JobWrites(records=records) if records else None
         attempts = self._attempts(is_counted=self._is_counted)
         update = JobUpdate(claim.job_id, self._receipt(claim), LeaseAction.RENEW, attempts, writes=writes)
-        return await self._subscription.update(update)
+
+        status = await self._subscription.update(update)
+        if status is ClaimStatus.LOST and self.is_in_transaction:
+            return ClaimStatus.HELD
+        return status
 
     def _attempts(self, *, is_counted: bool) -> int:
         return self.job.attempt if is_counted else self.job.attempt - 1
