@@ -163,7 +163,7 @@ async def test_a_single_run_waits_for_the_jobs_of_all_priorities(url, queue):
     assert sorted(worker.calls) == [0, 1, 2, 3]
 
 
-@on([("redis", {}), ("nats", {})])
+@on([("redis", {}), ("nats", {}), ("mosquitto", {})])
 async def test_a_worker_without_results_adapts_too(url, queue):
     worker, sender = (shop_on(each, queue, keep_results=None) for each in (url, emulating(url)))
     async with worker.app, sender.app.sending():
@@ -172,8 +172,9 @@ async def test_a_worker_without_results_adapts_too(url, queue):
         await until_async(lambda: worker.calls == [1])
         assert time.time() - sent > 0.99
 
-        await sender.double.using(priority=9).aenqueue(2)
-        await until_async(lambda: worker.calls == [1, 2])
+        if "priority" in sender.app.access_point.capabilities:
+            await sender.double.using(priority=9).aenqueue(2)
+            await until_async(lambda: worker.calls == [1, 2])
 
 
 @on([("redis", {}), ("nats", {}), ("kafka", {})])
