@@ -48,7 +48,7 @@ _POLL = """
 class PostgresDriver(Admin, SchedulingDriver):
     """A driver for one schema of a database. `default_partitions`: those of a queue that its first use creates."""
 
-    job_table: PostgresJobTable
+    job_table: object
     capabilities = frozenset(
         {
             Capability.ADMIN,
