@@ -1,5 +1,6 @@
 """Workers of an app with schedules, as processes of today's code or of a release."""
 
+import json
 import subprocess
 import sys
 import time
@@ -10,10 +11,10 @@ from tests.released import ROOT, environment
 from tests.waiting import PATIENCE, until
 
 APP = """
-import asyncio, os, time
+import asyncio, json, os, time
 import openmessaging as oms
 
-app = oms.App(os.environ["URL"], title="clock")
+app = oms.App(os.environ["URL"], json.loads(os.environ["ATTRIBUTES"]), title="clock")
 every = float(os.environ["EVERY"])
 
 def note(file, *words):
@@ -47,11 +48,11 @@ class Fleet:
         self._workers: list[subprocess.Popen] = []
         (folder / "clock.py").write_text(APP)
 
-    def start(self, url: str, sources: Path = ROOT) -> subprocess.Popen:
+    def start(self, url: str, sources: Path = ROOT, attributes: dict | None = None) -> subprocess.Popen:
         """Start a worker, and wait until it runs."""
         log = self._folder / f"worker-{len(self._workers)}.log"
         command = [sys.executable, "-m", "openmessaging.cli", "run", "clock:app"]
-        variables = environment(sources) | self._variables | {"URL": url}
+        variables = environment(sources) | self._variables | {"URL": url, "ATTRIBUTES": json.dumps(attributes or {})}
         with log.open("w") as output:
             worker = subprocess.Popen(command, cwd=self._folder, env=variables, stdout=output, stderr=output)
         self._workers.append(worker)

@@ -5,11 +5,14 @@ import re
 import time
 from contextlib import closing
 
+import httpx
 import pytest
 import redis
 
 import openmessaging as oms
+from openmessaging.drivers.emulation.commits import CLAIM_MS
 from openmessaging.drivers.emulation.occurrences import OccurrenceSender
+from openmessaging.server.standalone import dashboard
 from openmessaging.testing.servers.plugin import serve
 from tests import released
 from tests.drivers.cron_fleet import Fleet
@@ -64,6 +67,22 @@ async def test_a_scheduled_task_keeps_its_priority_and_its_queue(server, emulate
 
         with pytest.raises(oms.OMSUnsupportException, match="emulate=priority"):
             await plain.resource_manager().create_schedule("message", "jobs", b"", every=1, priority=9)
+
+
+@on("redis", "postgresql")
+async def test_the_dashboard_lists_a_scheduled_task_and_runs_it_with_its_priority(server):
+    async with oms.connect(server.url) as mq, dashboard(mq, "127.0.0.1", 0) as url:
+        task = {"task.name": "report"}
+        await mq.resource_manager().create_schedule("hourly", "jobs", b"{}", every=ENDLESS, priority=9, properties=task)
+
+        async with httpx.AsyncClient(base_url=url, trust_env=False) as http:
+            assert "hourly" in (await http.get("/v1/schedules")).text
+            sent = await http.post("/v1/schedules/hourly/run", json={})
+        assert sent.status_code == 201, sent.text
+
+        message = await anext(mq.receive("jobs", timeout=PATIENCE))
+        assert message.message_id in sent.text
+        assert message.extension_header.priority == 9
 
 
 @on("redis", "postgresql")
@@ -171,7 +190,22 @@ def test_no_tick_is_lost_or_doubled_by_a_kill_and_a_restart(server, tmp_path):
         workers[0].kill()
         fleet.wait_for_ticks(10)
 
-        server.restart()
+        server.kill()
+        time.sleep(CLAIM_MS / 1000 + 2)  # The outage outlasts the claim of a worker that was sending.
+        server.start()
+        fleet.wait_for_ticks(10)
+
+        fleet.assert_each_tick_once()
+
+
+@on("redis-sentinel", "valkey-cluster")
+def test_no_tick_is_lost_or_doubled_by_a_failover(server, tmp_path):
+    with closing(Fleet(tmp_path, 0.2)) as fleet:
+        for _ in range(2):
+            fleet.start(server.url, attributes=server.attributes)
+        fleet.wait_for_ticks(5)
+
+        server.leader_of("oms-state").kill()
         fleet.wait_for_ticks(10)
 
         fleet.assert_each_tick_once()
@@ -202,7 +236,7 @@ def test_an_idle_worker_sends_redis_less_than_a_command_a_second(server, tmp_pat
 
     with closing(Fleet(tmp_path, ENDLESS)) as fleet, redis.Redis(port=server.port) as client:
         fleet.start(server.url)
-        print(until(lambda: rate_of(commands), lambda rate: rate < 1))
+        until(lambda: rate_of(commands), lambda rate: rate < 1)
 
 
 @on("postgresql")
@@ -213,4 +247,4 @@ def test_an_idle_worker_sends_postgresql_about_a_query_a_second(server, tmp_path
     server.execute("ALTER DATABASE local SET log_statement = 'all'")
     with closing(Fleet(tmp_path, ENDLESS)) as fleet:
         fleet.start(server.url)
-        print(until(lambda: rate_of(queries), lambda rate: 0 < rate < 1.3))
+        until(lambda: rate_of(queries), lambda rate: 0 < rate < 1.3)

@@ -175,6 +175,11 @@ def occurrences(schedule: Schedule, now_ms: int, room: int) -> tuple[Batch, Sche
     return _batch(schedule, times, now_ms), after
 
 
+def extra_occurrence(spec: ScheduleSpec, now_ms: int, producer_id: int) -> Batch:
+    """Encode a schedule's message for a run outside its timetable."""
+    return _batch(Schedule(spec, producer_id, now_ms), [now_ms], now_ms)
+
+
 def addressed(spec: ScheduleSpec, batch: Batch, partitions: int) -> OutgoingBatch:
     """A schedule's messages, for the partition to which producers send their key."""
     key = spec.record.message_key

@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
+import secrets
 from typing import Annotated, Any
 
 import msgspec
 from msgspec import Meta
 
-from openmessaging.broker.timers.schedules import PREFIX
+from openmessaging.broker.timers.schedules import PREFIX, addressed, extra_occurrence
+from openmessaging.model.batch import PRODUCER_BITS
 from openmessaging.model.destination import check_name, full_name
-from openmessaging.model.driver.schedule import MAX_CATCH_UP, ScheduleInfo
+from openmessaging.model.driver.schedule import MAX_CATCH_UP, ScheduleInfo, ScheduleSpec
 from openmessaging.model.errors import bad_argument
+from openmessaging.model.jobs.call import TASK
 from openmessaging.model.message import Message, Record
+from openmessaging.model.spi import Capability, Driver
+from openmessaging.runtime.aio.primitives import settled
 from openmessaging.runtime.clock import now_ms
 from openmessaging.runtime.schedule import Rule, scheduled_message, spec_of
 from openmessaging.runtime.timing import due_from_now
@@ -179,10 +184,26 @@ async def change_schedule(request: Request) -> ScheduleView:
 async def run_schedule(request: Request) -> Sent:
     """POST /v1/schedules/{schedule}/run"""
     spec = await request.driver.read_schedule(request.params["schedule"])
+    is_task = TASK in (spec.record.properties or {})
+    if is_task and request.app.node.driver.clients_send_schedules:
+        return await _send_task(request.driver, spec)
+
     properties = {**(spec.record.properties or {}), f"{PREFIX}name": spec.name, f"{PREFIX}time": now_ms()}
     record = Record(spec.record.data, spec.record.message_key, properties, dict(spec.record.headers or {}) or None)
     producer = await request.app.node.jobs.producer(request.driver)
     return sent_view(await producer.send(Message(record, spec.queue)))
+
+
+async def _send_task(driver: Driver, spec: ScheduleSpec) -> Sent:
+    """Send a scheduled task without a producer, which refuses a priority where only the job store has them."""
+    batch = extra_occurrence(spec, now_ms(), secrets.randbits(PRODUCER_BITS))
+    outgoing = addressed(spec, batch, await settled(driver.partition_count(spec.queue)))
+    if Capability.PRIORITY not in driver.capabilities - driver.emulated:
+        outgoing.priority = None  # The header stays.
+
+    (placed,) = await driver.send([outgoing])
+    message_id = batch.decoded()[0].message_id(0)
+    return Sent(message_id, spec.queue, placed.partition, placed.base_offset, placed.store_ms, placed.durability)
 
 
 async def delete_schedule(request: Request) -> None:
