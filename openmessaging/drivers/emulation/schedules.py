@@ -165,7 +165,7 @@ class ScheduleLayer(Layer):
     def _job_store_has_priority(self, spec: ScheduleSpec) -> bool:
         """Return whether a schedule sends jobs whose `priority` header only the system's job store applies."""
         is_task = TASK in (spec.record.properties or {})
-        return is_task and self._is_built_in and Capability.PRIORITY not in self.native.capabilities
+        return is_task and Capability.PRIORITY not in self.native.capabilities and self.native.job_table is not None
 
     def _describe(self, kept: Kept) -> ScheduleInfo:
         schedule = kept.schedule
