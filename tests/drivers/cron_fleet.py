@@ -30,7 +30,7 @@ async def tick(message: oms.ReceivedMessage) -> None:
     note("ticks", message.properties["schedule.time"], message.offset)
 
 if os.environ["SKIPPING"]:
-    @app.cron(every=every, skip_if_running=True)
+    @app.cron(every=every, skip_if_running=True, retry=oms.Backoff(initial=0.2, maximum=0.2))
     async def slow() -> None:
         began = time.time_ns()
         await asyncio.sleep(2 * every)

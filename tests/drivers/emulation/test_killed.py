@@ -136,7 +136,7 @@ async def test_another_process_completes_what_a_killed_one_committed(server):
 
     async def run(check, stored):
         async with oms.connect(url(check.__name__)) as mq:
-            if check.__name__ in mq.emulated:
+            if check.__name__ in mq.emulated or (check is schedule and (await mq.get_driver()).clients_send_schedules):
                 name = f"q{secrets.token_hex(4)}"
                 if oms.Capability.BROWSE not in mq.capabilities:  # only such queues can be searched there
                     for target in {transactions: ("a", "b"), unique: ("numbered",)}.get(check, ()):
