@@ -30,7 +30,7 @@ async def tick(message: oms.ReceivedMessage) -> None:
     note("ticks", message.properties["schedule.time"], message.offset)
 
 if os.environ["SKIPPING"]:
-    @app.cron(every=every, skip_if_running=True, retry=oms.Backoff(initial=0.2, maximum=0.2))
+    @app.cron(every=every, skip_if_running=True)
     async def slow() -> None:
         began = time.time_ns()
         await asyncio.sleep(2 * every)
@@ -82,8 +82,9 @@ class Fleet:
         assert until(gaps, lambda found: max(found) <= interval_ms, seconds=2 * PATIENCE) == {interval_ms}
 
     def assert_no_overlap(self) -> None:
-        """Check the runs of the function with `skip_if_running`."""
-        runs = until(lambda: self.noted("slow"), lambda found: len(found) >= 3)
+        """Wait for more runs of the function with `skip_if_running`, and check all of them."""
+        before = len(self.noted("slow"))
+        runs = until(lambda: self.noted("slow"), lambda found: len(found) >= before + 5)
         assert all(ended <= began for (_, ended), (began, _) in pairwise(runs))
 
     def close(self) -> None:

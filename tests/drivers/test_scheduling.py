@@ -211,6 +211,15 @@ def test_no_tick_is_lost_or_doubled_by_a_failover(server, tmp_path):
         fleet.assert_each_tick_once()
 
 
+@on("redis", "postgresql")
+def test_three_workers_never_overlap_with_skip_if_running(server, tmp_path):
+    with closing(Fleet(tmp_path, 0.5, skipping=True)) as fleet:
+        for _ in range(3):
+            fleet.start(server.url)
+
+        fleet.assert_no_overlap()
+
+
 @on("redis-stock")
 def test_cron_goes_on_after_redis_has_lost_its_data(server, tmp_path):
     with closing(Fleet(tmp_path, 0.5)) as fleet:

@@ -12,9 +12,9 @@ from tests.releases.upgrading import on
 def test_a_rolling_deploy_to_the_plain_url_sends_each_tick_once(url, tmp_path):
     emulating = with_options(url, {"emulate": "all"})
 
-    with closing(Fleet(tmp_path, 0.25, skipping=True)) as fleet:
+    with closing(Fleet(tmp_path, 0.25)) as fleet:
         leaving = [fleet.start(emulating, released(FOURTH))]
-        fleet.wait_for_ticks(2)  # In 0.4.0, a function with `skip_if_running` fails on these systems, and is retried.
+        fleet.wait_for_ticks(2)
 
         leaving.append(fleet.start(emulating))
         fleet.start(url)
@@ -26,4 +26,3 @@ def test_a_rolling_deploy_to_the_plain_url_sends_each_tick_once(url, tmp_path):
             fleet.wait_for_ticks(4)
 
         fleet.assert_each_tick_once()
-        fleet.assert_no_overlap()

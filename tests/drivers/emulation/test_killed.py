@@ -12,6 +12,7 @@ import pytest
 
 import openmessaging as oms
 from openmessaging.drivers.emulation.layer import Layer
+from openmessaging.drivers.emulation.occurrences import OccurrenceSender
 from openmessaging.model.arguments.url_options import with_options
 from tests.waiting import PATIENCE
 
@@ -22,17 +23,21 @@ def die_at(queue, number, stored):
     """Kill this process when it sends to a queue for the nth time: before the system has the batch, or just after."""
     initialize, sends = Layer.__init__, count(1)
 
-    def over_a_fatal_driver(layer, inner, adds):
-        send = inner.send
-
-        async def fatal_send(batches):
+    def fatal(send):
+        async def fatal_send(batches, *settlements):
             is_last = batches[0].destination.endswith(queue) and next(sends) == number
-            placements = await send(batches) if stored or not is_last else None
+            placements = await send(batches, *settlements) if stored or not is_last else None
             if is_last:
                 os.kill(os.getpid(), signal.SIGKILL)
             return placements
 
-        inner.send = fatal_send
+        return fatal_send
+
+    def over_a_fatal_driver(layer, inner, adds):
+        if isinstance(layer, OccurrenceSender):
+            inner.commit = fatal(inner.commit)
+        else:
+            inner.send = fatal(inner.send)
         initialize(layer, inner, adds)
 
     Layer.__init__ = over_a_fatal_driver
