@@ -28,6 +28,7 @@ from openmessaging.model.driver.checking import Problem, Unanswered, Use
 from openmessaging.model.driver.replay import Delivery, Refused, contents
 from openmessaging.model.driver.transaction import Settlement
 from openmessaging.model.errors import Code, OMSRuntimeException, bad_argument, error
+from openmessaging.model.jobs.table import HeldJob
 from openmessaging.model.spi import Capability, Driver, OutgoingBatch, Placement, Subscription, SubscriptionSpec
 
 KEEP_ACKNOWLEDGED = 300.0
@@ -122,6 +123,8 @@ class TransactionLayer(Layer):
         """Store batches and acknowledge messages, all or none. Raises as `Driver.commit` and `Commits.run`."""
         if not settlements and any(each.unique for each in batches) and len({b.destination for b in batches}) == 1:
             return await self.inner.commit(batches, ())  # the system's own deduplication
+        if any(isinstance(each.subscription, HeldJob) for each in settlements):  # A job table bypasses this layer.
+            return await self.inner.commit(batches, settlements)
         await self._check_producers(batches)
         batches = [msgspec.structs.replace(each, unique=None) for each in batches]
         held = self._held(settlements)
