@@ -99,7 +99,7 @@ class _LocalSession:
 
 
 def _session_for(producer: Producer) -> DirectSession | _LocalSession | None:
-    if producer._state is not ServiceState.STARTED or not _runs_in_another_thread(producer._scope):
+    if producer._state is not ServiceState.STARTED or not runs_in_another_thread(producer._scope):
         return None
     if producer._packer.once:  # The batches of a named producer must arrive in the order of their numbers.
         return None
@@ -121,7 +121,7 @@ def _session_for_call(access_point: AccessPoint, timeout: float) -> DirectSessio
     for loop, scope in access_point._scopes.copy().items():
         bounded: Any = scope.driver
         is_remote = bounded is not None and type(bounded.inner).__module__ in _REMOTE_DRIVERS
-        if not is_remote or not _runs_in_another_thread(loop):
+        if not is_remote or not runs_in_another_thread(loop):
             continue
 
         session: DirectSession | None = bounded.inner.begin_direct(timeout, for_call=True)
@@ -130,7 +130,7 @@ def _session_for_call(access_point: AccessPoint, timeout: float) -> DirectSessio
     return None
 
 
-def _runs_in_another_thread(loop: Any) -> bool:
+def runs_in_another_thread(loop: Any) -> bool:
     """Whether an event loop can watch the server, and take over a send, while the caller blocks."""
     return loop.is_running() and asyncio._get_running_loop() is not loop and not is_patched()
 

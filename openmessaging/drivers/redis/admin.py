@@ -14,6 +14,7 @@ from openmessaging.drivers.redis.source import CLAIM_INTERVAL
 from openmessaging.model import dead_letter
 from openmessaging.model.destination import DEAD_LETTER_SUFFIX, DEFAULT_NAMESPACE
 from openmessaging.model.errors import Code, OMSSecurityException, error
+from openmessaging.model.jobs.records import CANCELLATIONS, NOTES, STATES
 from openmessaging.model.spi import GroupInfo, QueueInfo
 
 if TYPE_CHECKING:
@@ -37,9 +38,10 @@ class Admin(Reader):
         jobs = await self._job_commands(queue.keys.of("job-timers"))
         return (0, 0) if jobs is None else await jobs.count_delayed(queue)
 
-    async def _release_failed_jobs(self, name: str) -> None:
-        if name.endswith(DEAD_LETTER_SUFFIX) and (jobs := await self._job_commands(names.JOB_QUEUES)):
-            await jobs.letters_dropped(name)
+    async def _reconcile_jobs(self, name: str, *suffixes: str) -> None:
+        """Update the job table that depends on a queue, if the queue's name has one of these suffixes."""
+        if name.endswith(suffixes) and (jobs := await self._job_commands(names.JOB_QUEUES)):
+            await jobs.reconcile_with(name)
 
     # ---- namespaces ------------------------------------------------------------------------------------------------
 
@@ -76,12 +78,14 @@ class Admin(Reader):
     async def delete_queue(self, name: str) -> None:
         """Delete a queue and its groups. Raises 1404 when missing."""
         queue = await self._catalog.get(name)
+        await self._reconcile_jobs(name, STATES, NOTES, CANCELLATIONS)  # or their last entries would be lost
+
         if jobs := await self._jobs_of(queue):
             await jobs.delete(name)
         else:
             await self._catalog.delete(name)
 
-        await self._release_failed_jobs(name)
+        await self._reconcile_jobs(name, DEAD_LETTER_SUFFIX)
         self._wake(queue)
 
     async def purge_queue(self, name: str) -> int:
@@ -91,7 +95,7 @@ class Admin(Reader):
             return await jobs.purge(name)
 
         counts, _ = await self.connection.write(*[("XTRIM", stream, "MAXLEN", 0) for stream in queue.streams])
-        await self._release_failed_jobs(name)
+        await self._reconcile_jobs(name, DEAD_LETTER_SUFFIX)
         return sum(counts)
 
     async def list_queues(self, namespace: str) -> list[str]:

@@ -127,6 +127,12 @@ class Connection:
         await self._attempt(call)
         return checked(commands, call.answers)
 
+    def lone_master(self, key: str) -> Address | None:
+        """Return the master of a key, if this is connected to it and its writes wait for no replica."""
+        address = self.topology.known(key)
+        opened = self._lines[address].open
+        return None if opened is None or opened[1].wanted else address
+
     async def close(self) -> None:
         """Disconnect after the running pipelines."""
         for line in list(self._lines.values()):

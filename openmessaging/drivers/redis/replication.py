@@ -58,6 +58,11 @@ class Replicas:
         if not (self._in_sync or self._topology.sharded or await self._topology.is_master(self._node.address)):
             raise ConnectionLost(f"{shown(self._node.address)} is no longer the master")
 
+    @property
+    def wanted(self) -> int:
+        """The number of replicas that a write waits for."""
+        return self._in_sync if self._required is None else self._required
+
     def questions(self) -> list[Command]:
         """Return the commands to send behind a write, so that counting the replicas takes no round trip of its own."""
         return [("ROLE",)] if self._loop.time() >= self._count_at else []
@@ -67,8 +72,7 @@ class Replicas:
 
         Raises ConnectionLost if the server is no longer the master; 1410 if too few replicas acknowledge in time.
         """
-        wanted = self._in_sync if self._required is None else self._required
-        copies = await self._wait(wanted) if wanted else 0
+        copies = await self._wait(self.wanted) if self.wanted else 0
         return Durability.FSYNC if self._syncs and copies >= self._most else Durability.MEMORY
 
     async def _wait(self, wanted: int) -> int:

@@ -6,9 +6,9 @@ A job is still a message in its queue, and its owner is that message's lease. Th
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Coroutine, Sequence
 from enum import StrEnum
-from typing import Protocol
+from typing import Any, Protocol
 
 import msgspec
 
@@ -230,3 +230,13 @@ class JobTable(Protocol):
 
     async def delete(self, queue: str, job_id: str) -> None:
         """Forget a failed job and its dead letter. Raises as `retry`."""
+
+
+class BlockingJobTable(Protocol):
+    """What a `JobTable` may offer to threads beside its event loop, which saves them two switches for each job."""
+
+    def can_enqueue_directly(self, queue: str) -> bool:
+        """Return whether `enqueue_directly` is worth a try."""
+
+    def enqueue_directly(self, queue: str, group: str, writes: JobWrites) -> Coroutine[Any, Any, object] | None:
+        """Store writes without conditions on this thread. Returns what is left for the event loop, if anything is."""

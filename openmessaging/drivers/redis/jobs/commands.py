@@ -60,12 +60,12 @@ class QueueCommands:
         await self._sweep(name, rewinds=True)
         await self.wake_workers(name)
 
-    async def letters_dropped(self, letters: str) -> None:
-        """Let the failed jobs expire whose dead letters were purged or deleted."""
+    async def reconcile_with(self, feed: str) -> None:
+        """Bring the rows in line with one of a group's own queues, such as that of its dead letters."""
         for name in await self.tables():
-            if letters.startswith(f"{name}."):
-                with suppress(OMSSecurityException):  # Then the next lookup does it.
-                    await self._importer.catch_up(name)
+            if feed.startswith(f"{name}."):
+                with suppress(OMSSecurityException):  # The table is another account's.
+                    await self._importer.look_again(name)
                     await self._sweep(name)
 
     async def wake_workers(self, name: str) -> None:

@@ -118,6 +118,11 @@ class Importer:
             pass
         return True
 
+    async def look_again(self, queue: str) -> bool:
+        """Import from all feeds in other slots, also from brand-new ones. Returns False if there can be none."""
+        await self.is_shared(queue, max_age=0.0)
+        return await self.catch_up(queue)
+
     async def _import_step(self, queue: str) -> bool:
         call = Call(scripts.IMPORT, [queue], {"fetched": {}})
         if (await self._runner.layout(queue)).is_spread:

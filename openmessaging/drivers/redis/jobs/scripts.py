@@ -41,6 +41,7 @@ def text_of(script: Script) -> str:
 
 
 ADOPT = Script("adopt", _QUEUE, is_confirmed=True)
+APPEND = Script("append", (), needs_room=True)
 CANCEL = Script("cancel", _ROWS, is_confirmed=True)
 CLAIM = Script("claim", (*_ROWS, "lanes", "leases"), is_confirmed=True, is_repeatable=False)
 COUNT = Script("count", _LISTS)

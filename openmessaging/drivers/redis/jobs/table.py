@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NamedTuple
 from weakref import WeakSet
@@ -15,6 +15,7 @@ from openmessaging.drivers.redis.catalog import Catalog, Queue
 from openmessaging.drivers.redis.codec import from_entry
 from openmessaging.drivers.redis.connection import Connection
 from openmessaging.drivers.redis.jobs import scripts
+from openmessaging.drivers.redis.jobs.appender import Append, Appender
 from openmessaging.drivers.redis.jobs.changes import Change, FailedJob, Write
 from openmessaging.drivers.redis.jobs.commands import QueueCommands
 from openmessaging.drivers.redis.jobs.endings import Endings
@@ -37,6 +38,8 @@ if TYPE_CHECKING:
 
 _SENDERS_LOOK_AGAIN = 30.0
 """As `LOOK_AGAIN`, for enqueuing, which should take one round trip."""
+
+_NO_CONDITIONS = JobConditions()
 
 _read_job = msgspec.json.Decoder(StoredJob).decode
 _read_attempts = msgspec.json.Decoder(list[AttemptRecord]).decode
@@ -70,6 +73,7 @@ class RedisJobTable:
         self._runner = Runner(catalog, connection)
         self._importer = Importer(self._runner)
         self._writer = Writer(self._runner, self._importer, stored)
+        self._appender = Appender(connection)
         self._join = join
         self._endings: dict[str, Endings] = {}
         self._sources: WeakSet[RedisJobSource] = WeakSet()
@@ -106,6 +110,7 @@ class RedisJobTable:
     async def close(self) -> None:
         """Disconnect."""
         await self._runner.close()
+        await self._appender.close()
 
     # ---- enqueuing ---------------------------------------------------------------------------------------------------
 
@@ -113,6 +118,27 @@ class RedisJobTable:
         self, queue: str, group: str, writes: Sequence[JobWrites], conditions: JobConditions
     ) -> Conflict | None:
         """See `JobTable.enqueue`. Chosen ids in other slots of a cluster are checked beforehand, not atomically."""
+        is_lone = len(writes) == 1 and conditions == _NO_CONDITIONS
+        append = self._appender.prepare(writes[0]) if is_lone else None
+        return await self._enqueue(queue, group, writes, conditions, append)
+
+    def can_enqueue_directly(self, queue: str) -> bool:
+        """See `BlockingJobTable.can_enqueue_directly`."""
+        return self._appender.can_block(queue)
+
+    def enqueue_directly(self, queue: str, group: str, writes: JobWrites) -> Coroutine[Any, Any, object] | None:
+        """See `BlockingJobTable.enqueue_directly`."""
+        append = self._appender.prepare(writes)
+        if append is not None and self._appender.send_blocking(append):
+            return None
+        return self._enqueue(queue, group, [writes], _NO_CONDITIONS, append)
+
+    async def _enqueue(
+        self, queue: str, group: str, writes: Sequence[JobWrites], conditions: JobConditions, append: Append | None
+    ) -> Conflict | None:
+        if append is not None and await self._appender.send(append):
+            return None
+
         change = Change(unique_key=conditions.unique_key, ids=conditions.ids)
         if conditions.ids:
             prefix = (await self._runner.layout(queue)).keys.prefix
@@ -127,6 +153,7 @@ class RedisJobTable:
             change.writes += await router.route(each)
 
         (answer,) = await self._writer.store(scripts.ENQUEUE, queue, [change])
+        self._appender.permit(await self._runner.layout(queue))
         return _conflict_of(answer)
 
     async def _id_conflict(self, queue: str, ids: list[str]) -> Conflict | None:
@@ -164,14 +191,9 @@ class RedisJobTable:
         found = _found(await self._importer.ask(scripts.GET, queue, job_id=job_id, waits=waits))
 
         depends_on_letters = found is None or found.job.state is JobState.FAILED
-        if depends_on_letters and await self._look_again(queue):
+        if depends_on_letters and await self._importer.look_again(queue):
             return _found(await self._importer.ask(scripts.GET, queue, job_id=job_id, waits=waits))
         return found
-
-    async def _look_again(self, queue: str) -> bool:
-        """Import from all feeds in other slots, also from brand-new ones. Returns False if there can be none."""
-        await self._importer.is_shared(queue, max_age=0.0)
-        return await self._importer.catch_up(queue)
 
     async def page(
         self, queue: str, state: JobState | None, task: str | None, before: tuple[int, str] | None, limit: int

@@ -31,12 +31,27 @@ MARK_SECONDS = 600
 _REMEMBERED_FAILURES = 16
 
 
-class _Ticket:
+class Ticket:
     """Numbers calls, of which one runs at a time, so that the server can tell a repeated one."""
 
     def __init__(self) -> None:
         self.token = secrets.token_hex(8)
         self.number = 0
+
+    @classmethod
+    def take(cls, free: list[Ticket]) -> Ticket:
+        """Return a free ticket or a new one, with its next number. Thread-safe."""
+        try:
+            ticket = free.pop()
+        except IndexError:
+            ticket = cls()
+
+        ticket.number += 1
+        return ticket
+
+    def key(self, prefix: str) -> str:
+        """Return its key in the slot with this prefix."""
+        return f"{prefix}sent/{self.token}"
 
 
 class Writer:
@@ -46,8 +61,8 @@ class Writer:
         self._runner = runner
         self._importer = importer
         self._stored = stored
-        self._free_tickets: list[_Ticket] = []
-        self._unanswered: deque[tuple[list[Change], _Ticket]] = deque(maxlen=_REMEMBERED_FAILURES)
+        self._free_tickets: list[Ticket] = []
+        self._unanswered: deque[tuple[list[Change], Ticket]] = deque(maxlen=_REMEMBERED_FAILURES)
 
     async def store(self, script: Script, home: str, changes: list[Change]) -> list[list[str]]:
         """Store changes, and return the answer of `write.lua` to each. Raises as `Connection.write`."""
@@ -61,7 +76,7 @@ class Writer:
 
         call = call_for(script, home, local)
         if not all(map(_is_renewal, changes)):
-            call.request["ticket"] = f"{prefix}sent/{ticket.token}"
+            call.request["ticket"] = ticket.key(prefix)
             call.request["number"] = ticket.number
 
         try:
@@ -81,15 +96,13 @@ class Writer:
                 await self.trim_later(name)
         return answers
 
-    def _ticket_for(self, changes: list[Change]) -> _Ticket:
+    def _ticket_for(self, changes: list[Change]) -> Ticket:
         for at, (earlier, ticket) in enumerate(self._unanswered):
             if earlier == changes:
                 del self._unanswered[at]
                 return ticket
 
-        ticket = self._free_tickets.pop() if self._free_tickets else _Ticket()
-        ticket.number += 1
-        return ticket
+        return Ticket.take(self._free_tickets)
 
     async def trim_later(self, name: str) -> None:
         """Have a queue's retention applied soon."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import Callable, Coroutine, Sequence
 from functools import cache, cached_property, partial, wraps
@@ -13,7 +14,15 @@ from openmessaging.model import dead_letter
 from openmessaging.model.jobs.call import is_parked
 from openmessaging.model.jobs.operations import LARGEST_PAGE, JobConditions, key_in_use
 from openmessaging.model.jobs.records import digest_of, unique_locks_of
-from openmessaging.model.jobs.table import Conflict, JobTable, JobWrites, MessageWrite, NoteWrite, StoredJob
+from openmessaging.model.jobs.table import (
+    BlockingJobTable,
+    Conflict,
+    JobTable,
+    JobWrites,
+    MessageWrite,
+    NoteWrite,
+    StoredJob,
+)
 from openmessaging.model.jobs.types import (
     ClaimStatus,
     JobClaim,
@@ -26,7 +35,9 @@ from openmessaging.model.jobs.types import (
 )
 from openmessaging.model.message import Message, Record, body_too_large
 from openmessaging.model.spi import Capability, Driver, SubscriptionSpec
+from openmessaging.runtime.direct import runs_in_another_thread
 from openmessaging.runtime.interceptor import SendHooks
+from openmessaging.system.loops import block_on
 from openmessaging.tasks.store.base import dead_letter_traceback, job_message, requeued_copy, wait_for_end
 from openmessaging.tasks.store.batching import Batcher
 from openmessaging.tasks.store.changes import Changes, CompletedGroup
@@ -74,6 +85,7 @@ class NativeJobStore:
         self._driver = driver
         self._producer = producer
         self._open_emulation = open_emulation
+        self._loop = asyncio.get_running_loop()
         self._table = cast(JobTable, driver.job_table)
         self._ownership = Ownership(self._table)
         self._enqueues = cache(lambda queue: Batcher(partial(self._enqueue_batch, queue)))
@@ -318,9 +330,19 @@ class NativeJobStore:
         """See `JobStore.delete`."""
         await self._table.delete(queue.name, job_id)
 
-    def enqueue_directly(self, queue: JobQueue, changes: Changes) -> bool:  # noqa: ARG002
-        """Return False, since the drivers need their event loop."""
-        return False
+    def enqueue_directly(self, queue: JobQueue, changes: Changes) -> bool:
+        """See `JobStore.enqueue_directly`."""
+        table = cast(BlockingJobTable, self._table)
+        is_offered = hasattr(table, "enqueue_directly") and table.can_enqueue_directly(queue.name)
+        if not is_offered or changes != Changes(changes.jobs) or not runs_in_another_thread(self._loop):
+            return False
+
+        draft = writes_of(queue, changes, _NO_CONDITIONS)
+        with SendHooks(self._producer._interceptors, draft.messages):
+            rest = table.enqueue_directly(queue.name, queue.group_name, draft.finish(self._driver.max_body_bytes))
+            if rest is not None:
+                block_on(self._loop, rest)
+        return True
 
     def get_directly(self, queue: JobQueue, job_id: str, wait: float) -> JobRecord | None:  # noqa: ARG002
         """Return None, since the drivers need their event loop."""

@@ -5,7 +5,9 @@ from collections import Counter
 
 import pytest
 
+import openmessaging as oms
 from openmessaging.drivers.redis.node import Node
+from tests.drivers.redis.test_plain import ALL_FEATURES
 from tests.tasks.test_job_table import reaches
 from tests.tasks.test_systems import shop_on
 from tests.waiting import ENDLESS, PATIENCE, until_async
@@ -35,6 +37,7 @@ async def test_an_enqueue_takes_one_round_trip(server, queue, round_trips, optio
     shop = shop_on(server.url, queue)
     async with shop.app.sending():
         await shop.double.using(unique=True).aenqueue(0)
+        await shop.double.aenqueue(0)
         round_trips.clear()
         await shop.double.using(**options).aenqueue(1)
         assert round_trips == {"EVALSHA": 1}
@@ -80,3 +83,14 @@ async def test_an_idle_queue_costs_a_command_every_few_seconds(server, client, q
         client.config_resetstat()
         await asyncio.sleep(40)
         assert commands_since_reset(client) <= 0.35 * 40
+
+
+def test_a_thread_enqueues_without_the_event_loop_under_its_own_account(server, client, queue, round_trips):
+    client.execute_command("ACL", "SETUSER", queue, "on", ">secret", f"~{queue}*", *ALL_FEATURES.split())
+    app = oms.App(f"redis://{queue}@127.0.0.1:{server.port}/3", attributes={"ACCOUNT_KEY": "secret"})
+    echo = app.task(name="echo", queue=queue, run_in="thread")(lambda n: n)
+
+    handles = [echo.enqueue(n) for n in range(200)]
+    assert round_trips["EVALSHA"] < 100
+    assert {each["user"] for each in client.client_list() if each["db"] == "3"} == {queue}
+    assert handles[-1].job().args == (199,)

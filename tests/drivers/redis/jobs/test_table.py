@@ -7,6 +7,7 @@ from functools import partial
 import pytest
 
 import openmessaging as oms
+from openmessaging.drivers.redis.blocking import BlockingNode
 from openmessaging.drivers.redis.jobs.importer import Importer
 from openmessaging.drivers.redis.node import ConnectionLost, Node
 from openmessaging.jobs import group
@@ -242,3 +243,40 @@ async def test_an_account_that_lacks_a_command_emulates_and_is_told(server, clie
     async with shop.app:
         assert not await has_job_table(shop.app)
         assert await (await shop.double.aenqueue(1)).aresult(PATIENCE) == 2
+
+
+@pytest.mark.parametrize("fault", ["none", "lost answer", "closed connection", "lost data"])
+def test_a_thread_appends_each_job_once(shop, client, queue, monkeypatch, fault):
+    ask, asked = BlockingNode.ask, itertools.count()
+
+    def ask_with_fault(node, *arguments):
+        strikes = fault if next(asked) == 3 else "none"
+        if strikes == "closed connection":
+            client.client_kill_filter(_type="normal")
+        elif strikes == "lost data":
+            client.flushall()
+            handles.clear()
+
+        reply = ask(node, *arguments)
+        return None if strikes == "lost answer" else reply
+
+    monkeypatch.setattr(BlockingNode, "ask", ask_with_fault)
+    handles = []
+    for n in range(250):
+        handles.append(shop.double.enqueue(n))  # noqa: PERF401 - the fault may clear it
+
+    assert next(asked) > 3
+    assert client.xlen(queue) == len(handles)
+    assert len(client.keys("*job-row/*")) >= len(handles) - 100, "no lookup has much to index"
+    assert {each.job().state for each in handles} == {"waiting"}
+
+
+async def test_what_an_emulating_client_wrote_outlasts_its_queues(shop, client, queue):
+    async with shop.app.sending():
+        handle = await shop.double.using(unique=True).aenqueue(1)
+        report = '{"state":"done","lasts":600,"attempt":1,"body":"tagged"}'
+        for text in ("[", '{"state":"running","attempt":"x","task":{}}', report):
+            client.xadd(f"{queue}.{queue}.job-states", {"body": "7", "key": handle.id, "job": text})
+
+        await shop.app.access_point.resource_manager().delete_queue(f"{queue}.{queue}.job-states")
+        assert await handle.aresult(0) == 7

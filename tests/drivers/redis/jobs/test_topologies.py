@@ -57,3 +57,13 @@ async def test_jobs_run_once_while_their_slot_moves_and_their_master_dies(nodes,
         assert (await long.ajob(PATIENCE)).attempt == 1
         assert [await each.aresult(PATIENCE) for each in handles] == [2 * n + 1 for n in range(len(handles))]
     assert shop.calls == list(range(-1, len(handles)))
+
+
+def test_a_thread_leaves_no_job_unconfirmed_by_the_replica(nodes, url, queue):
+    shop, master = shop_on(url, queue), nodes.leader_of(queue)
+    shop.double.enqueue(0)
+
+    nodes.ask(master, "CONFIG", "RESETSTAT")
+    for n in range(20):
+        shop.double.enqueue(n)
+    assert b"cmdstat_wait:calls=20," in nodes.ask(master, "INFO", "commandstats")
