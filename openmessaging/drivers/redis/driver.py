@@ -164,7 +164,7 @@ class RedisDriver(Admin):
             taken: list[tuple[RedisSource | RedisJobSource, Any]] = []
             for source, each in zip(sources, settlements, strict=True):
                 if not isinstance(each.subscription, ForeignSubscription):
-                    taken.append((source, [cast("HeldJob", each.subscription).job.receipt]))
+                    taken.append((source, [cast("HeldJob", each.subscription).join_transaction()]))
                     continue
                 taken.append((source, stack.enter_context(each.subscription.committing(each.lease_id, each.offsets))))
             acks = [held for source, messages in taken for held in source.held(messages)]

@@ -46,7 +46,8 @@ class RedisFactory(FactoryDefaults):
         try:
             topology = await discover(dialer, sentinels, None if master_name is None else str(master_name))
             topology.call_timeout = operation_timeout(attributes)
-            return await open_driver(topology, wait_replicas, partitions)
+            # mypy takes a cached property, such as `job_table`, for one that cannot be set.
+            return await open_driver(topology, wait_replicas, partitions)  # type: ignore[return-value]
         except ConnectionLost as lost:
             raise error(
                 Code.CANNOT_BUILD_AN_ACCESS_POINT, f"{access_point.url}: {lost}", next_step=lost.next_step

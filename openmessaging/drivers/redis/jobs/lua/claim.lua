@@ -39,7 +39,8 @@ local function begin(queue, leased)
   Job.place(row, stream, leased.id)
 
   if row.is_cancelling then Record.set_cancelled(row, now) end
-  if row.state ~= 'cancelled' then
+  local is_parked = (to_count(message.fields['task.requeues']) or 0) % 2 == 1
+  if row.state ~= 'cancelled' and not is_parked then
     Record.open_attempt(job, message.redrives, leased.attempt, request.worker, now)
     row.leased_until = now + request.lease_ms
     Feed.copy_row(queue, job, {state = 'running', lasts = request.lease_ms / 1000, worker = request.worker}, body)
