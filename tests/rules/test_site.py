@@ -76,6 +76,7 @@ def test_every_public_name_is_in_the_reference() -> None:
     for package in (*connectors, "schemas", "ledger", "benchmark", "streaming"):
         public += [f"{package}.{name}" for name in import_module(f"openmessaging.{package}").__all__]
     public += ["connectors.converters.Converter", "connectors.lint.lint", "streaming.spark.register"]
+    public += ["django.testing.enqueued", "django.testing.run_jobs"]
     for shown_elsewhere in ("FieldType", "KeyValue"):
         public.remove(f"connectors.omci.{shown_elsewhere}")
     assert sorted(shown) == sorted(public)

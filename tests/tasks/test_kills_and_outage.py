@@ -1,5 +1,6 @@
 """Four workers with default settings go through twenty kills and a minute without their server."""
 
+import asyncio
 import os
 import random
 import runpy
@@ -92,15 +93,13 @@ def fleet(server, tmp_path):
         fleet.kill(number)
 
 
-@pytest.mark.soak
-@pytest.mark.timeout(600)
-def test_no_job_is_lost_doubled_or_charged_for_nothing(server, fleet, tmp_path):
+def run_through_faults(work, server, fleet):
+    """Enqueue long and short jobs while workers and the server are killed. Returns the jobs once they have ended."""
     chance = random.Random(0)
-    module = runpy.run_path(str(tmp_path / "jobs.py"))
     handles = []
 
     def enqueue(seconds):
-        handles.append(module["work"].enqueue(len(handles), seconds))
+        handles.append(work.enqueue(len(handles), seconds))
 
     def work_with_kills():
         for _ in range(KILLS // 2):
@@ -116,22 +115,29 @@ def test_no_job_is_lost_doubled_or_charged_for_nothing(server, fleet, tmp_path):
     # A worker that cannot connect as it starts gives up after 30 seconds, so all four must be at work first.
     while not {run.worker for runs in fleet.runs().values() for run in runs} >= fleet.alive.keys():
         enqueue(1.0)
-        time.sleep(0.1)
+        time.sleep(0.1)  # This too is the pace of the traffic.
 
     first_in_outage = len(handles)
     for seconds in [OUTAGE + 25] * 5 + [OUTAGE / 3] * 3:  # Some outlast the outage, and some end in it.
         enqueue(seconds)
     until(lambda: fleet.runs().keys() >= set(range(first_in_outage, len(handles))))
     server.kill()
-    time.sleep(OUTAGE)
+    time.sleep(OUTAGE)  # Its length is what is tested.
     server.start()
     for handle in handles[first_in_outage:]:
         assert handle.job(2 * PATIENCE).attempt == 1
 
     work_with_kills()
 
-    jobs = [handle.job(2 * PATIENCE) for handle in handles]
-    module["app"]._connection().close()
+    return [handle.job(2 * PATIENCE) for handle in handles]
+
+
+@pytest.mark.soak
+@pytest.mark.timeout(600)
+async def test_no_job_is_lost_doubled_or_charged_for_nothing(server, fleet, tmp_path):
+    module = runpy.run_path(str(tmp_path / "jobs.py"))
+    async with module["app"].sending():
+        jobs = await asyncio.to_thread(run_through_faults, module["work"], server, fleet)
     assert [job.result for job in jobs] == list(range(len(jobs)))
 
     runs = fleet.runs()

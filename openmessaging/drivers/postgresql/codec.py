@@ -18,7 +18,7 @@ from openmessaging.model.message import Record
 from openmessaging.model.spi import Original, OutgoingBatch
 from openmessaging.model.timing import AbsoluteTiming, unpack_times
 
-_DEFAULT_PRIORITY = 5  # the standard's; `model.headers` has it too, but is not public
+DEFAULT_PRIORITY = 5  # the standard's; `model.headers` has it too, but is not public
 _decode_fields = msgspec.json.Decoder(dict[str, Any]).decode
 Receipt = tuple[str, str, int, int, int]
 """A delivery's queue, group, partition, lease token and offset."""
@@ -62,7 +62,7 @@ def to_batch(outgoing: OutgoingBatch, create: int | None = None) -> Batch:
     records = unpacked(outgoing)
     messages = list(map(to_message, records))
     batch = Batch(
-        full_name(outgoing.destination), outgoing.partition, outgoing.priority or _DEFAULT_PRIORITY, messages, create
+        full_name(outgoing.destination), outgoing.partition, outgoing.priority or DEFAULT_PRIORITY, messages, create
     )
     if outgoing.timing is not None and outgoing.timing.dues is not None:
         batch.delayed = True

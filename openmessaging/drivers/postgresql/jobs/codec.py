@@ -7,10 +7,10 @@ from typing import Any, NamedTuple, cast
 
 import msgspec
 
-from openmessaging.drivers.postgresql.codec import Batch, to_json, to_message
+from openmessaging.drivers.postgresql.codec import DEFAULT_PRIORITY, Batch, to_json, to_message
 from openmessaging.drivers.postgresql.sender import checked_size
-from openmessaging.model.headers import DEFAULT_PRIORITY
-from openmessaging.model.jobs.call import JOB_ID
+from openmessaging.model.errors import bad_argument
+from openmessaging.model.jobs.call import JOB_ID, TASK
 from openmessaging.model.jobs.operations import JobConditions
 from openmessaging.model.jobs.records import NOTES, waiting_key
 from openmessaging.model.jobs.table import Conflict, JobUpdate, JobWrites, MessageWrite, NoteWrite, RecordWrite
@@ -82,6 +82,24 @@ def to_enqueue(
     return to_json(request)
 
 
+def to_plain_job(writes: Sequence[JobWrites], conditions: JobConditions) -> tuple[object, ...] | None:
+    """Return the job's arguments for the SQL function `enqueue_plain_job`, or None if the writes need more."""
+    match writes:
+        case [JobWrites(notes=[], messages=[message], records=[], deleted_notes=[])]:
+            headers = message.record.headers or {}
+            properties = message.record.properties or {}
+        case _:
+            return None
+
+    key, fields, call = to_message(message.record)
+    is_plain = not (conditions.ids or message.delay_ms or key or "priority" in headers)
+    if not is_plain or JOB_ID not in properties or TASK not in properties:
+        return None
+
+    identity = properties[JOB_ID], properties[TASK], headers["messageId"], headers["bornTimestamp"]
+    return message.queue, *identity, fields, call
+
+
 def to_updates(updates: Sequence[JobUpdate], group: str, create: int | None) -> tuple[str, str, str]:
     """Encode a worker's updates: the ordinary ones, the plain successes, and the queues to lock. Raises 1413."""
     others = []
@@ -111,10 +129,13 @@ def _is_plain_success(update: JobUpdate) -> bool:
 
 
 def to_conflict(text: str | None) -> Conflict | None:
-    """Decode the answer to an enqueue."""
-    if text in (None, "null"):
+    """Decode the answer to an enqueue. Raises OMSRuntimeException 1418 if its conditions could not be checked."""
+    answer = msgspec.json.decode(text or "null")
+    if answer is None:
         return None
-    return msgspec.json.decode(cast(str, text), type=Conflict)
+    if "reason" in answer:
+        raise bad_argument(answer["reason"], next_step=answer["next_step"])
+    return msgspec.convert(answer, Conflict)
 
 
 def to_text(name: str) -> str:

@@ -11,7 +11,7 @@ import msgspec
 from openmessaging.drivers.polling import Poller
 from openmessaging.drivers.postgresql.codec import to_record
 from openmessaging.drivers.postgresql.connection import Pool
-from openmessaging.drivers.postgresql.jobs.codec import to_conflict, to_enqueue, to_text
+from openmessaging.drivers.postgresql.jobs.codec import to_conflict, to_enqueue, to_plain_job, to_text
 from openmessaging.drivers.postgresql.jobs.source import PostgresJobSource
 from openmessaging.drivers.queues import END
 from openmessaging.model.jobs.operations import JobConditions
@@ -51,7 +51,7 @@ class PostgresJobTable:
         self._changed = changed
         self._create = create
         self._idle_senders: list[tuple[int, int]] = []
-        """Ids, each with the number of its last call. The server recognises a repeat only of a sender's last call."""
+        """Ids, each with the number of its next call. The server recognises a repeat only of a sender's last call."""
 
     async def adopt(self, queue: str, group: str, *, is_worker: bool) -> Adoption:
         """See `JobTable.adopt`."""
@@ -65,12 +65,17 @@ class PostgresJobTable:
         self, queue: str, group: str, writes: Sequence[JobWrites], conditions: JobConditions
     ) -> Conflict | None:
         """See `JobTable.enqueue`."""
-        request = to_enqueue(queue, group, writes, conditions, self._create)
+        sender, number = self._idle_senders.pop() if self._idle_senders else (secrets.randbits(63), 1)
 
-        sender, number = self._idle_senders.pop() if self._idle_senders else (secrets.randbits(63), 0)
-        conflict = await self._pool.value("enqueue_jobs", sender, number + 1, request)
+        plain_job = to_plain_job(writes, conditions) if number > 1 else None
+        is_stored = plain_job is not None and await self._pool.value("enqueue_plain_job", sender, number, *plain_job)
+
+        conflict = None
+        if not is_stored:
+            request = to_enqueue(queue, group, writes, conditions, self._create)
+            conflict = await self._pool.value("enqueue_jobs", sender, number, request)
+
         self._idle_senders.append((sender, number + 1))
-
         self._changed(queue)
         return to_conflict(conflict)
 

@@ -47,6 +47,7 @@ class JobLease(HeldJob):
     def __init__(self, subscription: TableSubscription, lease_id: int, job: LeasedJob) -> None:
         super().__init__(subscription.spec, job)
         self.id = lease_id
+        self.reported = self._start
         self._subscription = subscription
 
         self._has_started = False
@@ -89,7 +90,7 @@ class JobLease(HeldJob):
         with suppress(OMSRuntimeException):  # The next renewal corrects the count.
             await self._renew(claim, self._ended(claim, JobOutcome(JobState.WAITING)))
 
-    async def reported(self) -> None:  # type: ignore[override]
+    async def _start(self) -> None:
         """Make sure that the attempt counts, right before the task is called. Cancels the caller if it must not be."""
         self._has_started = True
         self._subscription.stop_watching(self)
@@ -127,7 +128,10 @@ class JobLease(HeldJob):
         action = LeaseAction.ACKNOWLEDGE if state in ENDED else LeaseAction.REDELIVER
         attempts = self._attempts(is_counted=state is not JobState.WAITING)
         update = JobUpdate(claim.job_id, self._receipt(claim), action, attempts, round(delay * 1000), writes)
-        return await self._subscription.update(update)
+        status = await self._subscription.update(update)
+
+        self.reported = None  # This ends a reference cycle, so that the job's arguments are freed now.
+        return status
 
     async def _renew(self, claim: JobClaim, records: list[RecordWrite]) -> ClaimStatus:
         writes = JobWrites(records=records) if records else None

@@ -122,10 +122,10 @@ class NativeJobStore:
             writes = draft.finish(self._driver.max_body_bytes)
             if has_conditions:
                 all_writes = [writes] if changes else []
-                conflict = await self._table.enqueue(queue.name, queue.group_name, all_writes, conditions)
+                holder = holder_of(await self._table.enqueue(queue.name, queue.group_name, all_writes, conditions))
             else:
-                conflict = await self._enqueues(queue).submit(writes, size_of(writes))
-            holder = holder_of(conflict)
+                holder = None
+                await self._enqueues(queue).submit(writes, size_of(writes))
         except BaseException as failure:
             hooks.finish(failure)
             raise

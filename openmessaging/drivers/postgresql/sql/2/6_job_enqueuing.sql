@@ -192,7 +192,7 @@ BEGIN
     RETURN _conflict;
 END $$;
 
--- Stores a request's writes if its conditions hold, and otherwise returns a Conflict.
+-- Stores a request's writes if its conditions hold, and otherwise returns a Conflict or the reason of a refusal.
 CREATE FUNCTION store_request(_request jsonb, _is_joined boolean) RETURNS jsonb LANGUAGE plpgsql AS $$
 DECLARE
     _conflict jsonb;
@@ -203,9 +203,13 @@ BEGIN
 
     IF _request ?| '{ids,unique}' THEN
         IF NOT (route_of(_request->>'queue', _request->>'group')).to_rows THEN
-            PERFORM refuse(1418,
-                format('unique and job_id need the jobs of %s to be indexed for the group %s', _request->>'queue', _request->>'group'),
-                'Start a worker of this release first. If another group runs the same queue, enqueue after the commit');
+            RETURN jsonb_build_object(
+                'reason', format(
+                    'unique keys and chosen ids need the jobs of %s to be indexed for the group %s',
+                    _request->>'queue', _request->>'group'
+                ),
+                'next_step', 'Start a worker of this release first. If another group runs the queue too, enqueue after the commit'
+            );
         END IF;
         _conflict = take_ids_and_key(_request);
     END IF;
@@ -233,6 +237,29 @@ BEGIN
         UPDATE senders SET result = _conflict WHERE id = _sender;
     END IF;
     RETURN _conflict;
+END $$;
+
+-- Does what enqueue_jobs does for one new job without a delay, notes or conditions, at half the cost. That is the call
+-- for which a web request waits. Returns false, having done nothing, for a new sender, a repeat or a missing queue.
+CREATE FUNCTION enqueue_plain_job(
+    _sender bigint, _number bigint, _queue text, _id text, _task text, _message_id text, _enqueued_ms bigint,
+    _fields json, _call bytea
+) RETURNS boolean LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_seqscan = off AS $$
+DECLARE
+    _now bigint = now_ms();
+BEGIN
+    UPDATE senders SET number = _number, sent_ms = _now, result = 'null'
+    WHERE id = _sender AND number < _number AND EXISTS (SELECT FROM queues WHERE name = _queue);
+    IF NOT FOUND THEN
+        RETURN false;
+    END IF;
+
+    INSERT INTO pending (due_ms, partition, priority, queue, fields, body) VALUES (0, _now % 256, 5, _queue, _fields, _call);
+    INSERT INTO job_rows (queue, id, task, since_ms, enqueued_ms, message_id, call)
+    VALUES (_queue, _id, _task, _now, _enqueued_ms, _message_id, _call) ON CONFLICT DO NOTHING;
+
+    PERFORM pg_notify(current_schema, _queue);
+    RETURN true;
 END $$;
 
 -- Enqueues in the caller's transaction. A conflict is returned and not raised, so that the transaction can go on.

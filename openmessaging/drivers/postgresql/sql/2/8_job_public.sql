@@ -87,7 +87,9 @@ BEGIN
         )
     )), true);
 
-    IF _conflict ? 'state' THEN
+    IF _conflict ? 'reason' THEN
+        PERFORM refuse(1418, _conflict->>'reason', _conflict->>'next_step');
+    ELSIF _conflict ? 'state' THEN
         RAISE unique_violation USING
             MESSAGE = format('there is a job %s, which is %s', _id, _conflict->>'state'),
             HINT = 'Choose another id. To enqueue a job only while no such job waits or runs, use unique_key';
