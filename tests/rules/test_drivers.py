@@ -21,6 +21,7 @@ TIMERS = {
     "postgresql/cleaner.py:_run",
     "pulsar/source.py:_watch",
     "rabbitmq/ordered.py:_guard",
+    "redis/jobs/source.py:_keep_tidy",
     "rocketmq/client.py:_beat",
     "rocketmq/source.py:_follow",
 }

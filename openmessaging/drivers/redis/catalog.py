@@ -179,7 +179,7 @@ class Catalog:
     async def queues(self, namespace: str) -> list[str]:
         """The full names of a namespace's queues, sorted, with the streams that other programs made. Raises 1405."""
         await self.check_namespace(namespace)
-        registered = await self._registered()
+        registered = await self.registered()
         streams, _ = await self._scan("stream")
         for name, partitions in registered.items():
             for keys in self.spellings(name):
@@ -187,7 +187,7 @@ class Catalog:
         found = {*registered, *filter(None, map(names.NAMING.queue_of, streams))}
         return sorted(name for name in found if split_name(name)[0] == namespace)
 
-    async def _registered(self) -> dict[str, int]:
+    async def registered(self) -> dict[str, int]:
         """The number of partitions of each queue that this library made."""
         registries = {names.REGISTRY, names.REGISTRY + names.PLAIN}
         if self.connection.topology.sharded:

@@ -86,7 +86,8 @@ class PlainCatalog(Catalog):
     async def check_namespace(self, namespace: str) -> None:
         """Accept every namespace."""
 
-    async def _registered(self) -> dict[str, int]:
+    async def registered(self) -> dict[str, int]:
+        """Return no queue, since this account cannot read the registry."""
         return {}
 
     def accepted(self, config: Mapping[str, Any], partitions: int, before: Queue | None) -> dict[str, Any]:

@@ -209,9 +209,7 @@ async def find_queues(
     driver: Driver, wanted: str | None, job_id: str, with_rows: Collection[JobQueue] = ()
 ) -> list[JobQueue]:
     """See `JobStore.queues`. A group is known by the name of its queue of states, or from a job table."""
-    namespaces = [split_name(wanted)[0]] if wanted else await driver.list_namespaces()
-    names = {name for namespace in namespaces for name in await driver.list_queues(namespace)}
-
+    names = await _queue_names(driver, wanted)
     stems = [name.removesuffix(STATES) for name in sorted(names) if name.endswith(STATES)]
     found = [queue for stem in stems if (queue := await _split_stem(driver, stem, names))]
 
@@ -229,6 +227,16 @@ async def find_queues(
         if await _holds_tasks(driver, name, is_named=name == wanted):
             found.append(JobQueue(name, None))
     return found
+
+
+async def _queue_names(driver: Driver, wanted: str | None) -> set[str]:
+    """A job table has `queue_names` if listing its system's queues takes longer with every job."""
+    shortcut = getattr(driver.job_table, "queue_names", None)
+    if shortcut is not None and (names := await shortcut(wanted)):
+        return set(names)
+
+    namespaces = [split_name(wanted)[0]] if wanted else await driver.list_namespaces()
+    return {name for namespace in namespaces for name in await driver.list_queues(namespace)}
 
 
 async def _split_stem(driver: Driver, stem: str, names: Collection[str]) -> JobQueue | None:

@@ -11,6 +11,7 @@ from weakref import WeakSet
 
 import msgspec
 
+from openmessaging.drivers.redis import names
 from openmessaging.drivers.redis.catalog import Catalog, Queue
 from openmessaging.drivers.redis.codec import from_entry
 from openmessaging.drivers.redis.connection import Connection
@@ -20,7 +21,7 @@ from openmessaging.drivers.redis.jobs.changes import Change, FailedJob, Write
 from openmessaging.drivers.redis.jobs.commands import QueueCommands
 from openmessaging.drivers.redis.jobs.endings import Endings
 from openmessaging.drivers.redis.jobs.importer import LOOK_AGAIN, Importer
-from openmessaging.drivers.redis.jobs.layout import Feed
+from openmessaging.drivers.redis.jobs.layout import Feed, can_exist
 from openmessaging.drivers.redis.jobs.routing import Router
 from openmessaging.drivers.redis.jobs.runner import Runner
 from openmessaging.drivers.redis.jobs.signals import POLL_INTERVAL, wait_for_event
@@ -28,6 +29,7 @@ from openmessaging.drivers.redis.jobs.source import Receipt, RedisJobSource
 from openmessaging.drivers.redis.jobs.writer import Writer
 from openmessaging.model.errors import Code, OMSRuntimeException, OMSSecurityException, error
 from openmessaging.model.jobs.operations import JobConditions
+from openmessaging.model.jobs.records import STATES
 from openmessaging.model.jobs.table import Adoption, Conflict, HeldJob, JobWrites, StoredJob
 from openmessaging.model.jobs.types import ENDED, LISTED_PROGRESS_BYTES, AttemptRecord, JobCount, JobState
 from openmessaging.model.message import Record
@@ -93,6 +95,25 @@ class RedisJobTable:
                 if status.exists:
                     owners[queue] = status.owner if status.is_adopted else None
         return owners
+
+    async def queue_names(self, wanted: str | None) -> list[str] | None:
+        """Return the queues that may hold jobs or their records, or None if only a SCAN of all keys can tell.
+
+        Without `wanted`, this leaves out the queues of accounts without scripts, which register none.
+        """
+        catalog = self._runner.catalog
+        tables = await self.commands.tables()
+        if wanted is None:
+            has_one_registry = not self._runner.connection.topology.sharded
+            return list(await catalog.registered()) if tables and has_one_registry else None
+
+        queue = await catalog.find(wanted) if wanted in tables else None
+        groups = [] if queue is None else list(await catalog.groups(queue.streams[0]))
+        if not groups:  # A sender may have made the records of a group that has not started yet.
+            return await self.queue_names(None) if wanted in tables else None
+
+        records = [f"{wanted}.{names.NAMING.group_of(group)}{STATES}" for group in groups]
+        return [wanted] + [name for name in records if can_exist(name) and await catalog.find(name)]
 
     async def subscribe(self, spec: SubscriptionSpec) -> RedisJobSource:
         """See `JobTable.subscribe`."""

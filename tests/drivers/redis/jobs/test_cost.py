@@ -8,7 +8,7 @@ import pytest
 import openmessaging as oms
 from openmessaging.drivers.redis.node import Node
 from tests.drivers.redis.test_plain import ALL_FEATURES
-from tests.tasks.test_job_table import reaches
+from tests.tasks.test_job_table import catalog_of, reaches
 from tests.tasks.test_systems import shop_on
 from tests.waiting import ENDLESS, PATIENCE, until_async
 
@@ -81,7 +81,7 @@ async def test_an_idle_queue_costs_a_command_every_few_seconds(server, client, q
         await asyncio.sleep(25)  # The worker looks once more when that job's lease would have ended.
 
         client.config_resetstat()
-        await asyncio.sleep(40)
+        await asyncio.sleep(40)  # The idle time is what is measured.
         assert commands_since_reset(client) <= 0.35 * 40
 
 
@@ -94,3 +94,18 @@ def test_a_thread_enqueues_without_the_event_loop_under_its_own_account(server, 
     assert round_trips["EVALSHA"] < 100
     assert {each["user"] for each in client.client_list() if each["db"] == "3"} == {queue}
     assert handles[-1].job().args == (199,)
+
+
+@pytest.mark.parametrize(("server_name", "is_named"), [("server", False), ("server", True), ("small_cluster", True)])
+async def test_a_list_of_jobs_does_not_scan_their_keys(request, server, queue, round_trips, server_name, is_named):
+    shop = shop_on(request.getfixturevalue(server_name).url, queue)
+
+    @shop.app.listener(queue, group="audit", keep_results=60)
+    async def audit(message: oms.Message) -> None: ...
+
+    async with shop.app:
+        round_trips.clear()
+        found = await catalog_of(shop.app).queues(queue if is_named else None)
+
+    assert {each.group for each in found if each.name.endswith(queue)} == {queue, "audit"}
+    assert not round_trips["SCAN"]
