@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping, Sequence
-from functools import lru_cache
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import lru_cache, partial
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
@@ -23,7 +23,7 @@ from openmessaging.runtime.requirements import require
 from openmessaging.tasks.definition import TaskRegistry
 from openmessaging.tasks.request import EnqueueRequest
 from openmessaging.tasks.store.broker import open_store
-from openmessaging.tasks.store.changes import Changes
+from openmessaging.tasks.store.changes import Changes, GroupEntry, StepOutcome
 from openmessaging.tasks.store.interface import JobQueue, JobStore
 from openmessaging.tasks.store.native.writes import holder_of, refusal_for, writes_of
 from openmessaging.tasks.store.queues import task_capabilities
@@ -127,6 +127,26 @@ class JobClient:
         if request.chosen_ids:
             await store.enqueue(queue, Changes(), self._conditions(tasks, replace(request, unique="")))
         return await store.messages(queue, changes)
+
+    async def enqueue_once(
+        self, tasks: TaskRegistry, request: EnqueueRequest, token: str
+    ) -> Callable[[], Awaitable[object]]:
+        """Store the jobs of a request unless an earlier call with this token has. Raises as `enqueue`.
+
+        A mark that is stored with them tells that. Call the returned function to delete it, once no repeat can come.
+        """
+        store = await self.store()
+        queue, changes = self._begin(tasks, request)
+        *_, last_job = jobs_in(request.steps)
+        mark = f"group:once-{token}/0.mark"  # The entry of a group without a plan stays until it is deleted.
+
+        found = await store.completed_group(queue, mark)
+        if not (found and found.keys):
+            changes.group_entries.append(GroupEntry(queue.name, mark, StepOutcome(JobState.DONE)))
+            request = replace(request, chosen_ids=request.chosen_ids | {last_job.id})  # This refuses a concurrent call.
+            await store.enqueue(queue, changes, self._conditions(tasks, request))
+
+        return partial(store.enqueue, queue, Changes(freed=[(queue.name, mark)]), JobConditions())
 
     def _begin(self, tasks: TaskRegistry, request: EnqueueRequest) -> tuple[JobQueue, Changes]:
         self._require_features(request.steps)

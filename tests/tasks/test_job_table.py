@@ -9,7 +9,9 @@ import pytest
 from pydantic import SecretStr
 
 import openmessaging as oms
+from openmessaging.app.outbox import orders
 from openmessaging.jobs import group
+from openmessaging.model.arguments.url_options import with_options
 from openmessaging.model.jobs.types import LOST, ClaimStatus, JobOutcome, JobState
 from openmessaging.model.spi import GroupConfig, SubscriptionSpec
 from openmessaging.runtime.aio.consuming.message import begin
@@ -310,6 +312,70 @@ async def test_two_groups_on_one_queue_each_run_a_job_and_keep_its_result(url, q
         assert await handle.aresult(PATIENCE) == "first"
         assert await countersign.handle(handle.id).aresult(PATIENCE) == "second"
     assert "indexed for another group" in caplog.text
+
+
+async def test_delayed_jobs_run_although_the_owner_of_the_rows_has_no_worker(url, queue):
+    (old, _), (new, sign) = (app_of_group(url, queue, name) for name in ("old", "new"))
+    await old.run(once=True)
+    async with new:
+        assert await (await sign.using(delay=0.2).aenqueue()).aresult(PATIENCE) == "new"
+
+
+async def test_an_emulated_filter_of_the_queue_holds(url, queue):
+    shop = shop_on(with_options(url, {"emulate": "all"}), queue)
+    shop.app.queue(queue, filter="region = 'eu'")
+    async with shop.app:
+        for number, region in enumerate(["us", "eu"]):
+            sent = await shop.app.send(queue, {"args": [number]}, properties={"task.name": "double", "region": region})
+        assert await shop.app.job_result(sent.message_id, timeout=PATIENCE) == 2
+    assert shop.calls == [1]
+
+
+async def test_a_seek_forth_and_back_keeps_a_cancellation(url, queue):
+    shop = shop_on(url, queue)
+    shop.app.queue(queue, retention="keep")
+    await shop.app.run(once=True)
+    async with shop.app.sending():
+        handles = [await shop.double.aenqueue(n) for n in (1, 2)]
+        await handles[0].acancel()
+        for position in ("latest", "earliest"):
+            await shop.app.access_point.resource_manager().seek_group(queue, queue, position)
+        assert [(await each.ajob()).state for each in handles] == ["cancelled", "waiting"]
+
+
+async def test_a_copy_of_a_job_in_another_queue_is_not_taken_for_it(url, queue):
+    shop = shop_on(url, queue)
+    async with shop.app:
+        await shop.double.using(job_id=queue).aenqueue(1)
+        await shop.app.send(f"{queue}-audit", b"{}", properties={"task.name": "double", "task.id": queue})
+        _, job = await catalog_of(shop.app).find(queue, None, None, PATIENCE)
+    assert job.result == 2
+
+
+async def test_an_interceptor_does_not_see_a_duplicate(url, queue):
+    seen = []
+
+    class Recorder(oms.ProducerInterceptor):
+        def pre_send(self, message, context):
+            seen.append(message)
+
+    shop = shop_on(url, queue)
+    async with shop.app.sending():
+        shop.app._connection().producer.add_interceptor(Recorder())
+        ids = {(await shop.double.using(unique=True).aenqueue(1)).id for _ in range(2)}
+    assert [each.properties["task.id"] for each in seen] == list(ids)
+
+
+async def test_an_outbox_repeats_no_steps_even_after_their_results_have_expired(url, queue):
+    shop = shop_on(url, queue, keep_results=0.05)
+    async with shop.app:
+        body, _, handle = orders.written(shop.double.step(1).then(shop.double))
+        cleanups = []
+        for _ in range(2):
+            await orders.messages_of(body, shop.app._task_registry(), shop.app._connection(), set(), cleanups)
+            await reaches(handle, "unknown")
+        await cleanups[-1]()
+    assert shop.calls == [1, 2]
 
 
 async def test_a_new_group_takes_over_from_a_deleted_one(url, queue, caplog):

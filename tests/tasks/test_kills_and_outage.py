@@ -152,7 +152,7 @@ async def test_no_job_is_lost_doubled_or_charged_for_nothing(server, fleet, tmp_
         never_started += [each.started_at.timestamp() for each in job.attempts if each.number not in started]
 
     for claimed in never_started:
-        assert any(abs(killed - claimed) < CLAIM_TO_START for killed in fleet.killed_at.values())
+        assert min(abs(killed - claimed) for killed in fleet.killed_at.values()) < CLAIM_TO_START
 
     repeated = sum(len(each) > 1 for each in runs.values())
     print(f"{len(jobs)} jobs, {repeated} repeated after a kill, {len(never_started)} killed between claim and start")

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import hashlib
+from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar
 
 import msgspec
@@ -17,11 +19,12 @@ from openmessaging.tasks.definition import TaskRegistry
 from openmessaging.tasks.handle import JobHandle
 from openmessaging.tasks.request import EnqueueRequest
 from openmessaging.tasks.steps import Step
-from openmessaging.tasks.workflow import jobs_in
 
 R = TypeVar("R")
 ORDERS = "/tasks (needs a relay after 0.3.0)"
 """The queue of such a row. It is no valid name, so an older relay logs it and leaves the row to a newer one."""
+
+Cleanup = Callable[[], Awaitable[object]]
 
 
 class _Body(msgspec.Struct, frozen=True):
@@ -48,8 +51,12 @@ def written(step: Step[R]) -> tuple[bytes, dict[str, Any], JobHandle[R]]:
     return msgspec.json.encode(_Body(order, now_ms())), {TASK: task.name, JOB_ID: handle.id}, handle
 
 
-async def messages_of(body: bytes, tasks: TaskRegistry, connection: Connection, taken: set[str]) -> list[Message]:
+async def messages_of(
+    body: bytes, tasks: TaskRegistry, connection: Connection, taken: set[str], cleanups: list[Cleanup]
+) -> list[Message]:
     """The messages of a row. `taken` collects the chosen ids of one transaction.
+
+    `cleanups` collects what is to be called once the row is deleted.
 
     Raises ValueError for a damaged row, and as `JobClient.enqueue`.
     """
@@ -65,9 +72,9 @@ async def messages_of(body: bytes, tasks: TaskRegistry, connection: Connection, 
     if messages is not None:
         return messages
 
-    # These jobs cannot join the relay's transaction. If the row comes again, the id of its last job refuses it.
-    *_, last_job = jobs_in(request.steps)
-    await connection.jobs.enqueue(tasks, replace(request, chosen_ids=request.chosen_ids | {last_job.id}))
+    # These jobs cannot join the relay's transaction.
+    token = hashlib.sha256(body).hexdigest()[:32]
+    cleanups.append(await connection.jobs.enqueue_once(tasks, request, token))
     return []
 
 

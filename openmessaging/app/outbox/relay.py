@@ -169,7 +169,7 @@ class Relay:
         if not rows:
             return 0
         try:
-            await self._commit(producer, rows)
+            cleanups = await self._commit(producer, rows)
         except OMSRuntimeException as failure:
             if failure.code not in _REFUSALS:
                 raise
@@ -183,19 +183,26 @@ class Relay:
                 self._hold(rows[0], failure)
             return 0
         await self._outbox.delete([row.id for row in rows])
+        await asyncio.gather(*(cleanup() for cleanup in cleanups))
         return len(rows)
 
-    async def _commit(self, producer: Producer, rows: list[OutboxRow]) -> None:
+    async def _commit(self, producer: Producer, rows: list[OutboxRow]) -> list[orders.Cleanup]:
         job_ids: set[str] = set()
+        cleanups: list[orders.Cleanup] = []
         async with producer.transaction() as transaction:
             for row in rows:
-                await transaction.send(await self._messages(producer, row, job_ids))
+                await transaction.send(await self._messages(producer, row, job_ids, cleanups))
             await transaction.send(producer.create_message(self.queue, msgspec.json.encode([row.id for row in rows])))
+        return cleanups
 
-    async def _messages(self, producer: Producer, row: OutboxRow, job_ids: set[str]) -> list[Message]:
+    async def _messages(
+        self, producer: Producer, row: OutboxRow, job_ids: set[str], cleanups: list[orders.Cleanup]
+    ) -> list[Message]:
         try:
             if row.queue == orders.ORDERS:
-                return await orders.messages_of(row.body, self._app._declared().tasks, self._app._connection(), job_ids)
+                return await orders.messages_of(
+                    row.body, self._app._declared().tasks, self._app._connection(), job_ids, cleanups
+                )
             return [
                 producer.create_message(row.queue, row.body, message_key=row.key, properties=row.properties or None)
             ]

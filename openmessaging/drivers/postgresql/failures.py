@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncpg
 
 from openmessaging.drivers.postgresql.migrations import COMMAND
-from openmessaging.model.errors import Code, OMSRuntimeException, bad_argument, error, unsupported
+from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, bad_argument, error, unsupported
 
 FAILURES = (OSError, asyncpg.PostgresError, asyncpg.InterfaceError, asyncpg.InternalClientError)
 _UNREACHABLE = Code.SERVICE_NOT_AVAILABLE, "Check the address, and that PostgreSQL is running as a primary"
@@ -40,6 +40,9 @@ def translate_error(failure: Exception) -> OMSRuntimeException:
     state, text = failure.sqlstate or "", failure.message or str(failure)
     if state.startswith("O1"):  # from the function `refuse`
         return error(int(state[1:]), text, next_step=failure.hint, field=failure.column_name or None)
+    if state == "53100":
+        step = "Free space on the server's disk"
+        return error(Code.STORAGE_SERVICE_ERROR, f"PostgreSQL: {text}", next_step=step, kind=ErrorKind.DISK_FULL)
     if failure.constraint_name == "no_retention_bytes_with_compaction":
         return unsupported("retention_bytes on a compacted queue", next_step="Use retention_age")
     if "unsupported startup parameter" in text:

@@ -199,6 +199,9 @@ class JobTable(Protocol):
     async def subscribe(self, spec: SubscriptionSpec) -> JobSource:
         """Join a consumer group, creating it and its queue if necessary."""
 
+    async def release_delayed(self, queue: str) -> None:
+        """Move the delayed jobs that are due into their queue. A worker without a `JobSource` calls this regularly."""
+
     async def get(self, queue: str, job_id: str, wait: float) -> StoredJob | None:
         """Return a job, after up to `wait` seconds for its end. An unknown or moved job is not waited for."""
 

@@ -213,8 +213,7 @@ async def find_queues(
     stems = [name.removesuffix(STATES) for name in sorted(names) if name.endswith(STATES)]
     found = [queue for stem in stems if (queue := await _split_stem(driver, stem, names))]
 
-    emulated = {queue.name for queue in found}
-    found += [queue for queue in with_rows if queue not in found and (queue.group or queue.name not in emulated)]
+    found += [queue for queue in with_rows if queue.group and queue not in found]
     served = {queue.name for queue in found}
 
     candidates = {wanted} if wanted else {name for name in names | served if job_id.startswith(id_prefix(name))}
@@ -224,7 +223,7 @@ async def find_queues(
         candidates = {name for name in names if name.rpartition("://")[2] == DEFAULT_QUEUE}
 
     for name in sorted(candidates - served):
-        if await _holds_tasks(driver, name, is_named=name == wanted):
+        if JobQueue(name, None) in with_rows or await _holds_tasks(driver, name, is_named=name == wanted):
             found.append(JobQueue(name, None))
     return found
 

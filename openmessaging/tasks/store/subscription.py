@@ -40,6 +40,8 @@ class QueueSubscription:
         self._reception = Reception(self._subscription, queue.name, queue.group_name, self._intervals)
         self._cancellations = stem_of(queue) + CANCELLATIONS
         self._cancellations_end: int | None = None
+        self.companion: asyncio.Task[None] | None = None
+        """Background work that ends with this subscription."""
 
         self.interrupt = self._fetcher.interrupt
         self.on_lost = self._subscription.on_lost
@@ -87,6 +89,9 @@ class QueueSubscription:
     async def close(self) -> None:
         """See `JobSubscription.close`."""
         self._reception.stop()
+        if self.companion is not None:
+            self.companion.cancel()
+
         release(self._claimed)
         self._subscription.forget_failures()  # Their jobs were delivered again long ago.
         await flush_and_close(self._subscription)

@@ -12,6 +12,7 @@ from typing import Any
 
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.jobs.types import ClaimStatus, EncodedValue, JobHeartbeat
+from openmessaging.runtime.aio.consuming.reception import is_outage
 from openmessaging.tasks.context import ATTRIBUTE, PROGRESS_INTERVAL, JobContext
 from openmessaging.tasks.store.interface import LEASE_SECONDS, JobQueue, JobStore, JobSubscription
 from openmessaging.tasks.worker.execution import Execution, Executions
@@ -91,7 +92,8 @@ class Heartbeats:
         try:
             status = await self._store.heartbeat(self._queue, execution.job.message, heartbeat)
         except OMSRuntimeException as failure:  # The next heartbeat makes up for it.
-            logger.warning("the state of a job was not stored: %s", failure)
+            if not is_outage(failure):  # The subscription reports that once.
+                logger.warning("the state of a job was not stored: %s", failure)
             return
 
         has_settled_meanwhile = status is ClaimStatus.LOST and not execution.has_pending()

@@ -1,5 +1,8 @@
 """Jobs from SQL, and what the job table reads and leaves behind."""
 
+import asyncio
+from contextlib import closing
+
 import psycopg2
 import pytest
 from pydantic import SecretStr
@@ -56,7 +59,16 @@ async def test_sql_and_python_share_unique_keys_and_ids(shop, sql):
 
 
 @pytest.mark.parametrize(
-    "wrong", ["args => '{}'", "args => NULL", "kwargs => '[]'", "queue => 'a/b'", "priority => 11", "job_id => 'a/b'"]
+    "wrong",
+    [
+        "args => '{}'",
+        "args => NULL",
+        "kwargs => '[]'",
+        "queue => 'a/b'",
+        "queue => 'no://q'",
+        "priority => 11",
+        "job_id => 'a/b'",
+    ],
 )
 async def test_a_wrong_argument_is_named(shop, sql, wrong):
     async with shop.app.sending():
@@ -96,6 +108,36 @@ async def test_ended_jobs_leave_nothing_in_any_table(url, sql):
             await until_async(lambda table=table: rows_left(table), lambda rows: not rows)
 
 
+async def test_a_full_disk_costs_a_finished_job_no_attempt(shop, sql, caplog):
+    async with shop.app:
+        sql("""
+            CREATE FUNCTION no_space() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE disk_full; END';
+            CREATE TRIGGER no_space BEFORE UPDATE ON job_rows FOR EACH ROW WHEN (NEW.state = 'done')
+            EXECUTE FUNCTION no_space();
+        """)
+        handle = await shop.double.aenqueue(1)
+        await until_async(lambda: "cannot be sent" in caplog.text)
+
+        sql("DROP TRIGGER no_space ON job_rows")
+        job = await handle.ajob(PATIENCE)
+    assert (job.state, job.attempt, shop.calls) == ("done", 1, [1])
+
+
+async def test_senders_that_wait_for_a_key_in_an_open_transaction_hold_up_nothing(shop, dsn):
+    async with shop.app:
+        with closing(psycopg2.connect(dsn)) as connection:
+            unique = shop.held.using(unique=True)
+            first = await asyncio.to_thread(unique.using(connection=connection).enqueue, 1)
+            waiting = asyncio.gather(*[unique.aenqueue(1) for _ in range(12)])
+
+            assert await (await shop.double.step(1).then(shop.double).aenqueue()).aresult(PATIENCE) == 4
+            assert not waiting.done()
+            connection.commit()
+
+        assert {each.id for each in await waiting} == {first.id}
+        shop.gate.set()
+
+
 QUESTIONS = [
     "get_job('default://tasks', 'known')",
     "get_job('default://tasks', 'unknown')",
@@ -107,6 +149,7 @@ QUESTIONS = [
     "cancel_job('default://tasks', 'unknown')",
     "job_ready_in('default://tasks', NULL)",
     "jobs WHERE id = 'known'",
+    "trim_before('default://plain', 0, 1)",
     "job_owners()",
     "clean_jobs()",
 ]
@@ -116,6 +159,7 @@ QUESTIONS = [
 async def test_the_pages_that_a_call_reads_do_not_grow_with_the_jobs(shop, dsn, schema, statistics):
     async with shop.app:
         await (await shop.double.using(job_id="known").aenqueue(1)).aresult(PATIENCE)
+        await shop.app.send("plain", b"")
 
     connection = psycopg2.connect(dsn, options=f"-c search_path={schema}")
     connection.autocommit = True

@@ -50,8 +50,8 @@ class _Request(msgspec.Struct, omit_defaults=True):
     ids: dict[str, str | None] = {}
     """Each chosen id with the queue of its job, or with None if it is only to be checked."""
     id_queues: list[str] = []
-    unique: tuple[str, str] | None = None
-    """The digest of a unique key, and the id of the job that takes it."""
+    unique: tuple[str, str | None] | None = None
+    """The digest of a unique key, and the id of the job that takes it, or None if it is only to be checked."""
 
 
 class _Update(msgspec.Struct, omit_defaults=True):
@@ -76,8 +76,8 @@ def to_enqueue(
         request.ids = _queues_of_jobs(conditions.ids, writes)
         request.id_queues = conditions.queues
 
-    if conditions.unique_key and writes:
-        _, _, job_id = writes[0].notes[0].key.partition("/")
+    if conditions.unique_key:
+        job_id = writes[0].notes[0].key.partition("/")[2] if writes else None
         request.unique = conditions.unique_key, job_id
     return to_json(request)
 

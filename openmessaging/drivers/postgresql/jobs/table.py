@@ -84,6 +84,9 @@ class PostgresJobTable:
         spec = await self._join_group(spec)
         return PostgresJobSource(self._pool, self._poller, spec, self._changed, self._create)
 
+    async def release_delayed(self, queue: str) -> None:
+        """Do nothing, since every fetch releases the delayed messages that are due."""
+
     async def get(self, queue: str, job_id: str, wait: float) -> StoredJob | None:
         """See `JobTable.get`."""
         job_id = to_text(job_id)

@@ -23,7 +23,7 @@ from openmessaging.drivers.redis.jobs.endings import Endings
 from openmessaging.drivers.redis.jobs.importer import LOOK_AGAIN, Importer
 from openmessaging.drivers.redis.jobs.layout import Feed, can_exist
 from openmessaging.drivers.redis.jobs.routing import Router
-from openmessaging.drivers.redis.jobs.runner import Runner
+from openmessaging.drivers.redis.jobs.runner import Call, Runner
 from openmessaging.drivers.redis.jobs.signals import POLL_INTERVAL, wait_for_event
 from openmessaging.drivers.redis.jobs.source import Receipt, RedisJobSource
 from openmessaging.drivers.redis.jobs.writer import Writer
@@ -122,6 +122,10 @@ class RedisJobTable:
         source = RedisJobSource(self._runner, self._importer, self._writer, layout, member)
         self._sources.add(source)
         return source
+
+    async def release_delayed(self, queue: str) -> None:
+        """See `JobTable.release_delayed`."""
+        await self._runner.run(Call(scripts.RELEASE, [queue]))
 
     def source_of(self, subscription: object) -> RedisJobSource | None:
         """Return the source of a job that a transaction is to acknowledge, or None if it is not one of this table's."""

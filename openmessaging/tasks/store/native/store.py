@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Coroutine, Sequence
+from contextlib import suppress
 from functools import cache, cached_property, partial, wraps
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from msgspec.structs import replace
 
 from openmessaging.model import dead_letter
+from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.jobs.call import is_parked
 from openmessaging.model.jobs.operations import LARGEST_PAGE, JobConditions, key_in_use
 from openmessaging.model.jobs.records import digest_of, unique_locks_of
@@ -53,12 +55,14 @@ if TYPE_CHECKING:
     from openmessaging.runtime.aio.consuming.message import ReceivedMessage
     from openmessaging.runtime.aio.producing.producer import Producer
     from openmessaging.tasks.store.native.lease import JobLease
+    from openmessaging.tasks.store.subscription import QueueSubscription
 
 logger = logging.getLogger("openmessaging.app")
 
 F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, Any]])
 
 _NO_CONDITIONS = JobConditions()
+_RELEASE_INTERVAL = 1.0
 _TIMING_HEADERS = ("delayTime", "expireTime")
 """The headers of a dead letter that no longer hold when its job is retried."""
 
@@ -117,6 +121,12 @@ class NativeJobStore:
         draft = writes_of(queue, changes, conditions)
         await self._prepare_queues(queue, draft, conditions.queues)
 
+        # Interceptors would see a duplicate as a failed send, so they are spared it where possible.
+        if conditions.unique_key and self._producer._interceptors:
+            conflict = await self._table.enqueue(queue.name, queue.group_name, [], conditions)
+            if conflict is not None:
+                return holder_of(conflict)
+
         hooks = SendHooks(self._producer._interceptors, draft.messages)
         try:
             writes = draft.finish(self._driver.max_body_bytes)
@@ -165,22 +175,39 @@ class NativeJobStore:
         # The group is joined first, because an owner that is no consumer group can be replaced.
         source = await self._table.subscribe(spec)
         try:
-            if await self._ownership.adopt(queue, is_worker=True):
+            obstacle = await self._obstacle_to_claiming(queue)
+            if obstacle is None:
                 return TableSubscription(source, queue, spec, self._access_point.intervals)
         except BaseException:
             await source.close()
             raise
 
         await source.close()
-        logger.warning(
-            "the jobs of %s are indexed for another group, so those of the group %s are slower to run and to look up. "
-            "If that group is no longer used, remove it with `oms group delete` and restart this worker",
-            queue.name,
-            queue.group,
-        )
+        logger.warning("the group %s runs the jobs of %s more slowly, because %s", queue.group, queue.name, obstacle)
         self._emulated_workers.add((queue.name, queue.group_name))
-        await self._emulation.prepare(queue)
-        return await self._emulation.subscribe(queue, spec)
+        await self._emulation.prepare(queue, update=True)
+
+        subscription = cast("QueueSubscription", await self._emulation.subscribe(queue, spec))
+        subscription.companion = asyncio.create_task(self._keep_releasing_delayed(queue))
+        return subscription
+
+    async def _obstacle_to_claiming(self, queue: JobQueue) -> str | None:
+        """Say why a worker must receive its jobs as ordinary messages, if it must."""
+        if not await self._ownership.adopt(queue, is_worker=True):
+            step = "If that is no longer used, remove it with `oms group delete` and restart this worker"
+            return f"they are indexed for another group. {step}"
+
+        if self._driver.emulated & {Capability.FILTER, Capability.EXPIRY}:
+            settings = (await self._driver.describe_queue(queue.name)).config
+            if settings.get("filter") or settings.get("expired_queue"):
+                return "the queue has a filter or an expired_queue, which only the emulation applies"
+        return None
+
+    async def _keep_releasing_delayed(self, queue: JobQueue) -> None:
+        while True:
+            with suppress(OMSRuntimeException):  # The worker's own calls report what is wrong.
+                await self._table.release_delayed(queue.name)
+            await asyncio.sleep(_RELEASE_INTERVAL)
 
     def _lease_of(self, queue: JobQueue, message: ReceivedMessage) -> JobLease | None:
         """Return the lease of a message, or None if the emulation has claimed it."""

@@ -145,10 +145,16 @@ CREATE FUNCTION number_in(_text text, _digits int) RETURNS bigint LANGUAGE sql I
     SELECT CASE WHEN length(_text) BETWEEN 1 AND _digits AND ltrim(_text, '0123456789') = '' THEN _text::bigint ELSE 0 END
 $$;
 
+-- Every property is stored as text, and the field oms-types lists those that have another type.
+CREATE FUNCTION is_text(_fields jsonb, _property text) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
+    SELECT coalesce(strpos(',' || (_fields->>'oms-types'), ',' || _property || '='), 0) = 0
+$$;
+
 -- Returns no row for a message that is no job. Names are cut to what an index can hold.
 CREATE FUNCTION identify_job(_fields json) RETURNS SETOF job_identity LANGUAGE sql STABLE ROWS 1 AS $$
     SELECT
-        left(coalesce(nullif(parsed->>'task.id', ''), parsed->>'oms-messageId'), 255),
+        CASE WHEN parsed->>'task.id' <> '' AND is_text(parsed, 'task.id') THEN left(parsed->>'task.id', 255)
+            ELSE left(parsed->>'oms-messageId', 255) END,
         left(parsed->>'task.name', 255),
         parsed->>'oms-messageId',
         (number_in(parsed->>'dead-letter.redrives', 9) + number_in(parsed->>'task.requeues', 9))::int,
@@ -156,7 +162,7 @@ CREATE FUNCTION identify_job(_fields json) RETURNS SETOF job_identity LANGUAGE s
         parsed->>'dead-letter.redriven-for',
         number_in(parsed->>'task.requeues', 9) % 2 = 1
     FROM (SELECT parse_json(_fields::text) WHERE strpos(_fields::text, '"task.name"') > 0 OFFSET 0) fields (parsed)
-    WHERE parsed->>'task.name' <> 'oms.join' AND parsed ? 'oms-messageId'
+    WHERE parsed->>'task.name' <> 'oms.join' AND is_text(parsed, 'task.name') AND parsed ? 'oms-messageId'
 $$;
 
 PERFORM configure_entry_points('body_as_json');

@@ -254,13 +254,13 @@ END $$;
 
 -- Notes
 
--- Gives a unique key to a job. Returns null, or else the id of the other job that holds it.
+-- Gives a unique key to a job. Returns null, or else the id of the other job that holds it. Without _id, it only looks.
 CREATE FUNCTION take_key(_queue text, _digest text, _id text, _at bigint) RETURNS text LANGUAGE plpgsql AS $$
 DECLARE
     _lock record;
 BEGIN
     LOOP
-        INSERT INTO job_locks VALUES (_queue, _digest, _id, _at) ON CONFLICT DO NOTHING;
+        INSERT INTO job_locks SELECT _queue, _digest, _id, _at WHERE _id IS NOT NULL ON CONFLICT DO NOTHING;
         IF FOUND THEN
             RETURN NULL;
         END IF;
@@ -272,6 +272,8 @@ BEGIN
         ) AS holds INTO _lock FROM job_locks l WHERE queue = _queue AND digest = _digest;
         IF _lock.holds THEN
             RETURN nullif(_lock.job_id, _id);
+        ELSIF _id IS NULL THEN
+            RETURN NULL;
         END IF;
 
         DELETE FROM job_locks WHERE ctid = _lock.ctid;

@@ -102,7 +102,7 @@ CREATE FUNCTION job_that_needs(_queue text, _fields json) RETURNS TABLE (id text
     WHERE expires_ms IS NULL AND known.state <> 'failed' AND (known.message_id, known.redrives) = (job.message_id, job.redrives)
 $$;
 
--- Forgets the jobs of the messages before an offset, which are deleted or skipped. A running job whose message was
+-- Forgets the jobs of the messages before an offset, which are deleted. A running job whose message was
 -- acknowledged, before _committed, goes on without it.
 CREATE FUNCTION forget_messages(_queue queues, _partition int, _end bigint, _committed bigint) RETURNS void
 LANGUAGE plpgsql AS $$
@@ -154,7 +154,8 @@ DECLARE
     _queue queues = lock_queue(_name);
     _committed bigint;
 BEGIN
-    IF EXISTS (SELECT FROM job_rows WHERE queue = _name AND since_ms >= 0) THEN
+    PERFORM FROM job_rows WHERE queue = _name AND since_ms >= 0 ORDER BY state, since_ms LIMIT 1; -- The order chooses the index.
+    IF FOUND THEN
         SELECT committed_offset INTO _committed FROM job_queues q, groups g JOIN progress ON group_id = g.id
         WHERE q.name = _name AND g.queue = _name AND g.name = q.owner AND partition = _partition;
 
@@ -211,15 +212,31 @@ BEGIN
     RETURN true;
 END $$;
 
+-- A job that its group skips is forgotten, and waits again if the group returns to it. A cancelled one stays so.
 ALTER FUNCTION seek_group RENAME TO seek_cursors;
 CREATE FUNCTION seek_group(_name text, _group_name text, _offsets jsonb, _ms bigint) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    _before jsonb = (
+        SELECT jsonb_object_agg(partition, next_offset) FROM groups g JOIN progress ON group_id = g.id
+        WHERE queue = _name AND name = _group_name
+    );
+    _cursor progress;
 BEGIN
     PERFORM seek_cursors(_name, _group_name, _offsets, _ms);
 
-    IF EXISTS (SELECT FROM job_queues WHERE name = _name AND owner = _group_name) THEN
-        PERFORM forget_messages(lock_queue(_name), partition, committed_offset, NULL)
-        FROM groups g JOIN progress ON group_id = g.id WHERE queue = _name AND name = _group_name;
-    END IF;
+    FOR _cursor IN
+        SELECT p.* FROM job_queues q, groups g JOIN progress p ON group_id = g.id
+        WHERE q.name = _name AND q.owner = _group_name AND g.queue = _name AND g.name = _group_name
+    LOOP
+        PERFORM forget_job(_name, id) FROM messages, job_that_needs(_name, fields) WHERE state <> 'cancelled'
+        AND queue_id = _cursor.queue_id AND partition = _cursor.partition AND message_offset < _cursor.committed_offset;
+
+        INSERT INTO job_rows (queue, id, task, since_ms, enqueued_ms, message_id, redrives, call)
+        SELECT _name, id, task, stored_ms, enqueued_ms, message_id, redrives, body FROM messages, identify_job(fields)
+        WHERE queue_id = _cursor.queue_id AND partition = _cursor.partition
+        AND message_offset BETWEEN _cursor.next_offset AND (_before->>_cursor.partition::text)::bigint - 1
+        ON CONFLICT DO NOTHING;
+    END LOOP;
 END $$;
 
 -- Importing

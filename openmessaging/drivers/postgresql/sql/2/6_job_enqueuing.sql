@@ -192,6 +192,12 @@ BEGIN
     RETURN _conflict;
 END $$;
 
+-- On the driver's own connection, a wait would hold up other calls. So this fails soon, and the client tries again.
+CREATE FUNCTION try_ids_and_key(_request jsonb) RETURNS jsonb LANGUAGE plpgsql SET lock_timeout = 25 AS $$
+BEGIN
+    RETURN take_ids_and_key(_request);
+END $$;
+
 -- Stores a request's writes if its conditions hold, and otherwise returns a Conflict or the reason of a refusal.
 CREATE FUNCTION store_request(_request jsonb, _is_joined boolean) RETURNS jsonb LANGUAGE plpgsql AS $$
 DECLARE
@@ -211,7 +217,7 @@ BEGIN
                 'next_step', 'Start a worker of this release first. If another group runs the queue too, enqueue after the commit'
             );
         END IF;
-        _conflict = take_ids_and_key(_request);
+        _conflict = CASE WHEN _is_joined THEN take_ids_and_key(_request) ELSE try_ids_and_key(_request) END;
     END IF;
 
     IF _conflict IS NULL THEN

@@ -52,6 +52,9 @@ BEGIN
     PERFORM check_argument(jsonb_typeof(args) = 'array', 'args', 'a JSON array, such as jsonb_build_array(NEW.id)');
     PERFORM check_argument(jsonb_typeof(kwargs) = 'object', 'kwargs', 'a JSON object');
     PERFORM check_argument(_queue ~ '^[^:/]+://[^[:cntrl:]/]+$' AND length(queue) <= 255, 'queue', 'the name of a queue');
+    PERFORM check_argument(
+        queue NOT LIKE '%://%' OR split_part(queue, '://', 1) IN (SELECT name FROM namespaces), 'queue', 'in a namespace that exists'
+    );
     PERFORM check_argument(delay IS NULL OR delay <= '100 years', 'delay', 'at most 100 years');
     PERFORM check_argument(priority IS NULL OR priority BETWEEN 1 AND 10, 'priority', 'from 1 to 10');
     PERFORM check_argument(
