@@ -78,7 +78,6 @@ def test_a_run_without_a_test_database(project):
 
 
 def test_pytest_django(project):
-    pytest.importorskip("pytest_django")
     alone = ("-c", os.devnull, "--rootdir=.", "--noconftest", "-p", "no:cacheprovider")
     project.run("pytest", *alone, "checks.py", "marked.py", "-k", "not WithoutDatabase")
     project.assert_tests_left_nothing()
@@ -169,7 +168,6 @@ def test_on_commit_with_a_url_does_not_connect_during_the_transaction(project):
 
 
 def test_djangos_pool(project):
-    pytest.importorskip("psycopg_pool")
     project.database["OPTIONS"] = {"pool": {"min_size": 1, "max_size": 1}}
     project.shell(ROUND_TRIP)
 
