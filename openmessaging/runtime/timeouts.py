@@ -7,8 +7,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
 from collections.abc import Awaitable, Callable, Sequence
-from functools import partial
+from functools import cached_property, partial
 from inspect import iscoroutinefunction
 from typing import Any, cast
 
@@ -149,6 +150,12 @@ class BoundedDriver:
     ) -> Any:
         return await self._limit.call(get, queue, group, job_id, wait, more=max(wait, 0.0))
 
+    @cached_property
+    def job_table(self) -> BoundedJobTable | None:
+        """The driver's job table, if it has one."""
+        table = getattr(self.inner, "job_table", None)
+        return None if table is None else BoundedJobTable(table, self._limit)
+
     def partition_count(self, destination: str) -> int | Awaitable[int]:
         """Number of partitions of a queue."""
         count = self.inner.partition_count(destination)
@@ -212,6 +219,36 @@ class BoundedDriver:
     async def close(self) -> None:
         """Close the driver."""
         await self._limit.end(self.inner.close)
+
+
+class BoundedJobTable:
+    """A `JobTable` proxy that applies the timeout. The calls of a worker's `JobSource` have none."""
+
+    def __init__(self, inner: Any, limit: _TimeLimit) -> None:
+        self._inner = inner
+        self._limit = limit
+
+    def __getattr__(self, name: str) -> Any:
+        found = getattr(self._inner, name)
+        if name == "enqueue_directly":  # It is no method, since only some tables have it.
+            found = partial(self._enqueue_directly, found)
+        elif iscoroutinefunction(found):
+            found = partial(self._limit.call, found)
+        setattr(self, name, found)
+        return found
+
+    def _enqueue_directly(self, enqueue: Callable[..., Any], *arguments: Any) -> Awaitable[Any] | None:
+        began = time.monotonic()
+        rest = enqueue(*arguments)
+        if rest is None:
+            return None
+
+        spent = min(round(time.monotonic() - began), self._limit.timeout / 2)
+        return self._limit.call(_same, rest, more=-spent)
+
+    async def get(self, queue: str, job_id: str, wait: float) -> Any:
+        """Return a job. The timeout begins when the wait for its end is over."""
+        return await self._limit.call(self._inner.get, queue, job_id, wait, more=wait)
 
 
 class BoundedSubscription:

@@ -88,9 +88,9 @@ async def missing_features(
         if call.what != STEPS:
             text = f"{call.place} seems to use {call.what}, which needs {call.capability}"
             found.append(Problem(text, step_for(call.capability), fatal=False))
-    if app.tasks.by_name and (is_asked or any(call.what == STEPS for call in calls)):
-        # A job table uses no emulated transactions.
-        found += _of_steps(access_point, _REPEAT_SAFELY if has_job_table else step_for(Capability.TRANSACTIONS))
+    may_use_steps = is_asked or any(call.what == STEPS for call in calls)
+    if app.tasks.by_name and may_use_steps and not has_job_table:  # A job table stores each step once.
+        found += _of_steps(access_point, step_for(Capability.TRANSACTIONS))
     return found
 
 

@@ -35,7 +35,8 @@ def translate_error(answer: Exception | str, what: str = "") -> OMSRuntimeExcept
     if isinstance(answer, NoPermissionError):
         return error(Code.FORBIDDEN, text, next_step=RIGHTS)
     if isinstance(answer, OutOfMemoryError):
-        return error(Code.STORAGE_SERVICE_BUSY, text, next_step="Raise maxmemory, or let consumers catch up")
+        step = "Raise maxmemory, or let consumers catch up. If results fill it, lower keep_results"
+        return error(Code.STORAGE_SERVICE_BUSY, text.rstrip("."), next_step=step)
     for words, (code, step) in _CODES.items():
         if words in str(answer):
             return error(code, text, next_step=step)

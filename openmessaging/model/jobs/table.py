@@ -234,6 +234,9 @@ class JobTable(Protocol):
     async def delete(self, queue: str, job_id: str) -> None:
         """Forget a failed job and its dead letter. Raises as `retry`."""
 
+    async def forget_older(self, queue: str, age_ms: int) -> bool:
+        """Delete some of the results that are older than this, and return whether there may be more."""
+
 
 class BlockingJobTable(Protocol):
     """What a `JobTable` may offer to threads beside its event loop, which saves them two switches for each job."""

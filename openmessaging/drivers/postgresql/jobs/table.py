@@ -157,3 +157,7 @@ class PostgresJobTable:
     async def delete(self, queue: str, job_id: str) -> None:
         """See `JobTable.delete`."""
         await self._pool.call("delete_job", queue, to_text(job_id))
+
+    async def forget_older(self, queue: str, age_ms: int) -> bool:
+        """See `JobTable.forget_older`."""
+        return bool(await self._pool.value("forget_older_jobs", queue, min(age_ms, END)))

@@ -231,6 +231,10 @@ class RedisJobTable:
         rows = await self._importer.ask(scripts.PAGE, queue, limit=limit, value_bytes=LISTED_PROGRESS_BYTES, **given)
         return [_job(description, value) for description, value in rows]
 
+    async def forget_older(self, queue: str, age_ms: int) -> bool:
+        """See `JobTable.forget_older`."""
+        return bool(await self._importer.ask(scripts.FORGET, queue, age_ms=age_ms))
+
     async def count(self, queue: str) -> list[JobCount]:
         """See `JobTable.count`."""
         await self._importer.catch_up(queue)

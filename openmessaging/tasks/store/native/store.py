@@ -101,8 +101,11 @@ class NativeJobStore:
 
     async def prepare(self, queue: JobQueue, *, update: bool = False) -> None:
         """See `JobStore.prepare`."""
-        if update and queue.has_tasks:
-            await self._ownership.adopt(queue, is_worker=True)
+        if update and queue.has_tasks and await self._ownership.adopt(queue, is_worker=True):
+            # A lower `keep_results` also frees the space of earlier results.
+            while queue.retention and await self._table.forget_older(queue.name, round(queue.retention * 1000)):
+                pass
+
         if not await self._ownership.has_rows(queue):
             await self._emulation.prepare(queue, update=update)
 

@@ -264,7 +264,19 @@ BEGIN
     RETURN cardinality(_expired) = _step_size;
 END $$;
 
+-- See JobTable.forget_older.
+CREATE FUNCTION forget_older_jobs(_queue text, _age_ms bigint) RETURNS boolean LANGUAGE plpgsql AS $$
+DECLARE
+    _before_ms bigint = now_ms() - _age_ms;
+BEGIN
+    DELETE FROM job_rows WHERE ctid = ANY (ARRAY(
+        SELECT ctid FROM job_rows WHERE queue = _queue AND state = 'done' AND since_ms >= 0 AND since_ms < _before_ms
+        ORDER BY since_ms LIMIT 5000 FOR UPDATE SKIP LOCKED
+    ));
+    RETURN FOUND;
+END $$;
+
 PERFORM configure_entry_points(
     'get_job', 'await_job', 'job_ready_in', 'list_jobs', 'count_jobs', 'job_owners', 'completed_group', 'cancel_job',
-    'dead_letter_of', 'retry_job', 'delete_job', 'clean_jobs'
+    'dead_letter_of', 'retry_job', 'delete_job', 'clean_jobs', 'forget_older_jobs'
 );

@@ -71,6 +71,7 @@ local function apply_running(job, report, body, at)
   if not is_open then
     Record.open_attempt(job, report.redrives, report.attempt, report.worker or row.worker or '', at)
   end
+  row.worker = report.worker or row.worker
   row.leased_until = at + report.lasts
 
   if not report.worker then
