@@ -178,6 +178,7 @@ class ForeignSubscription(SubscriptionDefaults):
         self._failure: OMSRuntimeException | None = None
         self._expiry: asyncio.TimerHandle | None = None
         self._closed = False
+        self._is_source_closed = False
         self._probed_at: int | None = self._next_lease
         """`_next_lease` at the last health check, to tell whether messages have come since; None if it failed."""
         if (probe := getattr(source, "probe", None)) is not None:
@@ -220,6 +221,8 @@ class ForeignSubscription(SubscriptionDefaults):
         self._full_pulls = self._full_pulls + 1 if len(pulled) >= max(maximum, _PREFETCH_MIN) else 0
         if self._prefetching or not self._closed:
             self._buffer(pulled)
+        elif not self._is_source_closed:  # `close` is waiting for settlements, and so waits for this one too.
+            self._enqueue(_Action.RELEASE, list(pulled))
 
     def _buffer(self, pulled: Sequence[Received]) -> None:
         """Buffer pulled messages. Dead-letter those that used up their deliveries unsettled, typically by crashing
@@ -535,6 +538,8 @@ class ForeignSubscription(SubscriptionDefaults):
         await self._close_source()
 
     async def _close_source(self) -> None:
+        self._is_source_closed = True
+
         # Gathered first, so that its error counts as seen if closing is cancelled. The system redelivers its result.
         pulled = asyncio.gather(*filter(None, [self._pulling]), return_exceptions=True)
         await self._source.close()
