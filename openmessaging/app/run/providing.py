@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
@@ -24,6 +25,7 @@ from openmessaging.model.spi import Capability
 
 if TYPE_CHECKING:
     from openmessaging.app.declare.declared import Declared
+    from openmessaging.app.run.postponing import PostponedSteps
     from openmessaging.runtime.aio.access_point import AccessPoint
 
 logger = logging.getLogger("openmessaging.app")
@@ -39,10 +41,17 @@ def allow_ordered_runs(app: Declared, access_point: AccessPoint) -> AccessPoint:
     return access_point
 
 
-async def provide(app: Declared, access_point: AccessPoint) -> None:
-    """Create the declared queues, schedules and routes, and publish the queues of the tasks."""
+async def provide(app: Declared, access_point: AccessPoint, postponed: PostponedSteps | None = None) -> None:
+    """Create the declared queues, schedules and routes, and publish the queues of the tasks.
+
+    With `postponed`, the schedules that a full store refuses are created later.
+    """
     await create_queues(app, access_point)
-    await _provide_schedules(app, access_point)
+    if postponed is None:
+        await _provide_schedules(app, access_point)
+    else:
+        await postponed.run("the schedules", partial(_provide_schedules, app, access_point))
+
     if not access_point._is_test_kit:
         from openmessaging.tasks.directory import publish_queues  # Only workers need it.
 

@@ -17,10 +17,12 @@ from openmessaging.app.declare.listener import Listener, job_queue
 from openmessaging.app.declare.selection import Selection
 from openmessaging.app.declare.service import Service
 from openmessaging.app.describe import checking
+from openmessaging.app.run.cron import PREFIX as CRON_PREFIX
 from openmessaging.app.run.cron import Serve, skipping
 from openmessaging.app.run.handler import handler, with_rules
 from openmessaging.app.run.health import Health as Health
 from openmessaging.app.run.limits import OTHER_TASKS, Limits
+from openmessaging.app.run.postponing import PostponedSteps
 from openmessaging.app.run.providing import create_queues, provide
 from openmessaging.app.run.results import replies_of
 from openmessaging.app.run.routes import routing
@@ -78,6 +80,7 @@ class AppResources(Connection):
         self._task_slots: Slots | None = None
         self._schemas: bool | str | Registry = False
         self._stack = AsyncExitStack()
+        self._postponed = PostponedSteps()
         self.chosen = chosen
         """What runs here; None if the app only sends."""
         self.consumers: dict[Listener, PushConsumer | Worker] = {}
@@ -135,7 +138,7 @@ class AppResources(Connection):
 
     async def _provide(self, chosen: Selection) -> None:
         """Create what the app declares, and enter its lifespan."""
-        await provide(self._app, self.access_point)
+        await provide(self._app, self.access_point, self._postponed)
         for listener in chosen.listeners:
             await self._prepare(listener)
         if self._app.lifespan is not None:
@@ -175,6 +178,10 @@ class AppResources(Connection):
             await relay.start()
             self._stack.push_async_callback(relay.stop)
         for listener in chosen.listeners:
+            if self._is_cron(listener):
+                await self._postponed.run(f"the cron function {listener.name}", partial(self._start_cron, listener))
+                continue
+
             consumer = await (self._worker(listener) if listener.has_tasks else self._consumer(listener))
             self.consumers[listener] = consumer
             await consumer.start()
@@ -188,6 +195,20 @@ class AppResources(Connection):
         if Capability.PAUSE in self.access_point.capabilities:
             with suppress(OMSRuntimeException):  # only a hint
                 await self._warn_of_held_groups()
+
+    def _is_cron(self, listener: Listener) -> bool:
+        return any(queue.startswith(CRON_PREFIX) and queue in self._app.schedules for queue in listener.queues)
+
+    async def _start_cron(self, listener: Listener) -> None:
+        """Start a cron function's consumer. A failed attempt leaves nothing behind, so it can be repeated."""
+        consumer = await self._consumer(listener)
+        try:
+            await consumer.start()
+        except BaseException:
+            await consumer.stop()
+            raise
+
+        self.consumers[listener] = consumer
 
     async def _prepare(self, listener: Listener) -> None:
         """Create what a listener needs, before any listener runs."""
@@ -230,6 +251,8 @@ class AppResources(Connection):
     async def rest(self) -> None:
         """Stop listeners, services and windows, all at once."""
         self.ready = False
+        await self._postponed.cancel()
+
         parts = [*self.consumers.values(), *self.endpoints.values(), *([self.router] if self.router else [])]
         jobs, self.windows = self.windows, []
         stops = [each.stop() for each in parts] + [in_thread(each.close, self._app.grace) for each in jobs]

@@ -1,0 +1,57 @@
+"""Postpones the steps of an app's start that a full store refuses, since only its workers can make room."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+
+from openmessaging.model.errors import Code, OMSRuntimeException
+from openmessaging.system.attempts import Attempts
+
+logger = logging.getLogger("openmessaging.app")
+Step = Callable[[], Awaitable[None]]
+
+_NO_ROOM = (Code.STORAGE_SERVICE_BUSY, Code.FLUSH_TO_DISK_TIMED_OUT)
+"""The shared state reports the second code if it wrote several changes together."""
+
+
+class PostponedSteps:
+    """The steps that are tried again in the background while an app runs."""
+
+    def __init__(self) -> None:
+        self._retries: list[asyncio.Task[None]] = []
+
+    async def run(self, what: str, step: Step) -> None:
+        """Run a step now, or as soon as the store has room. Raises any other error of the first attempt."""
+        try:
+            await step()
+        except OMSRuntimeException as failure:
+            if failure.code not in _NO_ROOM:
+                raise
+
+            logger.warning("%s will start when the store has room: %s", what, failure)
+            self._retries.append(asyncio.create_task(_retry(what, step)))
+
+    async def cancel(self) -> None:
+        """Give up the steps that have not succeeded yet."""
+        retries, self._retries = self._retries, []
+        for retry in retries:
+            retry.cancel()
+
+        await asyncio.gather(*retries, return_exceptions=True)
+
+
+async def _retry(what: str, step: Step) -> None:
+    attempts = Attempts(first=1.0, longest=5.0)
+    while await attempts.pause():
+        try:
+            await step()
+        except Exception as failure:
+            if isinstance(failure, OMSRuntimeException) and failure.retryable:
+                continue
+
+            logger.exception("%s cannot start. Correct this error, and restart the app", what)
+        else:
+            logger.info("%s started, now that the store has room", what)
+        return
