@@ -12,6 +12,7 @@ import redis
 import openmessaging as oms
 from openmessaging.drivers.emulation.commits import CLAIM_MS
 from openmessaging.drivers.emulation.occurrences import OccurrenceSender
+from openmessaging.model.spi import GroupConfig, SubscriptionSpec
 from openmessaging.server.standalone import dashboard
 from openmessaging.testing.servers.plugin import serve
 from tests import released
@@ -229,6 +230,91 @@ def test_cron_goes_on_after_redis_has_lost_its_data(server, tmp_path):
 
         server.restart()
         fleet.wait_for_ticks(6)
+
+
+@on("redis")
+@pytest.mark.parametrize("every", [0.5, ENDLESS])
+def test_workers_restore_the_schedules_that_redis_has_lost(server, tmp_path, every):
+    def schedule(*arguments):
+        return released.oms(released.ROOT, "schedule", *arguments, "--url", server.url)
+
+    with closing(Fleet(tmp_path, every)) as fleet, redis.Redis(port=server.port) as client:
+        for name in ("resting", "unwanted"):
+            schedule("create", name, "beats", "--every", "1h")
+        schedule("pause", "resting")
+        fleet.start(server.url)
+        schedule("delete", "unwanted", "--yes")
+        fleet.start(server.url)
+
+        client.flushall()
+        until(lambda: client.exists("oms-state"))
+        listed = until(lambda: schedule("list"), lambda text: "cron.tick" in text and "resting" in text)
+        assert "unwanted" not in listed
+        assert "paused" in schedule("show", "resting")
+        if every != ENDLESS:
+            fleet.wait_for_ticks(4)
+            due_times = [due_ms for due_ms, _ in fleet.noted("ticks")]
+            assert len(due_times) == len(set(due_times))
+
+
+@on("redis")
+@pytest.mark.parametrize(("has_run", "only"), [(False, None), (True, None), (False, "tasks")])
+async def test_a_worker_drains_a_full_redis_and_its_schedules_wait_for_room(server, has_run, only):
+    app = oms.App(server.url)
+    runs = []
+
+    @app.task
+    async def task(name):
+        runs.append(name)
+
+    @app.cron(every=0.3, skip_if_running=True)
+    async def tick():
+        runs.append("tick")
+
+    app.schedule("often", task.step("scheduled"), every=0.3)
+    if has_run:
+        await app.start()
+        await app.stop()
+    async with app.sending():
+        await asyncio.to_thread(task.enqueue, "backlog")
+
+    with redis.Redis(port=server.port) as client:
+        client.config_set("maxmemory", 1)
+        await app.start(only=only)
+        async with app:
+            await until_async(lambda: "backlog" in runs)
+            assert app.health().ready
+
+            runs.clear()
+            client.config_set("maxmemory", 0)
+            expected = ["scheduled"] if only else ["scheduled", "tick"]
+            await until_async(lambda: all(runs.count(name) >= 3 for name in expected))
+
+
+@on("redis", "postgresql")
+async def test_a_tick_that_arrives_while_its_consumer_closes_goes_to_the_next_one(server, monkeypatch):
+    async with oms.connect(server.url) as mq:
+        driver = await mq.get_driver()
+        spec = SubscriptionSpec("default://ticks", "clock", GroupConfig(invisible_time=10 * PATIENCE))
+        leaving = await driver.subscribe(spec)
+        await mq.send("ticks", b"first")
+        (first,) = await leaving.fetch(1, 1 << 20, PATIENCE)
+        fetching = asyncio.create_task(leaving.fetch(1, 1 << 20, PATIENCE))
+        acknowledge = leaving._source.acknowledge
+
+        async def acknowledge_after_the_next_tick(messages):
+            await mq.send("ticks", b"second")
+            await fetching
+            await acknowledge(messages)
+
+        monkeypatch.setattr(leaving._source, "acknowledge", acknowledge_after_the_next_tick)
+        leaving.ack(first.lease_id, None)
+        await leaving.close()
+
+        staying = await driver.subscribe(spec)
+        deliveries = await staying.fetch(1, 1 << 20, PATIENCE)
+        await staying.close()
+        assert [each.attempt for each in deliveries] == [1]
 
 
 def rate_of(count):

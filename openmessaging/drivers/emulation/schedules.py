@@ -17,6 +17,7 @@ import msgspec
 from openmessaging.broker.draft import Limits
 from openmessaging.broker.timers import schedules as rules
 from openmessaging.broker.timers.timetable import Schedule
+from openmessaging.drivers.emulation.backup import Backup
 from openmessaging.drivers.emulation.commits import Commits
 from openmessaging.drivers.emulation.layer import Layer, native_of
 from openmessaging.drivers.emulation.lookup import partitions_of
@@ -76,6 +77,7 @@ class ScheduleLayer(Layer):
             sender = OccurrenceSender(inner, frozenset()).as_driver()
 
         self._state = shared_state(self.native)
+        self._backup = Backup(self._state, _PREFIX)
         self._commits = Commits(self._state, "occurrence", sender)
         self._timer: asyncio.Task[None] | None = None
         self._follower: asyncio.Task[None] | None = None
@@ -106,6 +108,9 @@ class ScheduleLayer(Layer):
         drawn = random.SystemRandom().random()  # It identifies the messages, so a seed must not repeat it.
 
         def decide(view: View) -> Kept:
+            if self._is_built_in:
+                self._backup.mark(view)
+
             found = self._find(view, spec.name)
             count = 0 if found else len(view.scan(_PREFIX))
             if not rules.is_new(spec, found.schedule if found else None, replace, count, Limits().max_schedules):
@@ -203,7 +208,7 @@ class ScheduleLayer(Layer):
         while True:
             self._wake.clear()
             try:
-                found = (await self._state.scan(_PREFIX)).values()
+                found = (await self._backup.scan()).values()
             except OMSRuntimeException as failure:
                 logger.debug("the schedules cannot be read now: %s", failure)
             else:

@@ -9,6 +9,7 @@ A driver takes part if it has BROWSE and ADMIN. These members of a driver are op
 - `logs`: the object that has `Logs`' methods, if that is not the driver itself.
 - `trim_before(queue, offset)`: deletes older messages. Without it, the queue gets `retention_bytes`.
 - `tail(queue, offset, max_messages, wait)`: reads, and waits cheaply at the end. Without it, the log is polled.
+  It raises 1404 if the queue that it read before is lost, even if there is a new one.
 """
 
 from __future__ import annotations
@@ -194,8 +195,13 @@ class SharedState:
                             await self._load()
             except Exception as failure:  # Readers ask the system again, and report it.
                 logger.debug("%s cannot be followed now: %s", self.queue, failure)
-                if isinstance(failure, OMSRuntimeException) and failure.code == Code.FORBIDDEN:
+                code = failure.code if isinstance(failure, OMSRuntimeException) else None
+                if code == Code.FORBIDDEN:
                     return
+
+                if code == Code.DESTINATION_NOT_FOUND:
+                    async with self._lock:
+                        self._replica, self._read_at = None, -MAX_AGE
             finally:
                 self._followed = None
 

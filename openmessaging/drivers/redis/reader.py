@@ -11,6 +11,7 @@ from typing import Any
 
 from openmessaging.drivers.mapping import consecutive, packed
 from openmessaging.drivers.partial import check_partition
+from openmessaging.drivers.queues import no_queue
 from openmessaging.drivers.redis import names, scripts
 from openmessaging.drivers.redis.catalog import MAX_AGE, Catalog, Queue
 from openmessaging.drivers.redis.codec import from_entry
@@ -39,6 +40,7 @@ class Reader(SchedulingDriver):
         """Is opened by the first call of `tail`."""
         self._trim_timers: dict[str, asyncio.TimerHandle] = {}
         self._tasks: set[asyncio.Task[None]] = set()
+        self._tail_epochs: dict[str, bytes | None] = {}
         self._grown: dict[str, asyncio.Event] = {}
         """Per stream, an event that wakes waiting readers when this client writes to it."""
         self._watchers: dict[str, IdleWatcher] = defaultdict(
@@ -109,8 +111,19 @@ class Reader(SchedulingDriver):
                     await grown.wait()
 
     async def tail(self, queue: str, offset: int, max_messages: int, wait: float) -> list[Delivery]:
-        """Read a queue's first partition with one blocking command, for one caller at a time. Raises 1403, 1503."""
+        """Read a queue's first partition with one blocking command, for one caller at a time.
+
+        Raises 1403, 1503, and 1404 once after the server has lost its data.
+        """
         found = await self._catalog.get(queue, math.inf)
+
+        # XREAD waits on a missing stream, and the ids of a new one follow those of the lost one.
+        epoch = self._tail_epochs.get(queue) or found.epoch
+        self._tail_epochs[queue] = epoch
+        if epoch is not None and epoch != await self._catalog.epoch(found.keys):
+            del self._tail_epochs[queue]
+            raise no_queue(queue)
+
         after = names.entry_before(offset)
         command = ("XREAD", "COUNT", max_messages, "BLOCK", math.ceil(wait * 1000), "STREAMS", found.streams[0], after)
         try:
