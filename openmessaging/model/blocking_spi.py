@@ -56,6 +56,7 @@ class BlockingSubscriptionDefaults(Protocol):
     reported: Callable[[], Any] | None = None
     probe: Callable[[], Any] | None = None
     ready_since: float = 0.0
+    is_adapter: bool = False
 
     def on_revoke(self, callback: Callable[[frozenset[int]], None]) -> None: ...
     def on_lost(self, callback: Callable[[frozenset[int]], None]) -> None: ...

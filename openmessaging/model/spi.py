@@ -311,6 +311,8 @@ class SubscriptionDefaults(Protocol):
     ready_since: float = 0.0
     """The `time.monotonic()` from which timeouts of receives count: when it had joined its group, the present until
     then. The driver bounds how long that takes."""
+    is_adapter: bool = False
+    """Whether it belongs to an emulation above the driver, whose `commit` does not know it. Drivers leave it False."""
 
     def on_revoke(self, callback: Callable[[frozenset[int]], None]) -> None:  # noqa: ARG002 - the default never calls
         """Have `callback` called with partitions that go to another consumer; it releases their waiting messages."""

@@ -10,6 +10,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, cast
 
 from openmessaging.drivers.postgresql.exchange import Exchange, InBackground, Locate, Statement
+from openmessaging.drivers.postgresql.factory import PostgresFactory
 from openmessaging.model.access_point import AccessPoint
 from openmessaging.model.message import Message
 from openmessaging.runtime.drivers import find_factory
@@ -35,8 +36,9 @@ class ProducerCall(NamedTuple):
 def joined_database(access_point: AccessPoint, attributes: Mapping[str, Any]) -> JoinedDatabase | None:
     """Return the queues of a URL as applications' connections reach them, or None if that takes an open driver."""
     factory = find_factory(access_point.driver, str(attributes.get("DRIVER_IMPL", "")), access_point.url)
-    join = getattr(factory, "join", None)
-    return None if join is None else cast("JoinedDatabase", join(access_point, attributes))
+    if not isinstance(factory, PostgresFactory):
+        return None
+    return factory.join(access_point, attributes)
 
 
 def intercepted(

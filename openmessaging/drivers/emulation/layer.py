@@ -151,11 +151,7 @@ class LayerSubscription(SubscriptionDefaults):
         self.layer = layer
         self.inner = inner
         self.probe = inner.probe
-
-    @property
-    def is_adapter(self) -> bool:
-        """See `Layer.is_adapter`."""
-        return self.layer.is_adapter
+        self.is_adapter = layer.is_adapter
 
     @contextmanager
     def committing(self, asked: Settlement) -> Iterator[list[Settlement]]:

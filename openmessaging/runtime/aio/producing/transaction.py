@@ -309,7 +309,7 @@ def _below_adapters(settlements: Sequence[Settlement], stack: ExitStack) -> list
     found = []
     for settlement in settlements:
         subscription: Any = settlement.subscription
-        if getattr(subscription, "is_adapter", False):
+        if subscription.is_adapter:
             found += _below_adapters(stack.enter_context(subscription.committing(settlement)), stack)
         else:
             found.append(settlement)
