@@ -17,7 +17,7 @@ from openmessaging.app.declare.callee import Middleware, Rule, Rules, Watch, unw
 from openmessaging.app.declare.declared import Declared, Lifespan, StartedInChild
 from openmessaging.app.declare.decorators import Declarations
 from openmessaging.app.declare.selection import Names, Selection, select
-from openmessaging.app.django_alias import is_under_test
+from openmessaging.app.django_alias import is_under_test, set_up_with_migrations
 from openmessaging.app.module import Module
 from openmessaging.app.run.health import Health
 from openmessaging.app.run.limits import Limits
@@ -150,6 +150,7 @@ class App(Declared, Declarations):
         self._running: AppResources | None = None
         self._child: Connection | None = None
         """The connection, in a worker's child process."""
+        set_up_with_migrations(self)
 
     def include(self, *modules: Module) -> None:
         """Add what modules declare, now and later. Raises as their decorators would on the app."""

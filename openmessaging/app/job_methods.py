@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, TypeVar, overload
 
-from openmessaging.app import joined
 from openmessaging.app.declare.listener import job_queue, task_queues
 from openmessaging.app.sender import Sender
 from openmessaging.model.errors import bad_argument
@@ -174,9 +173,13 @@ class JobMethods(Sender):
         return self._connection().await_job(find, wait)
 
     async def _enqueue_joined(self, connection: object, request: EnqueueRequest) -> str | None:
+        from openmessaging.app import joined
+
         return await joined.run(self, connection, joined.enqueuing(self, request))
 
     def _enqueue_joined_sync(self, connection: object, request: EnqueueRequest) -> str | None:
+        from openmessaging.app import joined
+
         return joined.run_sync(self, connection, joined.enqueuing(self, request))
 
 

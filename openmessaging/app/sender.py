@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Gener
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar, Unpack, overload
 
-from openmessaging.app import django_alias, joined
+from openmessaging.app import django_alias
 from openmessaging.app.compat.call_site import (
     in_place_of,
     is_discarded,
@@ -18,13 +18,11 @@ from openmessaging.app.compat.call_site import (
     warn_of_sync_call,
 )
 from openmessaging.app.mistakes import check_message, refuse_function
-from openmessaging.drivers.django.url import alias_of
 from openmessaging.model.arguments.keywords import MessageFields, Properties, SendHeaders
 from openmessaging.model.errors import bad_argument
 from openmessaging.model.formats.codec import Codec, decoder, encode
 from openmessaging.model.message import Message
 from openmessaging.runtime.arguments import NO_BODY, messages_of
-from openmessaging.runtime.executors import executor_of
 from openmessaging.runtime.result import SendResult
 from openmessaging.runtime.state import ServiceState, not_started
 from openmessaging.system.greenlets import is_patched
@@ -51,6 +49,8 @@ def await_optional(method: F) -> F:
         sender = self._app if isinstance(self, Publisher) else self
         name, caller = method.__name__, sys._getframe(1)
         if named and name == "send" and named.get("connection") is not None:  # it must stay in the caller's thread
+            from openmessaging.runtime.executors import executor_of
+
             if is_discarded(caller):
                 step = "Await it, or call send_sync()"
                 raise bad_argument("send() with connection= is not awaited", next_step=step, field="connection")
@@ -231,6 +231,8 @@ class Sender:
         """
         queue = self._outgoing(queue, value, key, properties, codec, headers)
         if connection is not None:
+            from openmessaging.app import joined
+
             results = await joined.run(self, connection, joined.sending(self, messages_of(queue)))
             return results[0] if isinstance(queue, Message) else results
         if self._joins_django():
@@ -273,6 +275,8 @@ class Sender:
         if connection is None:
             connection = self._django_connection()
         if connection is not None:
+            from openmessaging.app import joined
+
             queue = self._outgoing(queue, value, key, properties, codec, headers)
             results = joined.run_sync(self, connection, joined.sending(self, messages_of(queue)))
             return results[0] if isinstance(queue, Message) else results
@@ -507,7 +511,7 @@ class Sender:
 
     def _joins_django(self) -> bool:
         """Whether a send from here uses Django's connection. Code in the app's event loop has no transaction."""
-        if alias_of(self._connection().access_point._parsed) is None:
+        if django_alias.alias_of(self._connection().access_point) is None:
             return False
 
         loop = self._own_loop()
@@ -520,7 +524,7 @@ class Sender:
 
         from openmessaging.drivers.django.settings import connection_of
 
-        return connection_of(str(alias_of(self._connection().access_point._parsed)))
+        return connection_of(str(django_alias.alias_of(self._connection().access_point)))
 
     def _is_paused(self) -> bool:
         """Whether the app's event loop is not running, as between two calls of `run_until_complete`."""

@@ -6,8 +6,10 @@ from typing import Any
 
 from django.apps import AppConfig
 from django.core import checks
+from django.db.models.signals import pre_migrate
 from django.tasks import task_backends
 
+from openmessaging.app.django_alias import set_up_schemas
 from openmessaging.django.backend import app_of, is_ours
 from openmessaging.model.errors import OMSRuntimeException
 
@@ -22,6 +24,12 @@ class TasksConfig(AppConfig):
     def ready(self) -> None:
         """Register the check. It connects, so it is not among those that every command runs."""
         checks.register(check_systems, "openmessaging", deploy=True)
+        pre_migrate.connect(_set_up_backends)
+
+
+def _set_up_backends(**arguments: Any) -> None:
+    task_backends.all()  # Django creates a backend, and so its app, only on first use.
+    set_up_schemas(**arguments)
 
 
 def check_systems(**_: Any) -> Iterator[checks.CheckMessage]:

@@ -18,14 +18,12 @@ from openmessaging.model.jobs.types import ENDED, JobRecord, JobState
 from openmessaging.model.message import Message
 from openmessaging.model.spi import Capability
 from openmessaging.runtime.clock import now_ms
-from openmessaging.runtime.joined import intercepted
 from openmessaging.runtime.requirements import require
 from openmessaging.tasks.definition import TaskRegistry
 from openmessaging.tasks.request import EnqueueRequest
 from openmessaging.tasks.store.broker import open_store
 from openmessaging.tasks.store.changes import Changes, GroupEntry, StepOutcome
 from openmessaging.tasks.store.interface import JobQueue, JobStore
-from openmessaging.tasks.store.native.writes import holder_of, refusal_for, writes_of
 from openmessaging.tasks.store.queues import task_capabilities
 from openmessaging.tasks.workflow import Workflow, jobs_in
 
@@ -95,6 +93,9 @@ class JobClient:
 
         `declared` has the app's queues, by their full names.
         """
+        from openmessaging.runtime.joined import intercepted
+        from openmessaging.tasks.store.native.writes import holder_of, refusal_for, writes_of
+
         queue, changes = self._changes_of(tasks, request)
         conditions = self._conditions(tasks, request)
         draft = writes_of(queue, changes, conditions)
@@ -115,6 +116,8 @@ class JobClient:
         database = self.access_point._joined_database
         if database is None or request.chosen_ids:
             return False
+
+        from openmessaging.tasks.store.native.writes import writes_of
 
         queue, changes = self._changes_of(tasks, request)
         writes_of(queue, changes, JobConditions()).finish(database.max_body_bytes)

@@ -37,6 +37,8 @@ class JobHandle(Generic[R_co]):
     """The ids and queues of the steps before it."""
     _owns: Callable[[Job[Any]], bool] | None = None
     """Tells whether a job belongs to its task, if the id came from the user."""
+    _is_uncommitted: Callable[[], bool] | None = None
+    """Tells whether the transaction of Django that has stored the job is still open."""
     _awaits_commit = False
     _is_withdrawn = False
 
@@ -60,6 +62,8 @@ class JobHandle(Generic[R_co]):
         self._kept()
         find = partial(self._app.job, self.id, queue=self._queue)
         timeout = seconds(wait, "wait")
+        if self._is_uncommitted and self._is_uncommitted():  # A lookup could wait for that transaction's connection.
+            return Job(self.id, JobState.UNKNOWN)
         if timeout and await self._is_of_another_task():
             return Job(self.id, JobState.UNKNOWN)
 
@@ -68,7 +72,7 @@ class JobHandle(Generic[R_co]):
     def _find_directly(self, wait: float) -> Job[R_co] | None:
         """Look the job up on this thread. Returns None if that takes the event loop."""
         self._kept()
-        if self._queue is None:
+        if self._queue is None or (self._is_uncommitted and self._is_uncommitted()):
             return None
 
         client = self._app._job_client()
@@ -100,7 +104,10 @@ class JobHandle(Generic[R_co]):
         return cast(R_co, result_of(await self.ajob(length), length))
 
     def cancel(self) -> bool:
-        """Cancel the job as `App.cancel_job` does, and the steps that were enqueued with it."""
+        """Cancel the job as `App.cancel_job` does, and the steps that were enqueued with it.
+
+        With a `django://` URL, it raises OMSRuntimeException 1418 until the job's `atomic` block has ended.
+        """
         return self._app._block(self.acancel)
 
     async def acancel(self) -> bool:
@@ -108,6 +115,11 @@ class JobHandle(Generic[R_co]):
         if self._awaits_commit or self._is_withdrawn:
             self._is_withdrawn = True
             return True
+
+        if self._is_uncommitted and self._is_uncommitted():
+            step = "Roll back the `atomic` block that has enqueued it, or cancel it after the commit"
+            raise bad_argument(f"the job {self.id} cannot be cancelled before its commit", next_step=step)
+
         self._kept()
         if await self._is_of_another_task():
             return False

@@ -60,7 +60,13 @@ class Submission(Generic[R_co]):
             self._owner._block(self._store)
 
     def _store_joined(self, connection: object) -> None:
-        self._note_holder(self._owner._enqueue_joined_sync(connection, self.request))
+        holder = self._owner._enqueue_joined_sync(connection, self.request)
+        self._note_holder(holder)
+
+        if holder is None and self._owner._joins_django() and hasattr(connection, "in_atomic_block"):
+            from openmessaging.drivers.django.isolation import watch_transaction
+
+            self.handle._is_uncommitted = watch_transaction(connection)
 
     async def _store(self) -> None:
         tasks = self._owner._task_registry()

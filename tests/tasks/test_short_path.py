@@ -46,4 +46,5 @@ def test_it_sends_and_waits_on_its_own_thread_and_imports_no_worker(tmp_path):
             worker.terminate()
 
     unwanted = ("tasks.worker", "tasks.store.emulated", "app.run.runner", "broker.engine", "runtime.threads")
+    unwanted += ("tasks.store.native", "runtime.joined", "drivers.postgresql", "drivers.django")
     assert [name for name in unwanted if f"openmessaging.{name}" in modules] == []

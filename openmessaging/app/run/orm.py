@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 import sys
+import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any, TypeVar
@@ -17,6 +18,10 @@ from openmessaging.system.user_threads import OneThread, stand_in
 logger = logging.getLogger("openmessaging.app")
 T = TypeVar("T")
 
+_POOL_CHECK_INTERVAL = 1.0
+_pool_checks: dict[str, tuple[float, int]] = {}
+"""When each alias's pool was last checked, and how many broken connections it had got back by then."""
+
 
 def is_in_use() -> bool:
     """Whether this process has imported Django's ORM."""
@@ -25,6 +30,7 @@ def is_in_use() -> bool:
 
 def with_fresh_connections(function: Callable[[], T]) -> T:
     """Call a function between two renewals: the same as `fresh_connections`, but faster."""
+    _check_pools()
     _renew()
     try:
         return function()
@@ -35,6 +41,7 @@ def with_fresh_connections(function: Callable[[], T]) -> T:
 @contextmanager
 def fresh_connections() -> Iterator[None]:
     """Renew this thread's connections before and after a block."""
+    _check_pools()
     _renew()
     try:
         yield
@@ -62,11 +69,10 @@ def leave_connections() -> list[object]:
         left.append(connection)
         if not (connection.vendor == "sqlite" and connection.is_in_memory_db()):
             del sys.modules["django.db"].connections[connection.alias]
-    for name in ("postgresql", "oracle"):
-        with suppress(KeyError, AttributeError):  # not in use, or too old for pools
-            pools = sys.modules[f"django.db.backends.{name}.base"].DatabaseWrapper._connection_pools
-            left.append(dict(pools))
-            pools.clear()
+    for engine in ("postgresql", "oracle"):
+        pools = _pools_of(engine)
+        left.append(dict(pools))
+        pools.clear()
     return left
 
 
@@ -82,6 +88,26 @@ def _connections() -> Any:
     if connections is None or stand_in.get() is not None or not sys.modules["django.conf"].settings.configured:
         return ()
     return connections.all(initialized_only=True)
+
+
+def _pools_of(engine: str) -> Any:
+    try:
+        return sys.modules[f"django.db.backends.{engine}.base"].DatabaseWrapper._connection_pools
+    except (KeyError, AttributeError):  # It is not in use, or too old for pools.
+        return {}
+
+
+def _check_pools() -> None:
+    """Replace the dead connections in psycopg's pools. After a restart, each of them would cost a job an attempt."""
+    for alias, pool in list(_pools_of("postgresql").items()):
+        now = time.monotonic()
+        broken = pool.get_stats().get("returns_bad", 0)
+        checked_at, broken_before = _pool_checks.get(alias, (0.0, 0))
+
+        is_due = broken != broken_before or now - checked_at >= _POOL_CHECK_INTERVAL
+        if is_due and not pool.closed:
+            _pool_checks[alias] = now, broken
+            pool.check()
 
 
 def _renew() -> None:

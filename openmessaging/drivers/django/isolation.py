@@ -1,6 +1,7 @@
 """Keeps the jobs of Django's tests away from the real database, and from other tests.
 
-Django has no public way to tell that tests run, or that one has ended. Its internals are used in this file only.
+Django has no public way to tell that tests run, or that a test or a transaction has ended. Its internals are used in
+this file only.
 """
 
 from __future__ import annotations
@@ -52,9 +53,24 @@ def flush_with_tests(alias: str, schema: str) -> None:
 def connection_of_test_case(alias: str) -> Any:
     """Return the connection whose transaction a running `TestCase` will roll back, or None."""
     for connection in list(_watched):
-        if connection.alias == alias and any(block._from_testcase for block in connection.atomic_blocks):
+        if connection.alias == alias and _is_in_test_case(connection):
             return connection
     return None
+
+
+def watch_transaction(connection: Any) -> Callable[[], bool] | None:
+    """Return a function that tells whether the writes so far still await the commit of an `atomic` block.
+
+    Returns None if the driver can see them already: outside such a block, and in a `TestCase`.
+    """
+    if not connection.in_atomic_block or _is_in_test_case(connection):
+        return None
+
+    def marker() -> None:
+        """Do nothing. Django keeps a callback exactly until the commit, or the rollback of its block."""
+
+    connection.on_commit(marker)
+    return lambda: any(callback is marker for _, callback, _ in connection.run_on_commit)
 
 
 def refuse_real_database(alias: str) -> None:
@@ -68,6 +84,10 @@ def refuse_real_database(alias: str) -> None:
         reason = f"django://{alias}: a test would reach {settings['NAME']}, which is no test database"
         step = "Use a TestCase with this alias in its `databases`, the mark django_db, or SyncTestApp"
         raise error(Code.CANNOT_BUILD_AN_ACCESS_POINT, reason, next_step=step)
+
+
+def _is_in_test_case(connection: Any) -> bool:
+    return any(block._from_testcase for block in connection.atomic_blocks)
 
 
 def _watch(connection: Any, **_: Any) -> None:

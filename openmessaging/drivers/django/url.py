@@ -24,8 +24,3 @@ def parse_url(url: str) -> AccessPoint:
         raise error(Code.ACCESS_POINT_URL_ILLEGAL, "the URL has an option of Django's connection", next_step=step)
 
     return AccessPoint(url, "django", region=alias, query=query)
-
-
-def alias_of(access_point: AccessPoint) -> str | None:
-    """Return the key of DATABASES that a URL names, or None for a URL of another driver."""
-    return access_point.region if access_point.driver == "django" else None

@@ -107,6 +107,26 @@ def test_the_backend_and_its_command(project):
     assert project.query("SELECT state FROM of_backend.jobs") == "done"
 
 
+def test_a_migration_can_enqueue_in_sql(project):
+    project.environment["WITH_SEEDS"] = "1"
+    project.run("django", "test", "seeds.checks")
+    project.assert_tests_left_nothing()
+
+    project.run("django", "migrate", "--skip-checks")
+    assert project.query("SELECT task FROM openmessaging.jobs") == "shop.create"
+
+
+def test_migrate_creates_the_schema_of_an_unused_backend(project):
+    pytest.importorskip("django.tasks")
+    project.run("django", "migrate", "--skip-checks")
+    assert project.query("SELECT count(*) FROM of_backend.jobs") == "0"
+
+
+def test_migrate_goes_on_without_the_right_to_create_the_schema(project):
+    project.query(f"REVOKE CREATE ON DATABASE {project.name} FROM {project.name}")
+    assert "are not set up" in project.run("django", "migrate")
+
+
 def test_a_service_a_role_and_djangos_own_options(project, tmp_path):
     services = tmp_path / "services"
     services.write_text(f"[shop]\nhost=127.0.0.1\nport={project.server.port}\nuser=postgres\ndbname={project.name}\n")
@@ -170,6 +190,51 @@ def test_on_commit_with_a_url_does_not_connect_during_the_transaction(project):
 def test_djangos_pool(project):
     project.database["OPTIONS"] = {"pool": {"min_size": 1, "max_size": 1}}
     project.shell(ROUND_TRIP)
+
+
+DEAD_POOL = """
+import asyncio
+import openmessaging as oms
+import psycopg
+from django.db import connection, transaction
+
+app = oms.App("django://default", concurrency=1)
+
+@app.task(name="query", run_in="thread", retry=oms.Backoff(0.001, max_delivery=2))
+def query():
+    with transaction.atomic():
+        connection.cursor().execute("SELECT 1")
+
+@app.task(name="disconnect", run_in="thread")
+def disconnect():
+    with psycopg.connect(**connection.get_connection_params()) as other:
+        other.execute("SELECT pg_terminate_backend(pid, 60000) FROM unnest(%s::int[]) pid", [pids])
+
+handle = query.enqueue() if {is_idle} else disconnect.step().then(query.step()).enqueue()
+connection.close()
+pooled = [connection.pool.getconn() for _ in range(4)]
+pids = [each.info.backend_pid for each in pooled]
+for each in pooled:
+    connection.pool.putconn(each)
+if {is_idle}:
+    disconnect()
+
+async def work():
+    async with app:
+        await handle.aresult()
+
+asyncio.run(work())
+"""
+
+
+@pytest.mark.parametrize(("is_idle", "most_attempts"), [(True, 1), (False, 2)])
+def test_dead_connections_in_djangos_pool_do_not_use_up_attempts(project, is_idle, most_attempts):
+    project.database["OPTIONS"] = {"pool": True}
+    project.shell(DEAD_POOL.format(is_idle=is_idle))
+    assert (
+        project.query(f"SELECT state FROM openmessaging.jobs WHERE task = 'query' AND attempt <= {most_attempts}")
+        == "done"
+    )
 
 
 def test_a_worker_obeys_sslmode(project):

@@ -1,6 +1,7 @@
 """The tests of a Django project. Each expects to find no job of another."""
 
 from unittest import skipIf
+from unittest.mock import patch
 
 import django
 from django.contrib.auth.models import User
@@ -97,6 +98,22 @@ class Flushed(Jobs, TransactionTestCase):
         handle = welcome.enqueue("ann")
         app.run_sync(once=True)
         assert handle.result() == "Welcome, ann"
+
+    def test_a_job_is_cancelled_only_after_the_commit(self):
+        with transaction.atomic():
+            handle = welcome.using(on_commit=True).enqueue("ann")
+            with patch.object(app, "_run_connected", side_effect=AssertionError("a pooler may be full")):
+                assert handle.job().state == "unknown"
+                with self.assertRaisesMessage(oms.OMSRuntimeException, "before its commit"):
+                    handle.cancel()
+
+            with transaction.atomic():
+                dropped = welcome.enqueue("bob")
+                transaction.set_rollback(True)
+            assert not dropped.cancel()
+
+        with transaction.atomic():
+            assert handle.cancel()
 
     def test_on_commit_of_another_database(self):
         with transaction.atomic("lite"):

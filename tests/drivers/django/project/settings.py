@@ -23,3 +23,5 @@ TASKS = {
 
 if django.VERSION >= (6,):
     INSTALLED_APPS += ["openmessaging.django"]
+if os.environ.get("WITH_SEEDS"):
+    INSTALLED_APPS += ["seeds"]

@@ -1,0 +1,8 @@
+from django.apps import AppConfig
+
+
+class SeedsConfig(AppConfig):
+    name = "seeds"
+
+    def ready(self):
+        import shop  # noqa: F401
