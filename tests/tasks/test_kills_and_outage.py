@@ -20,8 +20,6 @@ from tests.waiting import PATIENCE, until
 
 KILLS = 20
 OUTAGE = 60.0
-CLAIM_TO_START = 0.25
-"""Seconds before a kill in which a job may have been claimed without starting. No store can tell that from a start."""
 
 JOBS = """
 import os, time
@@ -151,8 +149,12 @@ async def test_no_job_is_lost_doubled_or_charged_for_nothing(server, fleet, tmp_
         assert [each.number for each in job.attempts] == list(range(1, job.attempt + 1))
         never_started += [each.started_at.timestamp() for each in job.attempts if each.number not in started]
 
+    # A worker may be killed while the answer to its claim is on its way. No store can tell that from a kill just after
+    # the start. The time for that depends on the disk, so it is taken from the jobs that have started.
+    claim_to_start = max(runs[job.result][-1].started - job.attempts[-1].started_at.timestamp() for job in jobs)
     for claimed in never_started:
-        assert min(abs(killed - claimed) for killed in fleet.killed_at.values()) < CLAIM_TO_START
+        assert min(abs(killed - claimed) for killed in fleet.killed_at.values()) < 2 * claim_to_start
+    assert len(never_started) <= KILLS // 4
 
     repeated = sum(len(each) > 1 for each in runs.values())
     print(f"{len(jobs)} jobs, {repeated} repeated after a kill, {len(never_started)} killed between claim and start")
