@@ -19,12 +19,14 @@ HUEY = Contender("huey", "SQLite", "thread")
 CONTENDERS = (
     Contender("openmessaging", "a directory", "process"),
     Contender("openmessaging", "`oms serve`", "process"),
+    Contender("openmessaging", "Redis", "process"),
+    Contender("openmessaging", "Redis", "thread"),
     HUEY,
     Contender("huey", "Redis", "thread"),
     Contender("dramatiq", "Redis", "thread"),
     Contender("celery", "Redis", "process"),
 )
-VARIANTS = (Contender("openmessaging", "a directory", "thread"), Contender("openmessaging", "Redis", "process"))
+VARIANTS = (Contender("openmessaging", "a directory", "thread"),)
 """These are only measured back to back."""
 
 ROUNDS = 9
