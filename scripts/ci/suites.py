@@ -28,6 +28,7 @@ _KIT_IN_CI = (
     "conformance/test_cases.py::test_ours_passes_everything_and_declares_everything[oms]",
     "conformance/test_cases.py::test_others_pass_what_they_declare[redis]",
     "conformance/test_cases.py::test_others_pass_what_they_declare[postgresql]",
+    "tasks/test_job_table.py",
 )
 
 # These test code that has no bar for coverage, or that runs in other processes.
@@ -109,7 +110,7 @@ CI = (
     ),
     Suite(
         "kit",
-        "the conformance kit on oms serve, Redis and PostgreSQL",
+        "the conformance kit on oms serve, Redis and PostgreSQL, and their job tables",
         tests=[_tests(*_KIT_IN_CI, on=[NO_SYSTEM, "redis", "postgresql"])],
         workers=0,
     ),

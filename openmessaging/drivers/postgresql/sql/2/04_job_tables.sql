@@ -142,7 +142,8 @@ END $$;
 
 -- Returns the number in a field that any sender may have written, or 0 unless it has 1 to _digits digits.
 CREATE FUNCTION number_in(_text text, _digits int) RETURNS bigint LANGUAGE sql IMMUTABLE AS $$
-    SELECT CASE WHEN length(_text) BETWEEN 1 AND _digits AND ltrim(_text, '0123456789') = '' THEN _text::bigint ELSE 0 END
+    SELECT CASE WHEN length(_text) BETWEEN 1 AND _digits
+    AND ltrim(_text, '0123456789') = '' THEN _text::bigint ELSE 0 END
 $$;
 
 -- Every property is stored as text, and the field oms-types lists those that have another type.

@@ -47,7 +47,8 @@ BEGIN
     END IF;
 
     -- A snapshot that is older than the schema sees no namespace at all.
-    IF _wanted.partitions IS NULL OR NOT (SELECT bool_or(name = split_part(_wanted.name, '://', 1)) FROM namespaces) THEN
+    IF _wanted.partitions IS NULL
+        OR NOT (SELECT bool_or(name = split_part(_wanted.name, '://', 1)) FROM namespaces) THEN
         RETURN NULL;
     END IF;
 

@@ -1,4 +1,4 @@
--- Keeps the rows of jobs in step with what any client does to queues, and imports what was stored before.
+-- Keeps the rows of jobs in step with what any client does to queues.
 
 -- Applies a message of one of the three queues in which clients of 0.4.0 keep the state of jobs.
 CREATE FUNCTION apply_side_message(_queue text, _source text, _message messages) RETURNS void LANGUAGE plpgsql AS $$
@@ -31,7 +31,8 @@ BEGIN
         RETURN;
     END;
 
-    IF (is_live(_report.state) OR _report.state IN ('done', 'failed', 'cancelled')) AND _report.lasts BETWEEN 0 AND 1e12 THEN
+    IF (is_live(_report.state) OR _report.state IN ('done', 'failed', 'cancelled'))
+        AND _report.lasts BETWEEN 0 AND 1e12 THEN
         PERFORM apply_record(_queue, _key, _report, _message.body, _message.stored_ms);
     END IF;
 END $$;
@@ -69,7 +70,8 @@ BEGIN
     END IF;
 
     INSERT INTO job_rows (queue, id, task, since_ms, enqueued_ms, due_ms, message_id, redrives, call)
-    SELECT _name, job.id, task, _now, enqueued_ms, CASE WHEN due_ms > _now THEN due_ms END, job.message_id, redrives, body
+    SELECT _name, job.id, task, _now, enqueued_ms, CASE WHEN due_ms > _now THEN due_ms END, job.message_id, redrives,
+        body
     FROM unnest(_rows), identify_job(fields) job WHERE only_for IS NULL ON CONFLICT DO NOTHING;
     GET DIAGNOSTICS _new_jobs = ROW_COUNT;
 
@@ -99,7 +101,8 @@ CREATE FUNCTION job_that_needs(_queue text, _fields json) RETURNS TABLE (id text
     SELECT job.id, known.state FROM identify_job(_fields) job, LATERAL (
         SELECT state, message_id, redrives, expires_ms FROM job_rows WHERE queue = _queue AND id = job.id LIMIT 1
     ) known
-    WHERE expires_ms IS NULL AND known.state <> 'failed' AND (known.message_id, known.redrives) = (job.message_id, job.redrives)
+    WHERE expires_ms IS NULL AND known.state <> 'failed'
+    AND (known.message_id, known.redrives) = (job.message_id, job.redrives)
 $$;
 
 -- Forgets the jobs of the messages before an offset, which are deleted. A running job whose message was
@@ -154,7 +157,8 @@ DECLARE
     _queue queues = lock_queue(_name);
     _committed bigint;
 BEGIN
-    PERFORM FROM job_rows WHERE queue = _name AND since_ms >= 0 ORDER BY state, since_ms LIMIT 1; -- The order chooses the index.
+    -- The order makes the planner use an index that begins with the queue.
+    PERFORM FROM job_rows WHERE queue = _name AND since_ms >= 0 ORDER BY state, since_ms LIMIT 1;
     IF FOUND THEN
         SELECT committed_offset INTO _committed FROM job_queues q, groups g JOIN progress ON group_id = g.id
         WHERE q.name = _name AND g.queue = _name AND g.name = q.owner AND partition = _partition;
@@ -183,7 +187,8 @@ BEGIN
         DELETE FROM pending WHERE queue = _name RETURNING id
     ), purged_jobs AS (
         DELETE FROM job_rows
-        WHERE queue = _name AND state IN ('waiting', 'cancelled') AND since_ms >= 0 AND attempt = 0 AND expires_ms IS NULL
+        WHERE queue = _name AND state IN ('waiting', 'cancelled') AND since_ms >= 0 AND attempt = 0
+        AND expires_ms IS NULL
     ), purged_locks AS (
         DELETE FROM job_locks WHERE queue = _name
     ), purged_groups AS (
@@ -239,118 +244,4 @@ BEGIN
     END LOOP;
 END $$;
 
--- Importing
-
--- Imports some pending calls. Returns the position after them, or null at the end.
-CREATE FUNCTION import_pending(_import job_imports, _limit int) RETURNS jsonb LANGUAGE plpgsql AS $$
-DECLARE
-    _after_ms bigint = coalesce((_import.position->'due_ms')::bigint, -1::bigint << 62);
-    _after_id bigint = coalesce((_import.position->'id')::bigint, -1::bigint << 62);
-    _message pending;
-    _position jsonb;
-BEGIN
-    FOR _message IN
-        SELECT * FROM pending WHERE queue = _import.queue AND (due_ms, id) > (_after_ms, _after_id)
-        ORDER BY due_ms, id LIMIT _limit
-    LOOP
-        PERFORM index_calls(_import.queue, ARRAY[_message]);
-        _position = jsonb_build_object('due_ms', _message.due_ms, 'id', _message.id);
-        _limit = _limit - 1;
-    END LOOP;
-    RETURN CASE WHEN _limit = 0 THEN _position END;
-END $$;
-
--- Imports some messages of a queue, without those that a group has settled. Returns as import_pending.
-CREATE FUNCTION import_messages(_import job_imports, _source queues, _group_name text, _limit int) RETURNS jsonb
-LANGUAGE plpgsql AS $$
-DECLARE
-    _group_id bigint = (SELECT id FROM groups WHERE queue = _source.name AND name = _group_name);
-    _position jsonb = _import.position;
-    _partition int;
-    _from bigint;
-    _message messages;
-BEGIN
-    FOR _partition IN SELECT partition FROM partitions WHERE queue_id = _source.id LOOP
-        _from = coalesce((_position->>_partition::text)::bigint, 0);
-        FOR _message IN
-            SELECT * FROM messages WHERE queue_id = _source.id AND partition = _partition AND message_offset >= _from
-            ORDER BY message_offset LIMIT _limit
-        LOOP
-            IF _group_id IS NULL OR NOT is_settled(_group_id, _partition, _message.message_offset) THEN
-                PERFORM apply_message(_import.queue, _source.name, _message);
-            END IF;
-            _from = _message.message_offset + 1;
-            _limit = _limit - 1;
-        END LOOP;
-        _position = _position || jsonb_build_object(_partition, _from);
-    END LOOP;
-    RETURN CASE WHEN _limit = 0 THEN _position END;
-END $$;
-
--- Takes the next step of an import, and returns false if there is none. A step locks one queue for a moment.
-CREATE FUNCTION import_jobs(_queue text, _owner text) RETURNS boolean LANGUAGE plpgsql AS $$
-DECLARE
-    _step_size CONSTANT int = 1000;
-    _import job_imports;
-    _source queues;
-    _position jsonb;
-BEGIN
-    SELECT * INTO _import FROM job_imports WHERE queue = _queue ORDER BY step LIMIT 1;
-    IF NOT FOUND THEN
-        RETURN false;
-    END IF;
-
-    SELECT * INTO _source FROM queues WHERE name = coalesce(_import.source, _queue) FOR NO KEY UPDATE;
-    IF _import.source IS NULL THEN
-        _position = import_pending(_import, _step_size);
-    ELSE
-        PERFORM admit(_import.source);
-        _position = import_messages(
-            _import, _source, CASE _import.source WHEN _queue THEN _owner ELSE 'redrive' END, _step_size
-        );
-    END IF;
-
-    IF _position IS NULL THEN
-        DELETE FROM job_imports WHERE queue = _queue AND step = _import.step;
-    ELSE
-        UPDATE job_imports SET position = _position WHERE queue = _queue AND step = _import.step;
-    END IF;
-    RETURN true;
-END $$;
-
--- See JobTable.adopt.
-CREATE FUNCTION adopt_jobs(_queue text, _group text, _is_worker boolean) RETURNS text LANGUAGE plpgsql AS $$
-DECLARE
-    _stem text = _queue || '.' || _group;
-BEGIN
-    IF EXISTS (SELECT FROM job_queues WHERE name = _queue AND owner = _group AND is_imported) THEN
-        RETURN 'done';
-    END IF;
-
-    -- This locks the row in any case, so several clients take turns with the steps of an import.
-    INSERT INTO job_queues AS q VALUES (_queue, _group) ON CONFLICT (name) DO UPDATE SET owner = _group, is_imported = false
-    WHERE q.owner <> _group AND _is_worker AND NOT EXISTS (SELECT FROM groups g WHERE g.queue = _queue AND g.name = q.owner);
-    IF FOUND THEN
-        DELETE FROM job_imports WHERE queue = _queue;
-        INSERT INTO job_imports SELECT _queue, step, source FROM unnest(ARRAY[
-            NULL, _queue, _stem || '.dead-letter', _stem || '.job-notes', _stem || '.job-states', _stem || '.job-cancellations'
-        ]) WITH ORDINALITY AS sources (source, step);
-        RETURN 'importing';
-    END IF;
-
-    IF NOT EXISTS (SELECT FROM job_queues WHERE name = _queue AND owner = _group) THEN
-        RETURN 'refused';
-    ELSIF import_jobs(_queue, _group) THEN
-        RETURN 'importing';
-    END IF;
-
-    -- These jobs have records, but their messages were purged.
-    PERFORM forget_job(_queue, id) FROM job_rows
-    WHERE queue = _queue AND is_live(state) AND since_ms >= 0
-    AND message_id IS NULL AND attempt > 0 AND coalesce(leased_until_ms, 0) < now_ms();
-
-    UPDATE job_queues SET is_imported = true WHERE name = _queue;
-    RETURN 'done';
-END $$;
-
-PERFORM configure_entry_points('trim_before', 'purge_queue', 'reschedule', 'seek_group', 'adopt_jobs');
+PERFORM configure_entry_points('trim_before', 'purge_queue', 'reschedule', 'seek_group');

@@ -1,4 +1,4 @@
--- A worker's calls: claiming jobs, and storing heartbeats and outcomes.
+-- Claiming jobs: leasing their messages, and opening their attempts.
 
 -- Returns whether a lease whose first part is over may be ended. If not, its last part begins now.
 CREATE FUNCTION is_past_grace(_delivery deliveries, _grace_ms bigint) RETURNS boolean LANGUAGE plpgsql AS $$
@@ -14,7 +14,8 @@ BEGIN
     INSERT INTO job_graces VALUES (_delivery.group_id, _delivery.partition, _delivery.message_offset, _visible_ms)
     ON CONFLICT DO NOTHING;
     UPDATE deliveries SET visible_ms = _visible_ms
-    WHERE group_id = _delivery.group_id AND partition = _delivery.partition AND message_offset = _delivery.message_offset;
+    WHERE group_id = _delivery.group_id AND partition = _delivery.partition
+    AND message_offset = _delivery.message_offset;
     RETURN false;
 END $$;
 
@@ -32,14 +33,16 @@ BEGIN
 
     FOR _delivery IN
         SELECT * FROM deliveries WHERE group_id = _cursor.group_id AND partition = _cursor.partition
-        AND visible_ms BETWEEN _cursor.due_ms AND _now ORDER BY visible_ms, message_offset LIMIT _limit FOR UPDATE SKIP LOCKED
+        AND visible_ms BETWEEN _cursor.due_ms AND _now
+        ORDER BY visible_ms, message_offset LIMIT _limit FOR UPDATE SKIP LOCKED
     LOOP
         IF _delivery.token IS NOT NULL THEN
             CONTINUE WHEN NOT is_past_grace(_delivery, _grace_ms);
         END IF;
 
         UPDATE deliveries SET visible_ms = _visible_ms, token = _token, attempt = attempt + 1
-        WHERE group_id = _cursor.group_id AND partition = _cursor.partition AND message_offset = _delivery.message_offset
+        WHERE group_id = _cursor.group_id AND partition = _cursor.partition
+        AND message_offset = _delivery.message_offset
         RETURNING * INTO _delivery;
         _leased = _leased || _delivery;
     END LOOP;
@@ -78,8 +81,9 @@ END $$;
 
 -- Leases the messages of a locked group within its rate limit. _number counts a worker's claims: retries go first in
 -- every other one, and in one of 21 the partition that has waited longest does, so that no priority starves.
-CREATE FUNCTION lease_jobs(_group groups, _limit int, _token bigint, _visible_ms bigint, _grace_ms bigint, _number bigint)
-RETURNS deliveries[] LANGUAGE plpgsql AS $$
+CREATE FUNCTION lease_jobs(
+    _group groups, _limit int, _token bigint, _visible_ms bigint, _grace_ms bigint, _number bigint
+) RETURNS deliveries[] LANGUAGE plpgsql AS $$
 DECLARE
     _now bigint = now_ms();
     _interval float8 = 1000 / _group.rate_limit;
@@ -114,7 +118,8 @@ BEGIN
     RETURN _leased;
 END $$;
 
-CREATE FUNCTION message_of(_queue_id bigint, _partition int, _offset bigint) RETURNS SETOF messages LANGUAGE sql STABLE AS $$
+CREATE FUNCTION message_of(_queue_id bigint, _partition int, _offset bigint) RETURNS SETOF messages
+LANGUAGE sql STABLE AS $$
     SELECT * FROM messages WHERE queue_id = _queue_id AND partition = _partition AND message_offset = _offset LIMIT 1
 $$;
 
@@ -136,7 +141,8 @@ BEGIN
     ) SELECT DISTINCT ON (job.id COLLATE "C")
         _group.queue, job.id, task, enqueued_ms, message_id, redrives, body,
         'running', _now, _now + _lease_ms, attempt, with_attempt('[]', attempt, _worker, _now), true
-    FROM unnest(_leased) d, message_of(_group.queue_id, d.partition, d.message_offset), job_to_start(fields, _group.name) job
+    FROM unnest(_leased) d, message_of(_group.queue_id, d.partition, d.message_offset),
+        job_to_start(fields, _group.name) job
     ON CONFLICT (queue, id) DO UPDATE SET
         state = 'running', since_ms = _now, leased_until_ms = excluded.leased_until_ms, expires_ms = NULL,
         redrives = excluded.redrives, attempt = excluded.attempt, message_id = excluded.message_id,
@@ -168,14 +174,16 @@ BEGIN
             'attempt', attempt, 'partition', d.partition, 'offset', d.message_offset
         ))::text
     ), _group.name, _route, false)
-    FROM unnest(_deliveries) d, message_of(_group.queue_id, d.partition, d.message_offset), job_to_start(fields, _group.name) job
+    FROM unnest(_deliveries) d, message_of(_group.queue_id, d.partition, d.message_offset),
+        job_to_start(fields, _group.name) job
     WHERE NOT is_job_cancelled(_group.queue, fields);
 END $$;
 
 -- See JobSource.claim. After fewer than _limit jobs, a last row has only wait_ms, as `ready_in` returns it.
 -- Beyond 64 kB the messages are left to `read_leased`: a client that is slow to take them would keep the group locked.
 CREATE FUNCTION claim_jobs(
-    _name text, _group_name text, _limit int, _token bigint, _lease_ms bigint, _grace_ms bigint, _number bigint, _worker text
+    _name text, _group_name text, _limit int, _token bigint, _lease_ms bigint, _grace_ms bigint, _number bigint,
+    _worker text
 ) RETURNS TABLE (
     message_offset bigint, stored_ms bigint, key bytea, fields json, body bytea, partition int, attempt int,
     is_cancelled boolean, wait_ms bigint
@@ -224,129 +232,4 @@ BEGIN
     );
 END $$;
 
-CREATE TYPE job_update AS (
-    number int, id text, action text, attempts int, delay_ms bigint, writes jsonb,
-    partition int, message_offset bigint, token bigint
-);
-
--- Renews, postpones or deletes the delivery of an update. Returns false if its lease has ended.
-CREATE FUNCTION update_delivery(_group groups, _update job_update, _renewed_ms bigint) RETURNS boolean
-LANGUAGE plpgsql AS $$
-DECLARE
-    _visible_ms bigint;
-BEGIN
-    IF _update.action = 'acknowledge' THEN
-        DELETE FROM deliveries WHERE group_id = _group.id AND partition = _update.partition
-        AND message_offset = _update.message_offset AND token = _update.token;
-        RETURN FOUND;
-    END IF;
-
-    _visible_ms = CASE
-        WHEN _update.action = 'renew' THEN _renewed_ms
-        WHEN _update.delay_ms > 0 THEN now_ms() + _update.delay_ms
-        ELSE 0
-    END;
-    UPDATE deliveries SET attempt = _update.attempts, token = CASE _update.action WHEN 'renew' THEN token END,
-        visible_ms = CASE _update.action WHEN 'renew' THEN greatest(visible_ms, _visible_ms) ELSE _visible_ms END
-    WHERE group_id = _group.id AND partition = _update.partition
-    AND message_offset = _update.message_offset AND token = _update.token;
-    IF NOT FOUND THEN
-        RETURN false;
-    END IF;
-
-    IF _update.action = 'redeliver' THEN
-        PERFORM announce(_group, _update.partition, _visible_ms);
-    END IF;
-    RETURN true;
-END $$;
-
--- Ends the jobs that are done and have only a result to store. It has the effect of update_delivery and apply_attempt,
--- but with one statement for all. Returns the updates that it has left out, because their deliveries have changed.
-CREATE FUNCTION complete_jobs(_group groups, _successes jsonb) RETURNS SETOF job_update LANGUAGE plpgsql AS $$
-DECLARE
-    _now bigint = now_ms();
-    _ending jsonb = jsonb_build_object('ended_ms', _now);
-BEGIN
-    RETURN QUERY WITH successes AS (
-        SELECT * FROM jsonb_populate_recordset(NULL::job_update, _successes)
-    ), acknowledged AS (
-        DELETE FROM deliveries d USING successes s, LATERAL (
-            SELECT ctid FROM deliveries WHERE group_id = _group.id AND partition = s.partition
-            AND message_offset = s.message_offset AND token = s.token LIMIT 1
-        ) held WHERE d.ctid = held.ctid AND d.token = s.token
-        RETURNING number, id, attempts,
-            parse_json(writes#>>'{records,0,report}') AS report, decode(writes#>>'{records,0,body}', 'base64') AS result
-    ), completed AS (
-        INSERT INTO job_rows AS known (queue, id, task, state, since_ms, expires_ms, attempt, encoding, value, secrets)
-        SELECT _group.queue, id, report->>'task', 'done', _now, _now + (report->'lasts')::float8 * 1000, attempts,
-            report->>'body', result, report->'secrets'
-        FROM acknowledged
-        ON CONFLICT (queue, id) DO UPDATE SET
-            state = 'done', since_ms = _now, expires_ms = excluded.expires_ms, attempt = excluded.attempt,
-            encoding = excluded.encoding, value = excluded.value, secrets = excluded.secrets,
-            has_open_attempt = false, letter_queue_id = NULL, attempts = CASE
-                WHEN known.has_open_attempt THEN with_ending(known.attempts, _ending) ELSE known.attempts
-            END
-        RETURNING CASE WHEN is_awaited THEN wake_waiters(queue, id)::text END
-    )
-    SELECT * FROM successes WHERE number NOT IN (SELECT number FROM acknowledged);
-END $$;
-
--- Stores one update, and returns the status of its claim.
-CREATE FUNCTION update_job(_group groups, _route job_route, _update job_update, _lease_ms bigint, _grace_ms bigint)
-RETURNS text LANGUAGE plpgsql AS $$
-DECLARE
-    _is_cancelled boolean;
-BEGIN
-    IF _update.token IS NOT NULL AND NOT update_delivery(_group, _update, now_ms() + _lease_ms - _grace_ms) THEN
-        RETURN 'lost';
-    END IF;
-
-    PERFORM store_writes(_update.writes, _group.name, false, _group.queue, _route);
-
-    IF _update.action = 'renew' THEN
-        UPDATE job_rows SET leased_until_ms = now_ms() + _lease_ms WHERE queue = _group.queue AND id = _update.id
-        RETURNING is_cancelled INTO _is_cancelled;
-    END IF;
-    RETURN CASE WHEN _is_cancelled THEN 'cancelled' ELSE 'held' END;
-END $$;
-
--- See JobSource.update. Returns the statuses by the numbers of the updates. One that is left out is `held`.
-CREATE FUNCTION update_jobs(
-    _name text, _group_name text, _updates jsonb, _successes jsonb, _locked_queues jsonb, _lease_ms bigint, _grace_ms bigint
-) RETURNS TABLE (number int, status text) LANGUAGE plpgsql AS $$
-DECLARE
-    _route job_route = route_of(_name, _group_name);
-    _group groups;
-BEGIN
-    IF _locked_queues <> '[]' THEN
-        PERFORM lock_queues(_locked_queues);
-    END IF;
-
-    -- Members of the same groups of steps end in any order, so their workers take turns.
-    IF _updates @? '$[*].writes.notes[*].key ? (@ starts with "group:")' THEN
-        PERFORM pg_advisory_xact_lock(hashtext('openmessaging groups'), hashtext(current_schema));
-    END IF;
-
-    IF _updates @> '[{"action": "redeliver"}]' THEN
-        SELECT * INTO _group FROM groups WHERE queue = _name AND name = _group_name FOR NO KEY UPDATE;
-    ELSE
-        SELECT * INTO _group FROM groups WHERE queue = _name AND name = _group_name;
-    END IF;
-
-    IF _route.to_side_queues THEN
-        _updates = _updates || _successes;
-        _successes = '[]';
-    END IF;
-
-    IF _updates <> '[]' THEN
-        RETURN QUERY SELECT u.number, update_job(_group, _route, u, _lease_ms, _grace_ms)
-        FROM jsonb_populate_recordset(NULL::job_update, _updates) u;
-    END IF;
-    IF _successes <> '[]' THEN
-        RETURN QUERY SELECT u.number, update_job(_group, _route, u, _lease_ms, _grace_ms)
-        FROM complete_jobs(_group, _successes) u;
-    END IF;
-END $$;
-
-PERFORM configure_entry_points('claim_jobs', 'release_claim', 'update_jobs');
+PERFORM configure_entry_points('claim_jobs', 'release_claim');

@@ -303,7 +303,8 @@ BEGIN
     -- The lock on the plan puts the members in one order.
     PERFORM FROM job_group_entries WHERE queue = _queue AND subject = _subject AND member = -1 FOR NO KEY UPDATE;
     IF NOT EXISTS (SELECT FROM job_group_entries WHERE queue = _queue AND subject = _subject AND member = _member) THEN
-        UPDATE job_group_entries SET members_left = members_left - 1, completed_by = CASE members_left WHEN 1 THEN _key END
+        UPDATE job_group_entries SET members_left = members_left - 1,
+            completed_by = CASE members_left WHEN 1 THEN _key END
         WHERE queue = _queue AND subject = _subject AND member = -1 AND members_left > 0;
     END IF;
 

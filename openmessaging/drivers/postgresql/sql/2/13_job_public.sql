@@ -41,24 +41,30 @@ DECLARE
     _message_id text = lpad(to_hex(_now), 12, '0') || left(encode(sha256(uuid_send(gen_random_uuid())), 'hex'), 20);
     _id text = coalesce(job_id, _message_id);
     _delay_ms bigint = nullif(greatest(round(date_part('epoch', delay) * 1000), 0), 0);
-    _digest text = left(encode(sha256(convert_to('[' || to_json(task) || ',' || to_json(unique_key) || ']', 'UTF8')), 'hex'), 32);
+    _task_and_key text = '[' || to_json(task) || ',' || to_json(unique_key) || ']';
+    _digest text = left(encode(sha256(convert_to(_task_and_key, 'UTF8')), 'hex'), 32);
     _lock text = 'unique:' || _digest || '/' || _id;
     _call bytea;
     _fields jsonb;
+    _message jsonb;
     _batch jsonb;
     _conflict jsonb;
 BEGIN
     PERFORM check_argument(length(task) BETWEEN 1 AND 255 AND task NOT LIKE 'oms.%', 'task', 'the name of a task');
     PERFORM check_argument(jsonb_typeof(args) = 'array', 'args', 'a JSON array, such as jsonb_build_array(NEW.id)');
     PERFORM check_argument(jsonb_typeof(kwargs) = 'object', 'kwargs', 'a JSON object');
-    PERFORM check_argument(_queue ~ '^[^:/]+://[^[:cntrl:]/]+$' AND length(queue) <= 255, 'queue', 'the name of a queue');
     PERFORM check_argument(
-        queue NOT LIKE '%://%' OR split_part(queue, '://', 1) IN (SELECT name FROM namespaces), 'queue', 'in a namespace that exists'
+        _queue ~ '^[^:/]+://[^[:cntrl:]/]+$' AND length(queue) <= 255, 'queue', 'the name of a queue'
+    );
+    PERFORM check_argument(
+        queue NOT LIKE '%://%'
+        OR split_part(queue, '://', 1) IN (SELECT name FROM namespaces), 'queue', 'in a namespace that exists'
     );
     PERFORM check_argument(delay IS NULL OR delay <= '100 years', 'delay', 'at most 100 years');
     PERFORM check_argument(priority IS NULL OR priority BETWEEN 1 AND 10, 'priority', 'from 1 to 10');
     PERFORM check_argument(
-        _id ~ '^[A-Za-z0-9_][A-Za-z0-9_.:@=+-]*$' AND length(_id) <= 128, 'job_id', 'up to 128 letters, digits and _.:@=+-'
+        _id ~ '^[A-Za-z0-9_][A-Za-z0-9_.:@=+-]*$'
+        AND length(_id) <= 128, 'job_id', 'up to 128 letters, digits and _.:@=+-'
     );
 
     _call = convert_to((jsonb_build_object('args', args, 'kwargs', kwargs) || jsonb_strip_nulls(jsonb_build_object(
@@ -70,11 +76,12 @@ BEGIN
         'task.name', task, 'task.id', job_id, 'oms-messageId', _message_id, 'oms-bornTimestamp', _now::text,
         'oms-priority', priority::text, 'oms-delayTime', _delay_ms::text
     ));
-    _batch = jsonb_build_object('queue', _queue, 'create', 1, 'priority', coalesce(priority, 5), 'messages', jsonb_build_array(
-        jsonb_build_array(
-            NULL, _fields::text, encode(_call, 'base64'), _now + _delay_ms, CASE WHEN _delay_ms > 0 THEN _message_id END
-        )
-    ));
+    _message = jsonb_build_array(
+        NULL, _fields::text, encode(_call, 'base64'), _now + _delay_ms, CASE WHEN _delay_ms > 0 THEN _message_id END
+    );
+    _batch = jsonb_build_object(
+        'queue', _queue, 'create', 1, 'priority', coalesce(priority, 5), 'messages', ARRAY[_message]
+    );
 
     _conflict = store_request(jsonb_strip_nulls(jsonb_build_object(
         'queue', _queue,

@@ -43,8 +43,9 @@ BEGIN
 END $$;
 
 -- Sends a record, a note or a cancellation to a side queue, for the clients that emulate the job store.
-CREATE FUNCTION send_to_side_queue(_name text, _key text, _fields jsonb, _body bytea, _route job_route, _is_joined boolean)
-RETURNS void LANGUAGE plpgsql AS $$
+CREATE FUNCTION send_to_side_queue(
+    _name text, _key text, _fields jsonb, _body bytea, _route job_route, _is_joined boolean
+) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     _message jsonb;
 BEGIN
@@ -80,7 +81,8 @@ BEGIN
     END IF;
 
     PERFORM send_to_side_queue(
-        _queue || '.' || _group || '.job-states', _id, jsonb_build_object('job', _record->'report'), _body, _route, _is_joined
+        _queue || '.' || _group || '.job-states', _id, jsonb_build_object('job', _record->'report'), _body, _route,
+        _is_joined
     );
     IF _report.state = 'cancelled' THEN
         PERFORM send_to_side_queue(_queue || '.' || _group || '.job-cancellations', _id, '{}', '', _route, _is_joined);
@@ -105,8 +107,9 @@ BEGIN
 END $$;
 
 -- _route is that of _queue, which a worker looks up once for all its outcomes. Both may be null.
-CREATE FUNCTION store_writes(_writes jsonb, _group text, _is_joined boolean, _queue text = NULL, _route job_route = NULL)
-RETURNS void LANGUAGE plpgsql AS $$
+CREATE FUNCTION store_writes(
+    _writes jsonb, _group text, _is_joined boolean, _queue text = NULL, _route job_route = NULL
+) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     _record jsonb;
 BEGIN
@@ -120,7 +123,8 @@ BEGIN
     FOR _index IN 0 .. coalesce(jsonb_array_length(_writes->'records'), 0) - 1 LOOP
         _record = _writes->'records'->_index;
         PERFORM store_record(
-            _record, _group, CASE _record->>'queue' WHEN _queue THEN _route ELSE route_of(_record->>'queue', _group) END,
+            _record, _group,
+            CASE _record->>'queue' WHEN _queue THEN _route ELSE route_of(_record->>'queue', _group) END,
             _is_joined
         );
     END LOOP;
@@ -173,7 +177,8 @@ BEGIN
         EXIT WHEN _conflict IS NOT NULL;
 
         DELETE FROM job_rows WHERE queue = _queue AND id = _id AND (NOT is_kept(expires_ms, _now) OR state = 'unknown');
-        INSERT INTO job_rows (queue, id, since_ms) VALUES (_queue, _id, _now) ON CONFLICT DO NOTHING RETURNING ctid INTO _row;
+        INSERT INTO job_rows (queue, id, since_ms) VALUES (_queue, _id, _now)
+        ON CONFLICT DO NOTHING RETURNING ctid INTO _row;
         IF FOUND THEN
             _taken = _taken || _row;
         ELSE
@@ -214,7 +219,8 @@ BEGIN
                     'unique keys and chosen ids need the jobs of %s to be indexed for the group %s',
                     _request->>'queue', _request->>'group'
                 ),
-                'next_step', 'Start a worker of this release first. If another group runs the queue too, enqueue after the commit'
+                'next_step', 'Start a worker of this release first. '
+                    'If another group runs the queue too, enqueue after the commit'
             );
         END IF;
         _conflict = CASE WHEN _is_joined THEN take_ids_and_key(_request) ELSE try_ids_and_key(_request) END;
@@ -233,7 +239,8 @@ DECLARE
 BEGIN
     -- This also waits for the first attempt, which may still be running.
     INSERT INTO senders AS s VALUES (_sender, _number, now_ms(), 'null')
-    ON CONFLICT (id) DO UPDATE SET number = _number, sent_ms = excluded.sent_ms, result = 'null' WHERE s.number < _number;
+    ON CONFLICT (id) DO UPDATE SET number = _number, sent_ms = excluded.sent_ms, result = 'null'
+    WHERE s.number < _number;
     IF NOT FOUND THEN
         RETURN (SELECT result FROM senders WHERE id = _sender);
     END IF;
@@ -245,7 +252,7 @@ BEGIN
     RETURN _conflict;
 END $$;
 
--- Does what enqueue_jobs does for one new job without a delay, notes or conditions, at half the cost. That is the call
+-- Does what enqueue_jobs does for one new job without a delay, notes or conditions, at less cost. That is the call
 -- for which a web request waits. Returns false, having done nothing, for a new sender, a repeat or a missing queue.
 CREATE FUNCTION enqueue_plain_job(
     _sender bigint, _number bigint, _queue text, _id text, _task text, _message_id text, _enqueued_ms bigint,
@@ -260,7 +267,8 @@ BEGIN
         RETURN false;
     END IF;
 
-    INSERT INTO pending (due_ms, partition, priority, queue, fields, body) VALUES (0, _now % 256, 5, _queue, _fields, _call);
+    INSERT INTO pending (due_ms, partition, priority, queue, fields, body)
+    VALUES (0, _now % 256, 5, _queue, _fields, _call);
     INSERT INTO job_rows (queue, id, task, since_ms, enqueued_ms, message_id, call)
     VALUES (_queue, _id, _task, _now, _enqueued_ms, _message_id, _call) ON CONFLICT DO NOTHING;
 
