@@ -40,7 +40,7 @@ BUILT_IN = {
     "django": "openmessaging.drivers.django.factory:driver",
 }
 """This package's own entry points, repeated here because scanning the installed ones takes 20 ms."""
-_STANDARD = frozenset((*DEFAULT_PORTS, "embedded", "file", "memory", "http"))
+_STANDARD = frozenset((*DEFAULT_PORTS, "embedded", "file", "memory", "http")) - {"redis"}
 """The schemes that follow the standard's rules. Their drivers are not imported just to parse a URL."""
 
 

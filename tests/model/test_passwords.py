@@ -9,6 +9,7 @@ import pytest
 
 import openmessaging as oms
 from openmessaging import blocking
+from openmessaging.runtime.drivers import resolve
 from tests.endpoint.security.helpers import add_user
 from tests.servers import memory, serving
 
@@ -50,6 +51,16 @@ def test_a_refused_url(url):
 @pytest.mark.parametrize("attributes", [PASSWORD, {"ACCOUNT_KEY", PASSWORD}, SimpleNamespace(key=PASSWORD)])
 def test_refused_attributes(attributes):
     assert PASSWORD not in error_of("memory://", attributes)
+
+
+@pytest.mark.parametrize("account", ["shop", ""])
+def test_the_password_of_a_redis_url_becomes_its_key(account):
+    access_point = oms.connect(f"redis://{account}:{PASSWORD}%2F@127.0.0.1:1/3?partitions=2")
+    point = resolve(f"redis://{account}:{PASSWORD}%2F@127.0.0.1:1/3?partitions=2")
+
+    assert (point.account_id or "", point.account_key) == (account, f"{PASSWORD}/")
+    assert point.options == {"database": 3, "partitions": 2}
+    assert PASSWORD not in f"{point!r} {access_point!r} {access_point.url}"
 
 
 def test_a_wrapped_key_signs_in(tmp_path):
