@@ -55,7 +55,8 @@ async def check_a_long_history(url):
         for scan in (100, 450):
             assert (await listed(JobState.WAITING, scan))[0] == waiting[::-1]
             assert (await listed(JobState.FAILED, scan))[0] == [dead.id]
-        assert await listed(JobState.RETRYING, 5) == ([], True)
+        has_index = driver.job_table is not None
+        assert await listed(JobState.RETRYING, 5) == (([retrying.id], False) if has_index else ([], True))
         assert await listed(JobState.RETRYING, 5000) == ([retrying.id], False)
         assert len((await listed(JobState.DONE, 5000))[0]) == 401
         assert await listed(None, 5000, 1) == (waiting[1:], True)

@@ -36,6 +36,11 @@ async def test_on_redis(redis_server):  # noqa: F811
     await check_a_long_history(redis_server.url)
 
 
+async def test_on_postgresql(postgresql_server):
+    await beside_an_app(f"{postgresql_server.url}?schema=dashboard")
+    await check_a_long_history(f"{postgresql_server.url}?schema=dashboard")
+
+
 @pytest.mark.parametrize("token", [None, "s" * 16])
 async def test_other_sites_and_strangers_are_refused(token):
     async with oms.connect(memory()) as access_point, dashboard(access_point, "127.0.0.1", 0, token) as http:

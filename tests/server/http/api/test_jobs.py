@@ -49,7 +49,12 @@ def operate(http, shop):
     until(lambda: other.job().attempts[0].traceback)
     ask("DELETE", f"jobs/{other.id}", 204)
     ask("GET", f"jobs/{other.id}", 404)
-    ask("POST", "jobs", 409, json={"task": "shop.echo", "jobId": other.id})
+    if shop.app.url.startswith(("oms:redis:", "oms:postgresql:")):  # A deleted row frees its id.
+        ask("POST", "jobs", 201, json={"task": "shop.echo", "jobId": other.id})
+        job = ask("GET", f"jobs/{other.id}?wait=50")
+        assert (job["result"], len(job["attempts"])) == ([[], {}], 1)
+    else:  # The records of the deleted job would pass for those of the new one.
+        ask("POST", "jobs", 409, json={"task": "shop.echo", "jobId": other.id})
     assert listed(state="failed") == [ids["failed"]]
     shop.declines = False
     ask("POST", f"jobs/{ids['failed']}/retry", 204)
