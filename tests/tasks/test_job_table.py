@@ -220,21 +220,6 @@ async def test_a_worker_with_a_lower_keep_results_frees_earlier_results(url, que
         assert await counts_of(shop.app, queue) == {"failed": 1, "waiting": 1}
 
 
-async def test_calls_to_a_frozen_server_end_with_the_operation_timeout(url, queue, request):
-    server = request.getfixturevalue("redis_server" if "redis" in url else "postgresql_server")
-    shop = shop_on(with_options(url, {"OPERATION_TIMEOUT": 2000}), queue)
-    async with shop.app.sending():
-        handles = [await asyncio.to_thread(shop.double.enqueue, n) for n in range(20)]
-        server.pause()
-        try:
-            calls = [asyncio.to_thread(shop.double.enqueue, 1), handles[0].ajob(), *map(shop.double.aenqueue, range(3))]
-            # The driver of Redis would wait for 30 seconds by itself.
-            failures = await asyncio.wait_for(asyncio.gather(*calls, return_exceptions=True), 20)
-        finally:
-            server.resume()
-    assert all(isinstance(each, oms.OMSTimeOutException) for each in failures)
-
-
 async def test_senders_that_race_for_an_id_or_a_key_store_one_job(url, queue):
     one, other = shop_on(url, queue), shop_on(url, queue)
     async with one.app.sending(), other.app.sending():

@@ -272,6 +272,22 @@ async def test_a_run_is_stopped_before_its_worker_starts_the_same_job_again(url,
     await check_that_a_redelivery_stops_the_first_run(url, queue)
 
 
+@on([("redis", {}), ("postgresql", {})])
+async def test_calls_to_a_frozen_server_end_with_the_operation_timeout(url, queue, request):
+    server = request.getfixturevalue("redis_server" if "redis" in url else "postgresql_server")
+    shop = shop_on(with_options(url, {"OPERATION_TIMEOUT": 2000}), queue)
+    async with shop.app.sending():
+        handles = [await asyncio.to_thread(shop.double.enqueue, n) for n in range(20)]
+        server.pause()
+        try:
+            calls = [asyncio.to_thread(shop.double.enqueue, 1), handles[0].ajob(), *map(shop.double.aenqueue, range(3))]
+            # The driver of Redis would wait for 30 seconds by itself.
+            failures = await asyncio.wait_for(asyncio.gather(*calls, return_exceptions=True), 20)
+        finally:
+            server.resume()
+    assert all(isinstance(each, oms.OMSTimeOutException) for each in failures)
+
+
 @on([("rocketmq", {})])
 async def test_a_queue_of_the_right_type_takes_delayed_and_other_jobs(url, queue):
     shop = shop_on(url, queue, keep_results=None)
