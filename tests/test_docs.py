@@ -188,7 +188,7 @@ def test_blocks_run_as_pasted(page: Path, tmp_path: Path, request: pytest.Fixtur
 
 
 def test_the_tasks_guide_runs_on_postgresql(postgresql_server: Server, tmp_path: Path) -> None:
-    url = f"{postgresql_server.url}?schema=guide&emulate=all"
+    url = f"{postgresql_server.url}?schema=guide"
     page, directory = tmp_path / "background-jobs.md", tmp_path / "project"
     text = (ROOT / "docs/how-to" / page.name).read_text()
     page.write_text(re.sub(r'"?\./store"?', f'"{url}"', text))

@@ -122,10 +122,11 @@ class Backend(BaseTaskBackend):
 
     def _has(self, capability: Capability) -> bool:
         async def ask(connection: Connection) -> bool:
-            return capability in connection.access_point.capabilities
+            await connection.jobs.store()
+            return capability in connection.jobs.capabilities
 
         if (loop := self.app._own_loop()) is not None and runs_here(loop):  # an async task must not block
-            return capability in self.app.access_point.capabilities
+            return capability in self.app.access_point.capabilities | self.app._job_client().capabilities
         return self.app._block(lambda: self.app._connection().run(ask))
 
 

@@ -153,7 +153,7 @@ class BoundedDriver:
     @cached_property
     def job_table(self) -> BoundedJobTable | None:
         """The driver's job table, if it has one."""
-        table = getattr(self.inner, "job_table", None)
+        table = self.inner.job_table
         return None if table is None else BoundedJobTable(table, self._limit)
 
     def partition_count(self, destination: str) -> int | Awaitable[int]:

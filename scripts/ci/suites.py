@@ -238,7 +238,7 @@ NIGHTLY = (
         # Django 6 needs Python 3.12. In an older .venv its tests are not collected.
         commands=[
             "python -m tests.environments 3.13 tests/django tests/releases tests/test_docs.py -k django",
-            "python -m tests.environments 3.13 tests/drivers/django --system=postgresql",
+            "python -m tests.environments 3.13 tests/django tests/drivers/django --system=postgresql --system=redis",
         ],
         needs=["postgresql"],
     ),

@@ -283,3 +283,9 @@ def test_restricted_tasks_run_only_in_their_own_queue(shop, start):
     ordinary = next(each.task for each in adapters if each.task.queue_name == "default")
     with pytest.raises(InvalidTask, match="restrict_tasks"):
         ordinary.using(queue_name="mails").enqueue()
+
+
+def test_a_plain_redis_url_has_delays_and_priorities(django_project, redis_server):
+    with override_settings(TASKS={"plain": {"BACKEND": BACKEND, "OPTIONS": {"url": redis_server.url}}}):
+        assert task_backends["plain"].supports_defer
+        assert task_backends["plain"].supports_priority

@@ -13,7 +13,9 @@ from tests.waiting import PATIENCE, until_async
 async def test_an_old_failure_below_is_forgotten_too(caplog) -> None:
     below = Fixture(invisible_time=3600.0)
     spec = SubscriptionSpec("default://q", "g", GroupConfig(invisible_time=3600.0))
-    holding = HoldingSubscription(SimpleNamespace(inner=None), HoldingSource(below.subscription, 3600.0), spec)
+    holding = HoldingSubscription(
+        SimpleNamespace(inner=None, is_adapter=False), HoldingSource(below.subscription, 3600.0), spec
+    )
     below.source.failure = error(1404, "the group was deleted")
     below.arrive(1)
     (delivery,) = await below.subscription.fetch(1, 1 << 20, PATIENCE)
@@ -29,7 +31,7 @@ async def test_an_old_failure_below_is_forgotten_too(caplog) -> None:
 
 
 async def test_a_failure_that_a_transaction_has_met_is_forgotten() -> None:
-    below, layer = Fixture(), SimpleNamespace(commits=SimpleNamespace(state=None))
+    below, layer = Fixture(), SimpleNamespace(commits=SimpleNamespace(state=None), is_adapter=False)
     above = TransactionalSubscription(layer, below.subscription, SubscriptionSpec("default://q", "g", GroupConfig()))
     below.source.failure = error(1404, "the group was deleted")
     below.arrive(1)
