@@ -240,7 +240,7 @@ NIGHTLY = (
             "python -m tests.environments 3.13 tests/django tests/releases tests/test_docs.py -k django",
             "python -m tests.environments 3.13 tests/django tests/drivers/django --system=postgresql --system=redis",
         ],
-        needs=["postgresql"],
+        needs=["postgresql", "redis"],
     ),
 )
 """What the hosted workflow runs every night."""
