@@ -27,22 +27,22 @@ T = TypeVar("T")
 
 
 async def run(app: Sender, connection: object, exchange: Exchange[T]) -> T:
-    """Run an exchange on a database connection for asyncio."""
+    """Run a series of SQL statements on an async database connection."""
     return await run_awaiting(exchange, connection, partial(_call_producer, app))
 
 
 def run_sync(app: Sender, connection: object, exchange: Exchange[T]) -> T:
-    """Run an exchange on a database connection that blocks."""
+    """Run a series of SQL statements on a blocking database connection."""
     return run_blocking(exchange, connection, partial(_call_producer_sync, app))
 
 
 def sending(app: Sender, messages: Sequence[Message]) -> Exchange[Sequence[SendResult]]:
-    """Return the exchange that sends messages. It raises as `Producer.send`."""
+    """Return the SQL statements that send messages. Running them raises as `Producer.send`."""
     return joined_send.sending(app._connection().producer, messages, _declared_queues(app))
 
 
 def enqueuing(app: Sender, request: EnqueueRequest) -> Exchange[str | None]:
-    """Return the exchange that stores jobs. It returns and raises as `JobClient.enqueue`."""
+    """Return the SQL statements that store jobs. Running them returns and raises as `JobClient.enqueue`."""
     own = app._connection()
     tasks = app._declared().tasks
 

@@ -518,7 +518,7 @@ class Sender:
         return loop is None or not runs_here(loop)
 
     def _django_connection(self) -> Any:
-        """Return the connection of Django that a send from this thread uses by default, or None."""
+        """Return the Django database connection on which this thread sends by default, or None if there is none."""
         if not self._joins_django():
             return None
 

@@ -1,4 +1,4 @@
-"""Runs exchanges on the application's own database connection, so that they join the transaction there.
+"""Runs SQL statements on the application's own database connection, so that they join the transaction there.
 
 Statements run in the caller's thread or task, since Django and scoped sessions have another transaction anywhere else.
 """
@@ -47,7 +47,7 @@ def intercepted(
     exchange: Exchange[T],
     refusal_for: Callable[[T], Exception | None] = lambda _: None,
 ) -> Exchange[T]:
-    """Run an exchange that stores messages between the hooks of interceptors.
+    """Call the interceptors before and after the SQL statements that store messages.
 
     `refusal_for` returns the error that they hear for a result which means that nothing was stored.
     """
@@ -68,7 +68,7 @@ def intercepted(
 
 
 def run_blocking(exchange: Exchange[T], connection: object, call_producer: Callable[[ProducerCall], Any]) -> T:
-    """Run an exchange on a connection that blocks, and return its result. Raises as it does, and as `executor_of`."""
+    """Run SQL statements on a blocking connection, and return the result. Raises as they and `executor_of` do."""
     executor = executor_of(connection, awaits=False)
 
     def answer(request: Any) -> Any:
@@ -97,7 +97,7 @@ def run_blocking(exchange: Exchange[T], connection: object, call_producer: Calla
 async def run_awaiting(
     exchange: Exchange[T], connection: object, call_producer: Callable[[ProducerCall], Awaitable[Any]]
 ) -> T:
-    """Run an exchange on a connection for asyncio. Otherwise as `run_blocking`."""
+    """Run SQL statements on an async connection. Otherwise as `run_blocking`."""
     import asyncio  # The blocking API starts without it.
 
     executor = executor_of(connection, awaits=True)

@@ -89,7 +89,7 @@ class JobClient:
         request: EnqueueRequest,
         declared: Mapping[str, Declaration],
     ) -> Exchange[str | None]:
-        """Return the exchange that does an `enqueue` on an application's connection. Any thread may run it.
+        """Return the SQL statements that enqueue jobs on an application's connection. Any thread may run them.
 
         `declared` has the app's queues, by their full names.
         """

@@ -41,7 +41,7 @@ def unscripted_redis(redis_server):
 
 
 def emulating(url):
-    """Return the URL of a sender that emulates all it can."""
+    """Return a URL with which the client emulates every feature that its broker lacks, where possible."""
     if "nats:" in url:
         return with_options(url.partition("?")[0], ALL | {"native_delays": False})
     return with_options(url, ALL)

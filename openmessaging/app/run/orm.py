@@ -98,7 +98,7 @@ def _pools_of(engine: str) -> Any:
 
 
 def _check_pools() -> None:
-    """Replace the dead connections in psycopg's pools. After a restart, each of them would cost a job an attempt."""
+    """Replace the broken connections in psycopg's pools, so that jobs do not fail after a database restart."""
     for alias, pool in list(_pools_of("postgresql").items()):
         now = time.monotonic()
         broken = pool.get_stats().get("returns_bad", 0)

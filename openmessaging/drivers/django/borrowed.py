@@ -15,7 +15,7 @@ _JSON_TYPES = (114, 3802)
 
 
 class BorrowedDatabase(Database, frozen=True, kw_only=True):
-    """A database whose every connection is one connection of Django."""
+    """This database runs all statements on one of Django's connections, instead of opening its own."""
 
     connection: Any
 
@@ -34,7 +34,7 @@ class Row(tuple[Any, ...]):
 
 
 class BorrowedConnection:
-    """A connection of Django, with the methods of asyncpg's that the driver's pool calls.
+    """This wraps a Django connection so that the driver's pool can use it like an asyncpg connection.
 
     Statements block the event loop. That keeps their savepoints from overlapping.
     """

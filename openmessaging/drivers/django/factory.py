@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 class DjangoFactory(PostgresFactory):
-    """Opens PostgreSQL's driver on an entry of DATABASES."""
+    """This factory connects to a PostgreSQL database that is configured in Django's `DATABASES` setting."""
 
     def parse_url(self, url: str) -> AccessPoint:
         """Parse a URL without reading the settings. Raises OMSRuntimeException 10001."""
@@ -52,7 +52,7 @@ class DjangoFactory(PostgresFactory):
         return BorrowedDatabase(**asdict(replace(database, is_pooled=True)), connection=connection)
 
     def dialer_for(self, access_point: AccessPoint, attributes: Mapping[str, Any]) -> Dialer:
-        """Return a dialer with the settings as they are now. The password is read for each connection."""
+        """Return an object that connects with the current settings, and reads the password anew each time."""
         from openmessaging.drivers.django.isolation import refuse_real_database
         from openmessaging.drivers.django.settings import parameters_of
 

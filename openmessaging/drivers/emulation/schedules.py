@@ -168,7 +168,7 @@ class ScheduleLayer(Layer):
         await self._commits.close()
 
     def _job_store_has_priority(self, spec: ScheduleSpec) -> bool:
-        """Return whether a schedule sends jobs whose `priority` header only the system's job store applies."""
+        """Return whether a schedule sends jobs to a broker that has priorities for jobs, but not for messages."""
         is_task = TASK in (spec.record.properties or {})
         return is_task and Capability.PRIORITY not in self.native.capabilities and self.native.job_table is not None
 

@@ -209,7 +209,7 @@ class Pool:
             self._checking = self._loop.create_task(self._check_server(session.address))
 
     async def _check_server(self, address: Address) -> None:
-        """Tell a long statement from a silent server, and leave the latter's connections once new ones can be made.
+        """Check whether a slow server still responds. If not, close its connections once new ones can be opened.
 
         They are kept until then, because a server that was only frozen still runs the statements that it was sent.
         """

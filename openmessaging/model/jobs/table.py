@@ -242,7 +242,7 @@ class BlockingJobTable(Protocol):
     """What a `JobTable` may offer to threads beside its event loop, which saves them two switches for each job."""
 
     def can_enqueue_directly(self, queue: str) -> bool:
-        """Return whether `enqueue_directly` is worth a try."""
+        """Return whether a job for this queue can probably be sent from the calling thread."""
 
     def enqueue_directly(self, queue: str, group: str, writes: JobWrites) -> Coroutine[Any, Any, object] | None:
         """Store writes without conditions on this thread. Returns what is left for the event loop, if anything is."""

@@ -9,6 +9,7 @@ import msgspec
 
 from openmessaging.drivers.postgresql.codec import DEFAULT_PRIORITY, Batch, to_json, to_message
 from openmessaging.drivers.postgresql.sender import checked_size
+from openmessaging.model.destination import DEAD_LETTER_SUFFIX
 from openmessaging.model.errors import bad_argument
 from openmessaging.model.jobs.call import JOB_ID, TASK
 from openmessaging.model.jobs.operations import JobConditions
@@ -17,7 +18,6 @@ from openmessaging.model.jobs.table import Conflict, JobUpdate, JobWrites, Messa
 from openmessaging.model.jobs.types import JobState
 
 _LONGEST_ID = 255
-_DEAD_LETTERS = ".dead-letter"
 
 
 class JobReceipt(NamedTuple):
@@ -168,7 +168,7 @@ def _to_batches(messages: list[MessageWrite], create: int | None) -> list[Batch]
     for message in messages:
         headers: dict[str, Any] = message.record.headers or {}
         priority = headers.get("priority", DEFAULT_PRIORITY)
-        if message.queue.endswith(_DEAD_LETTERS) or not 1 <= priority <= 10:
+        if message.queue.endswith(DEAD_LETTER_SUFFIX) or not 1 <= priority <= 10:
             priority = DEFAULT_PRIORITY
 
         is_delayed = message.delay_ms > 0
@@ -190,7 +190,7 @@ def _queues_to_lock(all_writes: Iterable[JobWrites], group: str) -> list[str]:
         for note in writes.notes + writes.deleted_notes:
             names.add(f"{note.queue}.{group}{NOTES}")
         for message in writes.messages:
-            if message.queue.endswith(_DEAD_LETTERS):
+            if message.queue.endswith(DEAD_LETTER_SUFFIX):
                 names.add(message.queue)
     return list(names)
 

@@ -1,4 +1,4 @@
-"""One blocking read for all of a client's workers and waiters, or in a cluster for those of one slot.
+"""Wakes a client's idle workers and callers of `result()`. They share one long poll, or one for each cluster slot.
 
 Pub/Sub would be simpler, but an ACL user has no channels by default, and a plain XADD publishes nothing.
 """

@@ -38,7 +38,7 @@ def send_joined(producer: Producer, connection: object, messages: Sequence[Messa
 
 
 def sending(producer: Producer, messages: Sequence[Message], declared: Mapping[str, Declaration]) -> Exchange[Results]:
-    """Return the exchange that sends messages. `declared` has the queues of an app, by their full names."""
+    """Return the SQL statements that send messages. `declared` has the queues of an app, by their full names."""
     if producer._packer.once:
         reason = "a named producer cannot send with connection=, since transactions commit in any order"
         raise bad_argument(reason, next_step="Use a producer without a name", field="connection")
