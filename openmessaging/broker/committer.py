@@ -27,6 +27,7 @@ from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.storage.interface import Storage
 from openmessaging.system import Clock
 from openmessaging.system.interrupts import run_uninterrupted
+from openmessaging.system.supervisor import SupervisedThread, report_failure
 
 T = TypeVar("T")
 Release = Callable[[OMSRuntimeException | None], None]
@@ -246,7 +247,11 @@ class Committer:
             self._nested += 1
             while waiter.waiting:
                 self._turn.get()
-                self._write_if_woken()
+                try:
+                    self._write_if_woken()
+                except Exception as cause:  # The callback could hide it from the supervisor.
+                    report_failure("sync", cause)
+                    self.fail(_unexpected(cause))
             self._nested -= 1
         waiter.wait(timeout)
 
@@ -317,17 +322,18 @@ class Committer:
                 self.failure = failure
 
     def _release_waiters(self, ready: list[Release]) -> None:
-        if self._nested:
-            for release in ready:
-                release(None)
-            self._turn.put(None)
-            return
         threads: list[Waiter] = []
         for release in ready:
-            if isinstance(release, Waiter):
+            if isinstance(release, Waiter) and not self._nested:
                 threads.append(release)
-            else:
+                continue
+            try:
                 release(None)
+            except BaseException as failure:  # The other waiters' entries are durable all the same.
+                report_failure("sync-callback", failure)
+
+        if self._nested:
+            self._turn.put(None)
         for waiter, following in pairwise(threads):
             waiter.following = following
         if threads:
@@ -357,8 +363,16 @@ class Committer:
         self._turn.put(None)
 
     def _start(self) -> None:
-        self._thread = threading.Thread(target=self._run, name="openmessaging-sync", daemon=True)
+        self._thread = SupervisedThread("sync", self._run, on_failure=self._on_thread_failure)
         self._thread.start()
+
+    def _on_thread_failure(self, cause: BaseException) -> None:
+        """Make the log read-only, since nobody knows how much of the last write has reached the disk."""
+        with self._lock:
+            self._thread = None  # A later waiter starts another, and so gets an answer.
+            self._thread_id = 0
+
+        self.fail(_unexpected(cause))
 
     def _run(self) -> None:
         self._thread_id = threading.get_ident()
@@ -374,9 +388,7 @@ class Committer:
             try:
                 self._write()
             except OMSRuntimeException:  # all waiters were notified
-                pass
-            except BaseException as cause:  # no memory, for example
-                self.fail(_unexpected(cause))
+                return True
         return woken
 
 

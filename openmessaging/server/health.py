@@ -12,6 +12,7 @@ import msgspec
 
 from openmessaging.broker.maintenance.disk_log import is_full
 from openmessaging.broker.runner import Runner
+from openmessaging.system.supervisor import supervise
 
 BEAT = 0.5
 """Seconds between lag samples."""
@@ -51,7 +52,7 @@ class LagMonitor:
 
     def start(self) -> None:
         """Start measuring."""
-        self._task = asyncio.get_running_loop().create_task(self._run())
+        self._task = supervise("loop-lag", self._run)
 
     def stop(self) -> None:
         """Stop measuring."""

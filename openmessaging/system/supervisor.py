@@ -94,6 +94,12 @@ class SupervisedThread(threading.Thread):
         return None
 
 
+def report_failure(name: str, failure: BaseException) -> None:
+    """Log and count an unexpected exception that background work has caught in order to go on."""
+    _failure_counts[name] += 1
+    _LOG.error("the background task %s failed", name, exc_info=failure)
+
+
 def problems() -> list[str]:
     """Describe the background work of this process that keeps failing. The list is empty if all is well."""
     return sorted({each.problem for each in _failing.copy() if each.is_unhealthy()})
@@ -189,11 +195,8 @@ def _is_being_cancelled() -> bool:
 
 def _on_detached_done(task: asyncio.Task[Any]) -> None:
     _detached.discard(task)
-    if task.cancelled() or task.exception() is None:
-        return
-
-    _failure_counts[task.get_name()] += 1
-    _LOG.error("the background task %s failed", task.get_name(), exc_info=task.exception())
+    if not task.cancelled() and (failure := task.exception()) is not None:
+        report_failure(task.get_name(), failure)
 
 
 at_fork(after_in_child=_failing.clear)

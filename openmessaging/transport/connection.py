@@ -212,10 +212,10 @@ class FramedConnection(asyncio.Protocol, ABC):
             self._logger.info("%s has sent nothing for %g s", self._peer, SILENT_HEARTBEATS * self._heartbeat)
             self._transport.abort()
             return
+        self._timer = self._loop.call_later(self._heartbeat, self._beat)  # Now, in case the PING fails.
         if not self._sent_data:
             self.send_frame(Kind.PING, 0)
         self._received_data = self._sent_data = False
-        self._timer = self._loop.call_later(self._heartbeat, self._beat)
 
 
 def _writes_late(transport: asyncio.BaseTransport) -> bool:

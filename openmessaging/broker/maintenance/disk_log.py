@@ -7,7 +7,6 @@ reports to orchestrators (`openmessaging.server.disk_watch`).
 from __future__ import annotations
 
 import logging
-import threading
 from collections.abc import Callable
 
 from openmessaging.broker.runner import Runner
@@ -15,6 +14,7 @@ from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.storage.log import Log
 from openmessaging.system import Clock
 from openmessaging.system.clock import Flag
+from openmessaging.system.supervisor import SupervisedThread
 
 _LOG = logging.getLogger("openmessaging.store")
 CHECK_INTERVAL = 0.5
@@ -53,16 +53,17 @@ class DiskLog:
         """When a problem was last seen."""
         self._wake = Flag()
         self._stopping = False
-        self._thread = threading.Thread(target=self._run, name="openmessaging-disk", daemon=True)
+        self._thread = SupervisedThread("disk", self._run)
 
     def start(self) -> None:
-        """Start the thread, unless it was stopped before."""
-        if not self._stopping:
+        """Start the thread, unless it was started or stopped before."""
+        if self._thread.ident is None and not self._stopping:
             self._thread.start()
 
     def stop(self) -> None:
         """Stop monitoring."""
         self._stopping = True
+        self._thread.stop_restarting()
         self._wake.set()
 
     def _run(self) -> None:

@@ -7,7 +7,6 @@ during disk I/O, except to copy live messages forward.
 from __future__ import annotations
 
 import logging
-import threading
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from functools import partial
@@ -31,6 +30,7 @@ from openmessaging.storage.snapshot import KEPT, SnapshotStore
 from openmessaging.storage.timer_file import in_order
 from openmessaging.storage.timer_index import FAR_MS, TimerIndex
 from openmessaging.system import Clock
+from openmessaging.system.supervisor import SupervisedThread
 
 if TYPE_CHECKING:
     from openmessaging.ledger.proofs.signer import Signer
@@ -89,12 +89,11 @@ class Maintenance:
         self.router = Router(runner)
         self._wake = runner.maintenance_due
         self._stopping = False
-        self._thread = threading.Thread(target=self._run, name="openmessaging-maintenance", daemon=True)
+        self._thread = SupervisedThread("maintenance", self._run)
         self._snapshot_index = snapshot_index
         first = next(runner.storage.entries(snapshot_index + 1), None)
         self._snapshot_position = runner.storage.max_position() if first is None else first.position
         self.round_interval = ROUND
-        self.retry_pause = PAUSE
         self.snapshot_entries: int | None = None
         """Entries between snapshots, for stores that must open quickly; None: `SNAPSHOT_ENTRIES`."""
         self.signer: Signer | None = None
@@ -123,6 +122,7 @@ class Maintenance:
     def stop(self) -> None:
         """Stop the thread, if it runs, and wait for it."""
         self._stopping = True
+        self._thread.stop_restarting()
         self._gil_yield.end()
         self._wake.set()
         self._writeback.stop()
@@ -187,7 +187,7 @@ class Maintenance:
             now = clock.monotonic()
             sync = self._flush_interval is not None and now >= next_sync
             if not self._try(full_round=now >= next_round, sync=sync):
-                not_before = now + self.retry_pause
+                not_before = now + PAUSE
             if self._flush_interval is not None and sync:
                 next_sync = now + self._flush_interval
             if now >= next_round:
@@ -212,7 +212,7 @@ class Maintenance:
         return now >= work_at or has_grown or not runner.drop_needless_commit()
 
     def _try(self, *, full_round: bool, sync: bool) -> bool:
-        """Run one iteration, catching errors to keep the thread alive; return whether it succeeded."""
+        """Run one iteration. Returns False if the store has refused it."""
         refused: OMSRuntimeException | None = None
         try:
             self.work(full_round=full_round)
@@ -221,9 +221,6 @@ class Maintenance:
         except OMSRuntimeException as failure:  # the next send reports it; reads and acks continue
             _LOG.debug("maintenance: %s", failure)
             refused = None if self._runner.closed else failure
-            return False
-        except Exception:
-            _LOG.exception("maintenance failed and will be retried")
             return False
         finally:
             if self.disk_log is not None:
@@ -311,7 +308,7 @@ class Maintenance:
         try:
             self._runner.commit_dirty()
         except OMSRuntimeException:  # no space for acknowledgements, for example: they are tried again
-            self._runner.commit_at = self._runner.clock.monotonic() + self.retry_pause
+            self._runner.commit_at = self._runner.clock.monotonic() + PAUSE
             raise
 
 

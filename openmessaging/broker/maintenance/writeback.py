@@ -6,11 +6,10 @@ all senders. In every mode a busy store fills a segment in under a second, so th
 
 from __future__ import annotations
 
-import threading
-
 from openmessaging.broker.runner import Runner
 from openmessaging.broker.wakeups import do_nothing
 from openmessaging.system.clock import Flag
+from openmessaging.system.supervisor import SupervisedThread
 
 
 class Writeback:
@@ -21,7 +20,7 @@ class Writeback:
         self._runner = runner
         self._wake = Flag()
         self._stopping = False
-        self._thread = threading.Thread(target=self._run, name="openmessaging-writeback", daemon=True)
+        self._thread = SupervisedThread("writeback", self._run)
 
     def start(self) -> None:
         """Arrange for the thread to start on first use."""
@@ -31,6 +30,7 @@ class Writeback:
         """Stop the thread, if it runs, and wait for it."""
         self._storage.on_backlog = do_nothing
         self._stopping = True
+        self._thread.stop_restarting()
         self._wake.set()
         if self._thread.is_alive():
             self._thread.join()

@@ -24,6 +24,7 @@ from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, OMS
 from openmessaging.model.spi import Done, OutgoingBatch, Placement
 from openmessaging.system.attempts import Attempts
 from openmessaging.system.loops import call_all, settle
+from openmessaging.system.supervisor import supervise
 from openmessaging.wire import Kind, ReplyFrame, RequestFrame, Result, Stored
 from openmessaging.wire.bodies import LeaseOf, send_pieces, small_send
 from openmessaging.wire.operations import JOB_STORE_OPERATIONS, OPERATIONS, operation
@@ -138,10 +139,15 @@ class Channel:
             self._opening = None
         self.link = link
         self.within_outage_limit = True
-        for number, sending in list(self._sending.items()):
-            self._write(link, number, sending)
-        for resumed in list(self._resumed):
-            resumed.wake()
+        try:
+            for number, sending in list(self._sending.items()):
+                self._write(link, number, sending)
+            for resumed in list(self._resumed):
+                resumed.wake()
+        except Exception:  # The next attempt starts afresh, so that sends keep their order.
+            self.link = None
+            link.abort()
+            raise
         self._ready.set()
 
     def _lost(self, link: Connection, reason: BaseException) -> None:
@@ -161,32 +167,29 @@ class Channel:
         if not self._closed:
             self.link = None
             self._ready.clear()
-            self._connecting = self._loop.create_task(self._reconnect())
+            self._connecting = supervise("oms-reconnect", self._reconnect)
             if self._sending:
                 self._loop.call_later(self._connect_timeout, self._give_up, list(self._sending))
 
     async def _reconnect(self) -> None:
         attempts = Attempts(first=0.02, longest=self._max_pause, draw=self._random.random)
         since = self._loop.time()
-        try:
-            while not self._closed:
-                try:
-                    await self.open()
-                except OMSSecurityException as cause:
-                    logger.warning("the server rejected this client: %s", cause)
-                    self._deny(cause)
-                    return
-                except (OSError, OMSRuntimeException) as cause:
-                    logger.debug("not connected yet: %s", cause)
-                    self._problem = cause
-                    if isinstance(cause, OMSRuntimeException) and cause.kind == ErrorKind.NOT_LEADER:
-                        attempts.reset()  # the leader search has already waited, and an election may end at any time
-                    self.within_outage_limit = self._loop.time() - since <= OUTAGE_LIMIT
-                else:
-                    return
-                await attempts.pause()
-        finally:
-            self._connecting = None
+        while not self._closed:
+            try:
+                await self.open()
+            except OMSSecurityException as cause:
+                logger.warning("the server rejected this client: %s", cause)
+                self._deny(cause)
+                return
+            except (OSError, OMSRuntimeException) as cause:
+                logger.debug("not connected yet: %s", cause)
+                self._problem = cause
+                if isinstance(cause, OMSRuntimeException) and cause.kind == ErrorKind.NOT_LEADER:
+                    attempts.reset()  # the leader search has already waited, and an election may end at any time
+                self.within_outage_limit = self._loop.time() - since <= OUTAGE_LIMIT
+            else:
+                return
+            await attempts.pause()
 
     def _deny(self, cause: OMSSecurityException) -> None:
         """Fail all waiting calls at once, since retrying would not help."""
@@ -201,7 +204,7 @@ class Channel:
 
     def _check_denied(self) -> None:
         """Raise the cached authentication failure, or reconnect if it has expired."""
-        if self._denied is None or self._connecting is not None:
+        if self._denied is None or (self._connecting is not None and not self._connecting.done()):
             return
         if self._loop.time() - self._denied_at < DENIED_PAUSE:
             raise self._denied.located("not connected")

@@ -15,6 +15,7 @@ from openmessaging.drivers.oms.blocking import ConnectionPool, Peer
 from openmessaging.model.errors import Code, OMSRuntimeException, OMSSecurityException, error
 from openmessaging.model.limits import MAX_ANSWER_BYTES
 from openmessaging.system.loops import settle
+from openmessaging.system.supervisor import supervise
 from openmessaging.transport.connection import FramedConnection
 from openmessaging.wire import (
     MAGIC,
@@ -162,7 +163,7 @@ class Connection(FramedConnection):
                 return
             self.send_frame(Kind.PING, 0)
         elif self._on_silence is None:
-            self._on_silence = self._loop.create_task(work())
+            self._on_silence = supervise("oms-successor-search", work)
         self._quiet_checks += 1
 
     def _end_silence(self) -> None:

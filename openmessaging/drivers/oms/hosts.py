@@ -21,6 +21,7 @@ from openmessaging.drivers.oms.connection import Connection, plain_connection
 from openmessaging.model.access_point import is_loopback
 from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, OMSSecurityException, error
 from openmessaging.system.loops import settle
+from openmessaging.system.supervisor import detach, supervise
 from openmessaging.wire import Hello
 from openmessaging.wire.bodies import NOT_LEADER, ClusterView
 
@@ -174,7 +175,7 @@ class Hosts:
             return leader
 
         term = self.binding.view.term if self.binding.view else 0
-        searching = asyncio.create_task(search())
+        searching = detach("oms-slow-leader", search())
         try:
             async with asyncio.timeout(None) as patience:
                 return await self._connect(make, address)
@@ -226,6 +227,9 @@ class Hosts:
         probes: dict[Address, asyncio.Task[Any]] = {}
         views: dict[Address, ClusterView | None] = {}
 
+        def start_probe(address: Address) -> None:
+            probes[address] = supervise("oms-leader-probe", partial(probe, address))
+
         def decide() -> None:
             for address, view in views.items():
                 if objection := self._objection(address):
@@ -239,7 +243,7 @@ class Hosts:
                 settle(found, None, None)
             for address in self.addresses:
                 if address not in probes and not found.done():
-                    probes[address] = asyncio.create_task(probe(address))
+                    start_probe(address)
 
         async def stop_waiting() -> None:
             for _ in range(_STEPS):  # in steps, so that a pause of this process is not taken for the hosts' silence
@@ -268,10 +272,10 @@ class Hosts:
                 decide()
                 await asyncio.sleep(began + pause - loop.time())
 
-        impatient = asyncio.create_task(stop_waiting())
+        impatient = detach("oms-probe-timeout", stop_waiting())
         try:
             for address in self.addresses:
-                probes[address] = asyncio.create_task(probe(address))
+                start_probe(address)
             return await found
         finally:
             impatient.cancel()

@@ -94,8 +94,8 @@ class InFlightTracker:
         self._throttled = False
         if self._unreported:  # checked after the reset: another thread may have added one
             self._throttled = True
+            self._loop.call_later(MOMENT, self._report_periodically)  # First, so that a failure does not end the chain.
             self._report()
-            self._loop.call_later(MOMENT, self._report_periodically)
 
     def _report(self) -> None:
         """Send pending reports, or keep them for the next connection."""

@@ -26,6 +26,7 @@ from openmessaging.model.errors import Code, OMSRuntimeException, OMSSecurityExc
 from openmessaging.model.spi import SubscriptionDefaults, SubscriptionSpec
 from openmessaging.model.timing import check_nack_delay
 from openmessaging.system.loops import runs_here, settle
+from openmessaging.system.supervisor import SupervisedThread
 from openmessaging.wire import Delivered, Fetch, Kind, Settle, Settled, Verb
 from openmessaging.wire.bodies import RETURNED, Step
 
@@ -462,7 +463,7 @@ class LeaseExtender:
         with self._mutex:
             self._pending.put((lease_id, seconds))
             if self._thread is None:
-                self._thread = threading.Thread(target=self._run, name="openmessaging-lease-extender", daemon=True)
+                self._thread = SupervisedThread("oms-lease-extender", self._run)
                 self._thread.start()
 
     def _run(self) -> None:
@@ -479,7 +480,7 @@ class LeaseExtender:
                 asked.append(self._pending.get())
             try:
                 asyncio.run(self._extend(asked))
-            except Exception as cause:  # keep the thread alive
+            except (OSError, OMSRuntimeException) as cause:
                 logger.warning("messages in flight may be redelivered, their leases cannot be extended: %s", cause)
 
     async def _extend(self, asked: list[tuple[int, float]]) -> None:

@@ -18,6 +18,7 @@ from openmessaging.endpoint.native.state import ClientInfo, ConnectionState, as_
 from openmessaging.endpoint.process_limits import full
 from openmessaging.endpoint.security import Credentials, Identity
 from openmessaging.model.errors import Code, OMSRuntimeException, error
+from openmessaging.system.supervisor import detach, supervise
 from openmessaging.transport.connection import FramedConnection
 from openmessaging.wire import MAGIC, VERSION, Frame, Goaway, Hello, Kind, ProtocolError, Refusal, Welcome
 from openmessaging.wire.bodies import LARGE_BYTES, decode_body
@@ -137,7 +138,7 @@ class Connection(FramedConnection):
             requests, self._requests = self._requests, None
             requests.keep_for_resume()
             self._tracker.leave()
-            task = self._loop.create_task(requests.close())
+            task = detach("client-cleanup", requests.close())
             self._state.ending.add(task)
             task.add_done_callback(self._state.ended)
         self._state.changed.set()
@@ -226,7 +227,8 @@ class Connection(FramedConnection):
     def _admit_later(self, admit: Callable[[], Awaitable[None]]) -> None:
         """Hold back the client's frames until `admit` has answered HELLO."""
         self._transport.pause_reading()
-        self._authenticating = self._loop.create_task(self._resume_after(admit))
+        admission = partial(self._resume_after, admit)
+        self._authenticating = supervise("client-admission", admission, on_failure=lambda _: self.abort())
 
     async def _resume_after(self, admit: Callable[[], Awaitable[None]]) -> None:
         try:

@@ -18,6 +18,7 @@ from openmessaging.endpoint.native.acknowledgements import ReleasedLeases
 from openmessaging.endpoint.spi import Subscription
 from openmessaging.endpoint.timing import Timing
 from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.system.supervisor import detach
 from openmessaging.wire.bodies import AT_ONCE, SOON
 
 CRASH_WINDOW = 30.0
@@ -197,7 +198,7 @@ class InFlightTracker:
             if not self._connections:
                 self._gone()
 
-        self._requeuing = asyncio.get_running_loop().create_task(requeue())
+        self._requeuing = detach("requeue", requeue())
 
     def _fail(self, member: GroupMember, lease_id: int) -> None:
         self._crashes.add(member.group)
@@ -224,7 +225,7 @@ class InFlightTracker:
         if self._timer is not None:
             self._timer.cancel()
         if self._requeuing is not None:
-            await self._requeuing
+            await asyncio.wait([self._requeuing])
         self.forget_resumable()
         await self._requeue(lambda member, lease_id: member.subscription.release(lease_id, None))
 

@@ -37,6 +37,7 @@ from openmessaging.model.driver.transaction import Settlement
 from openmessaging.model.errors import Code, OMSRuntimeException, bad_argument, error
 from openmessaging.model.spi import Delivery, OutgoingBatch, Placement, SubscriptionSpec
 from openmessaging.system.loops import is_awaitable
+from openmessaging.system.supervisor import detach
 from openmessaging.wire import Call, Fetch, Kind, Refusal, Send, Settle, Started, Stored
 from openmessaging.wire.bodies import LARGE_BYTES, delivered_pieces
 from openmessaging.wire.operations import JOB_STORE_OPERATIONS, operation
@@ -172,7 +173,7 @@ class Requests:
         """Store a resend unless it is a duplicate. Later sends wait for this slow check."""
         checked: asyncio.Future[list[Placement] | None] = self._loop.create_future()
         if not self._unchecked:
-            checking = self._loop.create_task(self._check_resends())
+            checking = detach("resend-check", self._check_resends())
             self._sending.add(checking)
             checking.add_done_callback(self._sending.discard)
         self._unchecked.append((batches, body.since_ms, checked))

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 from openmessaging.model.errors import bad_argument
+from openmessaging.system.supervisor import supervise
 from openmessaging.transport.tunnel import Tunnel
 
 MAX_WAIT = 30.0
@@ -28,7 +30,8 @@ class Session:
         self._taken = asyncio.Event()
         self._closed = False
         tunnel = Tunnel(protocol, extra)
-        self.task = asyncio.get_running_loop().create_task(tunnel.run(self._incoming.get, self._send))
+        transfer = partial(tunnel.run, self._incoming.get, self._send)
+        self.task = supervise("polling-session", transfer, on_failure=lambda _: tunnel.abort())
         self.task.add_done_callback(lambda _: self._end(ended))
 
     def _end(self, ended: Callable[[], object]) -> None:

@@ -7,7 +7,6 @@ produce requests share that wait.
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections import deque
 from time import monotonic
 from typing import TYPE_CHECKING, cast
@@ -23,11 +22,11 @@ from openmessaging.server.kafka.names import group_id_of
 from openmessaging.server.kafka.refusals import Hangup
 from openmessaging.server.kafka.requests import sasl
 from openmessaging.server.kafka.requests.table import BEFORE_SIGN_IN, respond
+from openmessaging.system.supervisor import supervise
 
 if TYPE_CHECKING:
     from openmessaging.server.kafka.listener import KafkaListener
 
-logger = logging.getLogger("openmessaging.server")
 IDLE_SECONDS = 600.0
 """Kafka's `connections.max.idle.ms`, which clients expect."""
 _FIRST_FRAME_BYTES = 64 << 10
@@ -75,7 +74,7 @@ class Connection(asyncio.Protocol):
         else:
             listener.open.add(self)
             self._writable.set()
-            self._task = asyncio.get_running_loop().create_task(self._serve())
+            self._task = supervise("kafka-connection", self._serve, on_failure=lambda _: self._transport.abort())
             self._task.add_done_callback(self._closed)
             self._check_idle()
 
@@ -169,8 +168,6 @@ class Connection(asyncio.Protocol):
             await self._flush()
         except (Hangup, OMSRuntimeException) as failure:  # after a failed sync, no answer would be sure
             self.client.warn(str(failure))
-        except Exception:
-            logger.exception("a request of the Kafka client %s failed. Please report this as a bug", self.client)
 
     async def _next_frame(self) -> bytes:
         head = await self._read(4)

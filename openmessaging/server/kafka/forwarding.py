@@ -25,6 +25,7 @@ from openmessaging.server.kafka.client import Client
 from openmessaging.server.kafka.refusals import Hangup
 from openmessaging.server.kafka.requests.table import respond
 from openmessaging.system.loops import settle
+from openmessaging.system.supervisor import detach
 
 if TYPE_CHECKING:
     from openmessaging.server.kafka.listener import KafkaListener
@@ -97,7 +98,8 @@ class Forwarder:
         except msgspec.DecodeError:  # of a later release
             return
         if isinstance(message, _Request):
-            self.tasks.add(task := asyncio.create_task(self._answer(sender, message)))
+            task = detach("kafka-forwarded-request", self._answer(sender, message))
+            self.tasks.add(task)
             task.add_done_callback(self.tasks.discard)
         elif (answer := self._waiting.get(message.number)) is not None:
             settle(answer, message.frame, None)

@@ -14,6 +14,7 @@ from openmessaging.broker.kafka import group_expiry
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.kafka.errors import KafkaError
 from openmessaging.server.kafka.topics import Topics
+from openmessaging.system.supervisor import supervise
 
 logger = logging.getLogger("openmessaging.server")
 _INTERVAL = 600.0
@@ -28,7 +29,8 @@ class IdleGroups:
         self._topics, self._with_members = topics, with_members
         self._retention_ms = None if retention is None else round(retention * 1000)
         self._in_use: set[str] = set()
-        self._task = asyncio.create_task(self._run(_INTERVAL if retention is None else min(retention / 2, _INTERVAL)))
+        interval = _INTERVAL if retention is None else min(retention / 2, _INTERVAL)
+        self._task = supervise("kafka-idle-groups", partial(self._run, interval))
 
     def used(self, name: str) -> None:
         """Keep the next check from taking a group for idle."""

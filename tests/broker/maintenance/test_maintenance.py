@@ -248,7 +248,6 @@ def test_rounds_come_by_themselves(tmp_path, monkeypatch):
 
 def test_maintenance_lives_on_after_whatever_fails(tmp_path, clock, monkeypatch, caplog):
     client = open_client(tmp_path, clock=clock)
-    client.store.maintenance.retry_pause = 0.01
     client.store.maintenance.start()
     failed = threading.Event()
     prepare = client.runner.storage.prepare

@@ -35,7 +35,7 @@ def nodes(tmp_path, caplog):
     with Brokers(tmp_path) as nodes:
         nodes.start("abc")
         yield nodes
-        assert "report this as a bug" not in caplog.text
+        assert "the background task" not in caplog.text
 
 
 def test_a_follower_forwards_what_any_broker_must_answer_and_sends_the_rest_to_the_leader(nodes):
