@@ -42,6 +42,8 @@ export interface Overview {
   lag: number;
   inFlight: number;
   deadLetters: number;
+  /** Missing if the leader is of an earlier release. */
+  problems?: string[];
 }
 
 export interface Holder {

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import os
 import threading
 import time
@@ -22,11 +21,11 @@ from openmessaging.storage.interface import EntryKind, StoredEntry
 from openmessaging.storage.log import Log
 from openmessaging.storage.segment.format import too_large
 from openmessaging.system.clock import Flag
+from openmessaging.system.supervisor import SupervisedThread
 
 TIMEOUT = 30.0
 MAX_BATCH_ENTRIES = 50_000
 """A batch is staged in one step, during which the leader sends no heartbeat."""
-_log = logging.getLogger("openmessaging.ledger")
 
 
 class Ledger:
@@ -91,7 +90,7 @@ class Ledger:
         self._waiters = 0
         self._wake = Flag()
         self._replica.on_change, self._replica.on_commit = self._wake.set, self._on_commit
-        self._thread = threading.Thread(target=self._apply, name="openmessaging-ledger-apply", daemon=True)
+        self._thread = SupervisedThread("ledger-apply", self._apply, on_failure=self._on_apply_failure)
         self._thread.start()
 
     def __enter__(self) -> Self:
@@ -311,16 +310,20 @@ class Ledger:
         try:
             while not self._closed:
                 more = self._applier.step()
-                with self._progress:
-                    self._progress.notify_all()
+                self._wake_waiters()
                 if not more:
                     self._wake.wait(0.02)
         except OMSRuntimeException as failure:
             self._replica.fail(failure)
-        except Exception as failure:
-            _log.exception("the state machine of node %s has failed", self.node)
-            step = "Correct it and start the node again"
-            self._replica.fail(error(Code.SERVER_ERROR, f"the state machine raised {failure!r}", next_step=step))
+        self._wake_waiters()
+
+    def _on_apply_failure(self, failure: BaseException) -> None:
+        """Stop the node, since the state machine may have applied a part of an entry."""
+        step = "Correct it and start the node again"
+        self._replica.fail(error(Code.SERVER_ERROR, f"the state machine raised {failure!r}", next_step=step))
+        self._wake_waiters()
+
+    def _wake_waiters(self) -> None:
         with self._progress:
             self._progress.notify_all()
 

@@ -6,7 +6,6 @@ thread of the connection syncs and answers. Three more threads keep time, sync f
 
 from __future__ import annotations
 
-import logging
 import threading
 import time
 from collections.abc import Callable, Mapping
@@ -29,13 +28,12 @@ from openmessaging.storage.lock import StoreLock
 from openmessaging.system.clock import Flag, SystemClock
 from openmessaging.system.disk import Disk, SystemDisk
 from openmessaging.system.heap import keep_buffers_on_heap
+from openmessaging.system.supervisor import SupervisedThread, report_failure
 
 _FORWARDED = 5
 """The channel for the messages of the log's user."""
 _TICK = 0.02
 _HAND_OVER_TIMEOUT = 2.0
-
-_log = logging.getLogger("openmessaging.ledger")
 
 
 class Node:
@@ -105,8 +103,9 @@ class Node:
             self._resources = stack.pop_all()
         self.replica.on_work = self._work_wanted.set
         self._threads = [
-            threading.Thread(target=self._repeat, args=(step,), name=f"openmessaging-ledger-{name}", daemon=True)
-            for name, step in {"timer": self._keep_time, "sync": self._sync, "files": self._work}.items()
+            SupervisedThread("ledger-timer", partial(self._repeat, self._keep_time), on_failure=self._crash),
+            SupervisedThread("ledger-sync", partial(self._repeat, self._sync), on_failure=self._crash),
+            SupervisedThread("ledger-files", partial(self._repeat, self._work), on_failure=self._crash),
         ]
         for thread in self._threads:
             thread.start()
@@ -154,15 +153,11 @@ class Node:
     # Threads
 
     def _repeat(self, step: Callable[[], None]) -> None:
-        try:
-            while not self._closed:
-                step()
-        except Exception as failure:
-            self._crash(failure)
+        while not self._closed:
+            step()
 
     def _crash(self, failure: BaseException) -> None:
         """Stop the replica, whose state may be half changed."""
-        _log.error("node %s was interrupted in the middle of a step", self.replica.node, exc_info=failure)
         self.replica.fail(
             error(Code.SERVER_ERROR, f"replication was ended by {failure!r}", next_step="Start the node again")
         )
@@ -233,6 +228,7 @@ class Node:
         try:
             step(*arguments)
         except BaseException as failure:
+            report_failure("ledger-step", failure)
             self._crash(failure)
             if not isinstance(failure, Exception):  # Ctrl-C on a thread that waits for a commit
                 raise

@@ -14,6 +14,7 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
+from functools import partial
 from types import FrameType
 
 import msgspec
@@ -21,11 +22,12 @@ import msgspec
 from openmessaging.endpoint.timing import Timing
 from openmessaging.system import disk
 from openmessaging.system.stacks import current_frames
+from openmessaging.system.supervisor import SupervisedThread
 
 logger = logging.getLogger("openmessaging.server")
 SAMPLE_INTERVAL = 0.25
 """Seconds between samples."""
-_SEVERE = frozenset(("failed", "full", "gone"))
+_SEVERE = frozenset(("background", "failed", "full", "gone"))
 _SILENT = frozenset(("stopping", "closed", "leader"))
 """Reasons for not being ready that are not logged here."""
 
@@ -106,7 +108,7 @@ class DiskWatch:
         """The reasons at the last sample. Reading them takes no call to the disk."""
         self._loop_thread = 0
         self._stopped = threading.Event()
-        self._thread = threading.Thread(target=self._run, name="openmessaging-watch", daemon=True)
+        self._thread = SupervisedThread("disk-watch", self._run)
 
     @property
     def stalled(self) -> float:
@@ -122,6 +124,7 @@ class DiskWatch:
     def stop(self) -> None:
         """Stop the thread and close the probe responder's sockets."""
         self._stopped.set()
+        self._thread.stop_restarting()
         if self._thread.is_alive():
             self._thread.join()
         if self.responder is not None:
@@ -182,7 +185,11 @@ class ProbeResponder:
                 except OSError:  # the event loop accepted it first
                     self._slots.release()
                 else:
-                    threading.Thread(target=self._serve, args=(client, dict(problems)), daemon=True).start()
+                    self._start_serving(client, dict(problems))
+
+    def _start_serving(self, client: socket.socket, problems: Mapping[str, str]) -> None:
+        serve = partial(self._serve, client, problems)
+        SupervisedThread("probe-response", serve, on_failure=lambda _: client.close()).start()
 
     def _serve(self, client: socket.socket, problems: Mapping[str, str]) -> None:
         try:

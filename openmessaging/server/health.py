@@ -12,7 +12,7 @@ import msgspec
 
 from openmessaging.broker.maintenance.disk_log import is_full
 from openmessaging.broker.runner import Runner
-from openmessaging.system.supervisor import supervise
+from openmessaging.system import supervisor
 
 BEAT = 0.5
 """Seconds between lag samples."""
@@ -52,7 +52,7 @@ class LagMonitor:
 
     def start(self) -> None:
         """Start measuring."""
-        self._task = supervise("loop-lag", self._run)
+        self._task = supervisor.supervise("loop-lag", self._run)
 
     def stop(self) -> None:
         """Stop measuring."""
@@ -107,6 +107,8 @@ def problems(
                 found["low"] = f"the disk has {free:,} bytes left, the minimum is {section.disk_free_bytes:,}"
             if is_full(free, runner):
                 found["full"] = f"the disk is full ({free:,} bytes left): sends may be refused until space is freed"
+    if failing := supervisor.problems():
+        found["background"] = "; ".join(failing)
     if lag >= section.loop_lag:
         found["late"] = f"the event loop was late by {lag:.1f} s"
     return found

@@ -12,6 +12,7 @@ from openmessaging.model.jobs.operations import LONGEST_WAIT
 from openmessaging.runtime.aio.access_point import AccessPoint
 from openmessaging.runtime.aio.producing.producer import Producer
 from openmessaging.server.http.clients import RequestAccessPoint
+from openmessaging.system.supervisor import supervise
 from openmessaging.tasks.arguments import values
 from openmessaging.tasks.catalog import Catalog
 from openmessaging.tasks.client import JobClient
@@ -29,7 +30,7 @@ class Jobs:
         """The connection of `oms dashboard`, whose driver all its requests have."""
         self._catalogs: dict[Driver, tuple[Catalog, Producer]] = {}
         self._used: set[Driver] = set()
-        self._sweeping = asyncio.create_task(self._sweep())
+        self._sweeping = supervise("job-catalog-sweep", self._sweep)
 
     async def catalog(self, driver: Driver) -> Catalog:
         """Return a client's catalog of jobs."""

@@ -36,6 +36,7 @@ from openmessaging.server.kafka import configure as kafka
 from openmessaging.server.notify import Notifier
 from openmessaging.server.tracing import TracedDriver, Tracing
 from openmessaging.system import machine
+from openmessaging.system.supervisor import failure_counts, supervise
 
 if TYPE_CHECKING:
     from openmessaging.ledger.proofs.signer import Signer
@@ -182,7 +183,7 @@ class Node:
                 step = "Use another address, or stop the process that listens there"
                 raise error(Code.CANNOT_BUILD_AN_ACCESS_POINT, f"cannot listen: {cause}", next_step=step) from cause
             raise
-        self._watching = asyncio.get_running_loop().create_task(self.security.watch())
+        self._watching = supervise("security-watch", self.security.watch)
         self.started_ms = self.now_ms()
         self.lag_monitor.start()
         self.disk_watch.start()
@@ -259,6 +260,10 @@ class Node:
         yield single("oms_ready", "gauge", "1 when the node is ready, as in /readyz", self.health().ready)
         yield single("oms_start_time_seconds", "gauge", "Start time of the node", self.started_ms / 1000)
         yield single("oms_loop_lag_seconds", "gauge", "Maximum event-loop lag in the last 10 s", self.lag_monitor.lag)
+        failures = Family("oms_background_failures_total", "counter", "Unexpected exceptions in background work")
+        for task, count in sorted(failure_counts().items()):
+            failures.add(count, {"task": task})
+        yield failures
         connections = Family("oms_connections", "gauge", "Clients")
         for listener in self.listeners:
             connections.add(listener.connections, {"protocol": listener.protocol})

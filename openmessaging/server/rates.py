@@ -20,6 +20,7 @@ from openmessaging.endpoint.metrics import Metrics
 from openmessaging.endpoint.native.server import Server
 from openmessaging.endpoint.spi import Driver
 from openmessaging.endpoint.timing import Timing
+from openmessaging.system.supervisor import supervise
 
 KEPT = 300
 """Samples in a ring: five minutes when they are a second apart."""
@@ -282,16 +283,18 @@ class RateSampler:
         self._sends = LatencyWindow(node.metrics.sends.bounds)
         self._next: asyncio.Future[bool] | None = None
         self._stopped = False
-        self._timer: asyncio.TimerHandle | None = None
+        self._task: asyncio.Task[None] | None = None
+        self._pause = 0.0
 
     def start(self) -> None:
         """Take the first sample now."""
         self._sample()
+        self._task = supervise("rate-sampler", self._run)
 
     def stop(self) -> None:
         """Stop sampling and wake all waiters."""
-        if self._timer is not None:
-            self._timer.cancel()
+        if self._task is not None:
+            self._task.cancel()
         self._stopped = True
         self._notify(False)
 
@@ -308,6 +311,11 @@ class RateSampler:
             self._next.set_result(sampled)
             self._next = None
 
+    async def _run(self) -> None:
+        while True:
+            await asyncio.sleep(self._pause)
+            self._sample()
+
     def _sample(self) -> None:
         loop = asyncio.get_running_loop()
         began = loop.time()
@@ -315,5 +323,5 @@ class RateSampler:
         latency = self._sends.take(self._node.metrics.sends.counts())
         self.rates.take(self._now_ms(), totals, self._node.server.connections, latency)
         took = loop.time() - began
-        self._timer = loop.call_later(max(self._node.timing.sample - took, took * _SHARE), self._sample)
+        self._pause = max(self._node.timing.sample - took, took * _SHARE)
         self._notify(True)

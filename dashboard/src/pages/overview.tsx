@@ -65,6 +65,11 @@ export function OverviewPage() {
   return (
     <Page title="Overview" aside={aside}>
       <Failure text={failure} />
+      {data?.problems?.map((text) => (
+        <p key={text} class="failure" role="alert">
+          <strong>Problem:</strong> {text}. See the server's log.
+        </p>
+      ))}
       {denied && <p class="muted">Rates of all queues are not for you: {denied}</p>}
       <dl class="tiles" aria-label="Now">
         <Tile name="Stored" value={newest ? `${rate(newest.stored)}/s` : "–"} />

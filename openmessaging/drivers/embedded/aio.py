@@ -38,6 +38,7 @@ from openmessaging.model.spi import (
     SubscriptionSpec,
 )
 from openmessaging.system.loops import runs_here, settle
+from openmessaging.system.supervisor import detach
 from openmessaging.system.threads import in_thread
 from openmessaging.wire.operations import JOB_STORE_OPERATIONS, OPERATIONS
 
@@ -111,7 +112,7 @@ class EmbeddedDriver(DriverDefaults):
     def _answer_after_indexing(
         self, batch: OutgoingBatch, done: Done, placement: Placement | None, failure: BaseException | None
     ) -> None:
-        indexing = asyncio.ensure_future(in_thread(pacing.catch_up, self.runner, (batch,)))
+        indexing = detach("job-indexing", in_thread(pacing.catch_up, self.runner, (batch,)))
         indexing.add_done_callback(lambda _: done(placement, failure))
 
     def ask(self, batch: OutgoingBatch, done: Done) -> None:

@@ -9,7 +9,6 @@ import asyncio
 import contextlib
 import logging
 import socket
-import threading
 import time
 from functools import partial
 from typing import TYPE_CHECKING
@@ -24,6 +23,7 @@ from openmessaging.system.attempts import Attempts
 from openmessaging.system.fork import keep_private
 from openmessaging.system.greenlets import run_forever
 from openmessaging.system.loops import loop_for_thread
+from openmessaging.system.supervisor import SupervisedThread, supervise
 
 if TYPE_CHECKING:
     from openmessaging.endpoint.native.server import Server
@@ -48,7 +48,7 @@ class SharingServer:
 
         self._loop.call_soon_threadsafe(self._start)
         if self._has_own_loop:
-            threading.Thread(target=self._run, name="openmessaging-sharing", daemon=True).start()
+            SupervisedThread("sharing", self._run).start()
 
     @property
     def clients(self) -> int:
@@ -66,7 +66,7 @@ class SharingServer:
             self._loop.call_soon_threadsafe(self._loop.stop)
 
     def _start(self) -> None:
-        self._accepting = self._loop.create_task(self._accept())
+        self._accepting = supervise("sharing-accept", self._accept)
 
     def _run(self) -> None:
         run_forever(self._loop)
@@ -83,9 +83,12 @@ class SharingServer:
                 continue
             attempts.reset()
             keep_private(connection)
-            task = self._loop.create_task(self._admit(connection))
-            self._admitting.add(task)
-            task.add_done_callback(self._admitting.discard)
+            self._start_admission(connection)
+
+    def _start_admission(self, connection: socket.socket) -> None:
+        task = supervise("sharing-admission", partial(self._admit, connection), on_failure=lambda _: connection.close())
+        self._admitting.add(task)
+        task.add_done_callback(self._admitting.discard)
 
     async def _admit(self, connection: socket.socket) -> None:
         connection.setblocking(False)

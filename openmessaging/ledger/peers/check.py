@@ -7,15 +7,16 @@ other only in an election.
 from __future__ import annotations
 
 import socket
-import threading
 import time
 from collections.abc import Callable
+from functools import partial
 
 import msgspec
 
 from openmessaging.ledger.peers.dialler import Dialler, reason_of
 from openmessaging.ledger.peers.frames import FrameReader, PeerError, encode_frame
 from openmessaging.ledger.peers.handshake import Identity, introduce
+from openmessaging.system.supervisor import SupervisedThread
 
 CHECKS = 4
 """The channel."""
@@ -53,10 +54,10 @@ class Check:
         """Set when it has ended."""
         self._dialler = Dialler(own, address)
         self._clock = clock
-        self._thread = threading.Thread(
-            target=self._run, args=(own, peer, Outcome(address, time.monotonic())), name="openmessaging-peer-check"
-        )
-        self._thread.daemon = True
+
+        begun = Outcome(address, time.monotonic())
+        run = partial(self._run, own, peer, begun)
+        self._thread = SupervisedThread("peer-check", run, on_failure=partial(self._on_failure, begun))
         self._thread.start()
 
     def close(self) -> None:
@@ -79,7 +80,10 @@ class Check:
             found = msgspec.structs.replace(found, problem=context + reason_of(failure))
         finally:
             self._dialler.close()
-            self.outcome = found
+        self.outcome = found
+
+    def _on_failure(self, begun: Outcome, failure: BaseException) -> None:
+        self.outcome = msgspec.structs.replace(begun, problem=f"the check failed with {type(failure).__name__}")
 
 
 def answer(connection: socket.socket, clock: Callable[[], float], note: str) -> None:

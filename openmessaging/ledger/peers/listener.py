@@ -8,11 +8,13 @@ import ssl
 import threading
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 
 from openmessaging.ledger.config import split_address
 from openmessaging.ledger.peers import handshake
 from openmessaging.ledger.peers.dialler import interrupt
 from openmessaging.model.errors import Code, error
+from openmessaging.system.supervisor import SupervisedThread
 
 MAX_HANDSHAKES = 64
 """Connections that have not authenticated yet. One more ends the oldest, so that idle ones lock no peer out."""
@@ -60,7 +62,7 @@ class Listener:
         self._lock = threading.Lock()
         self._connections: dict[Incoming, threading.Thread] = {}
         self._closed = threading.Event()
-        self._thread = threading.Thread(target=self._accept, name="openmessaging-peer-accept", daemon=True)
+        self._thread = SupervisedThread("peer-accept", self._accept)
 
     def start(self) -> None:
         """Begin to accept."""
@@ -69,6 +71,7 @@ class Listener:
     def close(self) -> None:
         """End all connections and wait for their threads."""
         self._closed.set()
+        self._thread.stop_restarting()
         interrupt(self._socket)
         if self._thread.is_alive():
             self._thread.join()
@@ -91,15 +94,19 @@ class Listener:
             except OSError:
                 self._closed.wait(0.01)  # out of descriptors, for example
                 continue
-            incoming = Incoming(connection)
-            thread = threading.Thread(target=self._run, args=(incoming,), name="openmessaging-peer-in", daemon=True)
-            with self._lock:
-                self._connections = {each: its for each, its in self._connections.items() if its.is_alive()}
-                unknown = [each for each in self._connections if each.origin is None and not each.ended.is_set()]
-                if len(unknown) >= MAX_HANDSHAKES:
-                    unknown[0].end()
-                self._connections[incoming] = thread
-            thread.start()
+            self._start_serving(Incoming(connection))
+
+    def _start_serving(self, incoming: Incoming) -> None:
+        # After a failure the peer dials again, and Raft repeats what was lost.
+        thread = SupervisedThread("peer-in", partial(self._run, incoming), on_failure=lambda _: incoming.end())
+        with self._lock:
+            self._connections = {each: its for each, its in self._connections.items() if its.is_alive()}
+            unknown = [each for each in self._connections if each.origin is None and not each.ended.is_set()]
+            if len(unknown) >= MAX_HANDSHAKES:
+                unknown[0].end()
+
+            thread.start()  # First, since `close` cannot join a thread that has failed to start.
+            self._connections[incoming] = thread
 
     def _run(self, incoming: Incoming) -> None:
         try:

@@ -10,10 +10,12 @@ import time
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 
 from openmessaging.ledger.peers import handshake
 from openmessaging.ledger.peers.dialler import STALL_TIMEOUT, Dialler, reason_of
 from openmessaging.system.clock import Flag
+from openmessaging.system.supervisor import SupervisedThread
 
 WOULD_BLOCK = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
 MAX_BACKLOG_BYTES = 32 << 20
@@ -45,9 +47,7 @@ class Outgoing:
         self._backlog_bytes = 0
         self._wake = Flag()
         self._report = report
-        self._thread = threading.Thread(
-            target=self._run, args=(own, peer, channel), name="openmessaging-peer-out", daemon=True
-        )
+        self._thread = SupervisedThread("peer-out", partial(self._run, own, peer, channel), on_failure=self._on_failure)
         self._thread.start()
 
     def send(self, frame: list[bytes]) -> None:
@@ -104,7 +104,13 @@ class Outgoing:
                 self._open = False
                 self._backlog.clear()
                 self._dialler.close()
-            self.ended = True
+        self.ended = True
+
+    def _on_failure(self, failure: BaseException) -> None:
+        """Make way for a new connection, since this one may have written half a frame."""
+        self._report(f"{self.address}: the connection failed with {type(failure).__name__}")
+        time.sleep(_REDIAL_AFTER)
+        self.ended = True
 
     def _dial(self, own: handshake.Identity, peer: str, channel: int) -> socket.socket:
         connection = self._socket = self._dialler.connect()

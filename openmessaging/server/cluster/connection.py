@@ -14,6 +14,7 @@ from openmessaging.endpoint.native.state import ConnectionState
 from openmessaging.endpoint.security import Credentials, Identity
 from openmessaging.model.errors import ErrorKind, OMSRuntimeException
 from openmessaging.server.cluster.administration import execute
+from openmessaging.system.supervisor import detach
 from openmessaging.wire import Call, Frame, Hello, Kind, ProtocolError, Refusal, Welcome
 from openmessaging.wire.bodies import decode_body
 
@@ -81,7 +82,7 @@ class ClusterConnection(Connection):
             super()._open(frame)
         elif frame.kind == Kind.CALL and self._admin_call is None:
             call = decode_body(frame.kind, frame.body)
-            self._admin_call = self._loop.create_task(self._administer(frame.request, self.identity, call))
+            self._admin_call = detach("cluster-administration", self._administer(frame.request, self.identity, call))
         else:
             raise ProtocolError("an admin connection takes one CALL at a time, and no other requests")
 

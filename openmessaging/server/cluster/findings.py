@@ -16,6 +16,7 @@ READ_LOG = "If that lasts, read its log"
 COPY_USERS = "Give all nodes the same one: copy the users file"
 _CHECK_OTHERS = "If that lasts, check the other nodes and the links to them"
 _STEPS = {
+    "background": "Read its log; if that lasts, start it again",
     "behind": WAIT,
     "commit": "Bring back the other nodes, and check their disks and the network",
     "failed": "Read its log, and start it again",

@@ -35,6 +35,7 @@ from openmessaging.server.cluster.store_thread import StoreThread
 from openmessaging.server.cluster.watch import Watch
 from openmessaging.server.config import Config
 from openmessaging.server.node import PROTOCOLS, Configure, Node
+from openmessaging.system.supervisor import supervise
 from openmessaging.transport.reloading import stamp
 from openmessaging.wire import software
 from openmessaging.wire.cluster import ClusterStatus, Finding, MemberStatus
@@ -77,9 +78,11 @@ class ClusterNode(Node):
     async def start(self) -> None:
         """Join the other nodes and listen; there may be no leader yet. Raises as `Node.start`."""
         await super().start()
-        for work in (self._follow_leadership, self._keep_watch, self._count_bytes):
-            self._tasks.append(asyncio.create_task(work()))
-            self._tasks[-1].add_done_callback(self._give_way)
+        self._tasks = [
+            supervise("cluster-leadership", self._follow_leadership, on_failure=self._give_way),
+            supervise("cluster-watch", self._keep_watch),
+            supervise("cluster-lag", self._count_bytes),
+        ]
 
     def check(self) -> None:
         """Validate the configuration, and what the nodes prove themselves with. Raises OMSRuntimeException 1418."""
@@ -146,13 +149,11 @@ class ClusterNode(Node):
                     logger.info("serving clients in term %d", replica.term)
             leadership.notify()
 
-    def _give_way(self, task: asyncio.Task[None]) -> None:
+    def _give_way(self, cause: BaseException) -> None:
         """Stop taking part after an unexpected error, since a leader that cannot serve would block the cluster."""
-        if not task.cancelled():
-            logger.error("the cluster can no longer be followed", exc_info=task.exception())
-            failure = error(Code.SERVER_ERROR, "the server failed", next_step="Start the node again")
-            self.leadership.replica.fail(failure)
-            self._end_with(failure)
+        failure = error(Code.SERVER_ERROR, f"the server failed with {cause!r}", next_step="Start the node again")
+        self.leadership.replica.fail(failure)
+        self._end_with(failure)
 
     def _end_with(self, failure: OMSRuntimeException) -> None:
         self.failure = self.failure or failure

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import logging
 import threading
 from collections.abc import Callable
 
 from openmessaging.broker.replicated import ReplicatedStore
 from openmessaging.ledger.replica import Replica
 from openmessaging.model.errors import Code, OMSRuntimeException, error
+from openmessaging.system.supervisor import SupervisedThread
 
-logger = logging.getLogger("openmessaging.cluster")
 APPLY_INTERVAL = 0.025
 """Seconds between a follower's rounds. Applying in batches costs far less than waking for each commit."""
 RETRY_INTERVAL = 1.0
@@ -28,13 +27,18 @@ class StoreThread:
         self._changed = changed
         self._wake = threading.Event()
         self._stopped = False
-        self._thread = threading.Thread(target=self._run, name="openmessaging-apply", daemon=True)
+        self._thread = SupervisedThread("apply", self._run, on_failure=self._on_failure)
         replica.on_change = self._on_change
         self._thread.start()
 
     def _on_change(self) -> None:
         self._wake.set()
         self._changed()
+
+    def _on_failure(self, failure: BaseException) -> None:
+        """Stop the replica, since the store may have applied a part of an entry."""
+        reason = f"applying the log raised {failure!r}"
+        self._replica.fail(error(Code.SERVER_ERROR, reason, next_step="Start the node again"))
 
     def _run(self) -> None:
         while not self._stopped:
@@ -55,12 +59,6 @@ class StoreThread:
                 self.problem = failure.reason
             else:
                 self._replica.fail(failure)
-            return RETRY_INTERVAL
-        except Exception as failure:
-            logger.exception("the log could not be applied")
-            self._replica.fail(
-                error(Code.SERVER_ERROR, f"applying the log raised {failure!r}", next_step="Start the node again")
-            )
             return RETRY_INTERVAL
         self.problem = None
         return 0.0 if again else APPLY_INTERVAL if self._store.store is None else None

@@ -21,6 +21,7 @@ from openmessaging.runtime.aio.requesting.mailboxes import mailboxes_of
 from openmessaging.runtime.aio.requesting.requester import Requester
 from openmessaging.runtime.packer import Packer
 from openmessaging.runtime.requirements import NOTHING
+from openmessaging.system.supervisor import detach
 
 T = TypeVar("T")
 
@@ -139,7 +140,7 @@ class ClientCache:
             with contextlib.suppress(OMSRuntimeException):  # the store has closed or lost its leadership
                 await ending
 
-        task = asyncio.ensure_future(end())
+        task = detach("http-client-cleanup", end())
         self._ending.add(task)
         task.add_done_callback(self._ending.discard)
 

@@ -20,6 +20,7 @@ from openmessaging.server.http.configure import forwards
 from openmessaging.server.http.protocol.http1 import Http1
 from openmessaging.server.http.protocol.request import Request
 from openmessaging.system.loops import keep_accepting
+from openmessaging.system.supervisor import detach, supervise
 
 if TYPE_CHECKING:
     from openmessaging.server.http.forwarding.follower import Forwarder
@@ -80,7 +81,7 @@ class HttpListener(Listener):
             from openmessaging.server.http.forwarding import follower  # an HTTP client, which few need
 
             self.forwarder = follower.Forwarder(cluster, self.secret)
-        self._sweeping = self._loop.call_later(self.timing.sweep, self._sweep)
+        self._sweeping = supervise("http-sweep", self._keep_sweeping)
 
     @property
     def connections(self) -> int:
@@ -133,7 +134,7 @@ class HttpListener(Listener):
         """Replace the application with one for the node's new driver, and run the callbacks if it has a store."""
         old, self.app = self.app, create(self.app.node)
         old.stop_waiting()
-        task = self._loop.create_task(old.close())
+        task = detach("http-term-cleanup", old.close())
         self._past.add(task)
         task.add_done_callback(self._past.discard)
         self.app.sampler.start()
@@ -212,8 +213,12 @@ class HttpListener(Listener):
         self._clients.discard(client)
         self._clients.add(upgraded)
 
+    async def _keep_sweeping(self) -> None:
+        while True:
+            await asyncio.sleep(self.timing.sweep)
+            self._sweep()
+
     def _sweep(self) -> None:
-        self._sweeping = self._loop.call_later(self.timing.sweep, self._sweep)
         now = self._loop.time()
         for client in [each for each in self._clients if each.deadline < now]:
             client.overdue()
@@ -235,7 +240,7 @@ class HttpListener(Listener):
                     await self._gone.wait()
         for client in list(self._clients):
             client.abort()
-        await asyncio.gather(*self._past)
+        await asyncio.gather(*self._past, return_exceptions=True)
         if self.forwarder is not None:
             await self.forwarder.close()
         with contextlib.suppress(OMSRuntimeException):

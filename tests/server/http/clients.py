@@ -42,6 +42,7 @@ def enforce_deadlines(node: Serving) -> None:
         node.node.timing.sweep = 0.02
         node.node.http._sweeping.cancel()
         node.node.http._sweep()
+        node.node.http._sweeping = node.loop.create_task(node.node.http._keep_sweeping())
 
     CLIENT.get(f"{node.http}/healthz")
     node.loop.call_soon_threadsafe(begin)

@@ -43,6 +43,8 @@ class Overview(msgspec.Struct, rename="camel"):
     """Messages delivered and not yet settled."""
     dead_letters: int
     """Dead letters that were not sent back."""
+    problems: list[str]
+    """Why the server is not ready, as in `/readyz`."""
 
 
 class DiskUse(msgspec.Struct, rename="camel"):
@@ -83,6 +85,7 @@ async def overview(request: Request) -> Overview:
         sum(
             [await _letters(request, each) for each in seen if each.name.endswith(DEAD_LETTER_SUFFIX) and each.messages]
         ),
+        node.health().reasons,
     )
 
 

@@ -24,6 +24,7 @@ from openmessaging.server.http.binding.form import part_of
 from openmessaging.server.http.callbacks.registry import Failure, Registration
 from openmessaging.server.http.callbacks.transport import Answer, CallbackClient
 from openmessaging.server.http.problem import logger
+from openmessaging.system.supervisor import detach, report_failure, supervise
 
 KEPT = 10
 """Failures kept per callback."""
@@ -89,13 +90,9 @@ class Callback:
 
     def __post_init__(self) -> None:
         self._pause_until = 0.0
-        self._task = asyncio.get_running_loop().create_task(self._run())
+        workers = 0 if self.registration.paused else self._workers
+        self._tasks = [supervise("http-callback", self._work) for _ in range(workers)]
         self._ending: asyncio.Task[None] | None = None
-
-    async def _run(self) -> None:
-        async with asyncio.TaskGroup() as group:
-            for _ in range(0 if self.registration.paused else self._workers):
-                group.create_task(self._work())
 
     async def _work(self) -> None:
         loop = asyncio.get_running_loop()
@@ -111,7 +108,7 @@ class Callback:
                     if loop.time() < self._pause_until:  # another post failed meanwhile
                         subscription.release(delivery.lease_id, None)
                     else:
-                        await self._deliver(subscription, delivery)
+                        await self._try_delivery(subscription, delivery)
             except OMSDestinationException as failure:
                 if subscription is not None:  # the group or queue was deleted; do not recreate it
                     self._unregister()
@@ -120,10 +117,15 @@ class Callback:
             except OMSRuntimeException as failure:
                 subscription = None
                 self._failed(str(failure), None)
-            except Exception:
-                subscription = None
-                logger.exception("a callback failed")
-                self._failed("it failed", None)
+
+    async def _try_delivery(self, subscription: Subscription, delivery: Delivery) -> None:
+        try:
+            await self._deliver(subscription, delivery)
+        except OMSRuntimeException:
+            raise
+        except Exception as failure:  # One odd message or receiver must not make the whole node unready.
+            report_failure("http-callback", failure)
+            self._failed("it failed", None)
 
     async def _deliver(self, subscription: Subscription, delivery: Delivery) -> None:
         lease, offsets = delivery.lease_id, None
@@ -182,7 +184,7 @@ class Callback:
 
     def _unregister(self) -> None:
         if self._ending is None:
-            self._ending = asyncio.get_running_loop().create_task(self._end())
+            self._ending = detach("http-callback-removal", self._end())
 
     async def _end(self) -> None:
         await self._gone()
@@ -203,8 +205,9 @@ class Callback:
 
     async def close(self) -> None:
         """Stop, releasing the messages being posted."""
-        self._task.cancel()
-        await asyncio.gather(self._task, return_exceptions=True)
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
 
 
 def signed(

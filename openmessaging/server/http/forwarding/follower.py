@@ -6,6 +6,7 @@ import asyncio
 import logging
 import math
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any, TypeVar
 
 import aiohttp
@@ -25,6 +26,7 @@ from openmessaging.server.http.forwarding.upstream import (
 )
 from openmessaging.server.http.protocol.request import Request, Response
 from openmessaging.server.http.protocol.streams import EVENT_STREAM
+from openmessaging.system.supervisor import supervise
 
 T = TypeVar("T")
 logger = logging.getLogger("openmessaging.server.http")
@@ -134,7 +136,7 @@ class Forwarder:
             return None
         if self._upstream is None or (self._upstream.to, self._upstream.url) != (to, url):
             self._upstream = Upstream(to, url, self._secret, self._tls, self._session)
-            task = asyncio.create_task(self._watch(self._upstream))
+            task = supervise("http-leader-watch", partial(self._watch, self._upstream))
             self._watching.add(task)
             task.add_done_callback(self._watching.discard)
         return self._upstream

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
+from functools import partial
 from typing import TYPE_CHECKING
 
 from openmessaging.endpoint.process_limits import full
@@ -13,6 +14,7 @@ from openmessaging.server.http.forwarding.upstream import Streams, Upstream
 from openmessaging.server.http.protocol.flow_control import FlowControl
 from openmessaging.server.http.protocol.http1 import closing_problem
 from openmessaging.server.http.protocol.request import Request
+from openmessaging.system.supervisor import supervise
 
 if TYPE_CHECKING:
     from openmessaging.server.http.listener import HttpListener
@@ -44,7 +46,11 @@ class Relay(FlowControl):
     def open(self, rest: bytes) -> None:
         """Start the handshake. `rest` is what followed the request."""
         self.data_received(rest)
-        self._task = self._loop.create_task(self._run())
+        self._task = supervise("websocket-relay", self._run, on_failure=self._on_failure)
+
+    def _on_failure(self, _: BaseException) -> None:
+        """Drop the client, since a part of a frame may be lost."""
+        self._transport.abort()
 
     def data_received(self, data: bytes) -> None:
         """Keep bytes for the leader."""
@@ -88,7 +94,7 @@ class Relay(FlowControl):
             upstream, head, (reader, writer) = opened
             stack.callback(self._transport.close)
             self._transport.write(head)
-            sending = self._loop.create_task(self._to_leader(writer))
+            sending = supervise("websocket-relay-send", partial(self._to_leader, writer), on_failure=self._on_failure)
             stack.callback(sending.cancel)
             try:
                 async with upstream.while_leading():

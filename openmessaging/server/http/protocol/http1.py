@@ -16,9 +16,10 @@ import httptools
 
 from openmessaging.endpoint.process_limits import full
 from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, error
-from openmessaging.server.http.problem import HttpError, logger, problem
+from openmessaging.server.http.problem import HttpError, problem
 from openmessaging.server.http.protocol.flow_control import FlowControl
 from openmessaging.server.http.protocol.request import Body, Request, Response
+from openmessaging.system.supervisor import report_failure
 
 if TYPE_CHECKING:
     from openmessaging.server.http.listener import HttpListener
@@ -290,7 +291,7 @@ class Http1(FlowControl):
                 await self._write(request.method, response, last, chunked=not http10)
             except Exception as failure:
                 if not isinstance(failure, ConnectionError):
-                    logger.error("a response could not be finished", exc_info=failure)
+                    report_failure("http-response", failure)
                 self._transport.abort()
                 return
             finally:

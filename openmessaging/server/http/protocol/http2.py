@@ -16,10 +16,11 @@ import h2.exceptions
 import h2.settings
 
 from openmessaging.model.errors import Code, error
-from openmessaging.server.http.problem import logger
+from openmessaging.server.http.problem import logger, problem
 from openmessaging.server.http.protocol.flow_control import FlowControl
 from openmessaging.server.http.protocol.http1 import MAX_FIELDS, date_now
 from openmessaging.server.http.protocol.request import Body, Request, Response
+from openmessaging.system.supervisor import report_failure
 
 if TYPE_CHECKING:
     from openmessaging.server.http.listener import HttpListener
@@ -206,7 +207,11 @@ class Http2(FlowControl):
 
     async def _work(self, number: int, stream: _Stream) -> None:
         request = stream.request
-        response = await self._listener.app.respond(request)
+        try:
+            response = await self._listener.app.respond(request)
+        except Exception as failure:  # The client would otherwise wait for ever.
+            response = problem(failure)
+
         if self._transport.is_closing() or number not in self._streams:
             if response.undelivered is not None:
                 response.undelivered()
@@ -216,7 +221,7 @@ class Http2(FlowControl):
         except (h2.exceptions.ProtocolError, ConnectionError):  # the client closed the stream, or its source broke off
             self._reset(number)
         except Exception as failure:
-            logger.error("a response could not be finished", exc_info=failure)
+            report_failure("http-response", failure)
             self._reset(number)
         finally:
             self._resets = max(0, self._resets - 1)

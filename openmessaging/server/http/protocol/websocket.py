@@ -15,10 +15,11 @@ from wsproto.utilities import LocalProtocolError, RemoteProtocolError
 from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, error
 from openmessaging.server.http.forwarding import envelope
 from openmessaging.server.http.forwarding.leader import unwrapped
-from openmessaging.server.http.problem import HttpError, logger
+from openmessaging.server.http.problem import HttpError
 from openmessaging.server.http.protocol.flow_control import FlowControl
 from openmessaging.server.http.protocol.http1 import closing_problem, head_of
 from openmessaging.server.http.protocol.request import Request, Response
+from openmessaging.system.supervisor import supervise
 
 if TYPE_CHECKING:
     from openmessaging.server.http.listener import HttpListener
@@ -62,7 +63,7 @@ class WebSocket(FlowControl):
         """Start the handshake. `rest` is what followed the request."""
         if rest:
             self._before.append(rest)
-        self._task = self._loop.create_task(self._run())
+        self._task = supervise("websocket", self._run, on_failure=lambda _: self.close(FAILED, "the server failed"))
 
     # ---- for handlers ----------------------------------------------------------------------------------------------
 
@@ -156,19 +157,19 @@ class WebSocket(FlowControl):
             self._closed = True
             self._transport.close()
             return
-        code, reason = 1000, ""
+
         try:
             before, self._before = self._before, []
             for data in before:
                 self.data_received(data)
             await route.handler(self.request, self)
         except OMSRuntimeException as failure:
-            code, reason = FAILED, str(failure)
-        except Exception:
-            logger.exception("a WebSocket handler failed")
-            code, reason = FAILED, "the server failed"
-        finally:
-            self.close(code, reason)
+            self.close(FAILED, str(failure))
+        except asyncio.CancelledError:
+            self.close()
+            raise
+        else:
+            self.close()
 
     async def _accept(self) -> SocketRoute:
         """Perform the handshake. Raises OMSRuntimeException if it is refused."""
