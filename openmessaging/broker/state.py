@@ -255,9 +255,15 @@ class State:
             partition.holes = operation.holes
 
     def _put_members(self, operation: ops.PutMembers, _: int) -> None:
-        records = {**self.memberships.pop(operation.group_id, {}), **operation.records}
-        if left := {key: record for key, record in records.items() if record is not None}:
-            self.memberships[operation.group_id] = left
+        records = self.memberships.pop(operation.group_id, {}).copy()
+        for key, record in operation.records.items():
+            if record is None:
+                records.pop(key, None)
+            else:
+                records[key] = record
+
+        if records:
+            self.memberships[operation.group_id] = records
 
     def _put_group_settings(self, operation: ops.PutGroupSettings, _: int) -> None:
         self.group_settings.pop(operation.group_id, None)

@@ -16,7 +16,6 @@ from typing import TypeVar
 from openmessaging.broker.entry import Entry, MarkGroup, PutMembers
 from openmessaging.broker.group import Group
 from openmessaging.broker.kafka import group_expiry
-from openmessaging.broker.kafka.membership import records
 from openmessaging.broker.kafka.membership.classic import ClassicGroup
 from openmessaging.broker.kafka.membership.consumer import ConsumerGroup, ShareGroup
 from openmessaging.model.errors import OMSRuntimeException
@@ -32,8 +31,6 @@ CONSUMER = "consumer"
 AnyGroup = ClassicGroup | ConsumerGroup
 G = TypeVar("G", bound=AnyGroup)
 _KINDS: dict[str, type[AnyGroup]] = {each.kind: each for each in (ClassicGroup, ConsumerGroup, ShareGroup)}
-_MAX_STORED_BYTES = 16 << 20
-"""The members of a larger group are not stored, and join again after a restart."""
 
 
 class Coordinator:
@@ -120,7 +117,7 @@ class Coordinator:
 
     def _track(self, group_id: str, group: AnyGroup) -> None:
         name, before = group_name(group_id), self._subscribed.pop(group_id, frozenset())
-        after = frozenset[str]().union(*(each.queues for each in group.members.values()))
+        after = frozenset(group.members.subscribers)
         self._runner.assigned.difference_update([(queue, name) for queue in before - after])
         if not isinstance(group, ShareGroup):  # native consumers can take part in that
             self._runner.assigned.update([(queue, name) for queue in after - before])
@@ -134,14 +131,13 @@ class Coordinator:
             self._timers[group_id] = self._loop.call_at(deadline + 0.001, self._expire, group_id)
 
     def _store(self, group_id: str, group: AnyGroup, queues: frozenset[str]) -> None:
-        if (current := group.records()) is None:
-            return
-        fits = sum(len(key) + len(record) for key, record in current.items()) <= _MAX_STORED_BYTES
-        if changes := records.changes(self.topics.engine.memberships.get(group_id, {}), current if fits else {}):
+        def write(changes: dict[str, bytes | None]) -> None:
             left = [self._stored_in(queue, group_id) for queue in sorted(queues - self.subscribed(group_id))]
             marks = [MarkGroup(each.id, group.kind) for each in left if each is not None]
             notes = [note for each in self.stored(group_id) for note in group_expiry.used(self.topics.engine, each)]
             self.topics.change(None, lambda _, now_ms: Entry(now_ms, [*marks, *notes, PutMembers(group_id, changes)]))
+
+        group.save(self.topics.engine.memberships.get(group_id, {}), write)
 
     def _expire(self, group_id: str) -> None:
         # If it cannot be stored, it is with the group's next change, or the member times out again after a restart.

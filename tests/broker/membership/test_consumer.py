@@ -3,10 +3,11 @@
 from random import Random
 
 import pytest
-from msgspec.structs import replace
+from msgspec.structs import astuple, replace
 
 from openmessaging.broker.kafka.membership.assignors import by_range, uniform
 from openmessaging.broker.kafka.membership.consumer import ConsumerGroup, Member, Subscription
+from openmessaging.broker.kafka.membership.members import MAX_STORED_BYTES
 from openmessaging.model.kafka.errors import Error, KafkaError
 
 SESSION, REBALANCE = 45, 10
@@ -26,6 +27,17 @@ def beat(group, *members):
         group.update(0, each, each.subscription, each.assigned)
 
 
+def save(group, stored):
+    """Return the stored records after the group has written its changes."""
+    changed = dict(stored)
+    group.save(stored, changed.update)
+    return {key: record for key, record in changed.items() if record is not None}
+
+
+def fields_of(group):
+    return {each.id: astuple(each) for each in group.members.values()}
+
+
 class Consumer:
     """A client whose answers get lost, and which takes its time to give partitions up."""
 
@@ -35,6 +47,7 @@ class Consumer:
 
     def heartbeat(self, group, counts, *, lost=False):
         wanted = subscription({queue: counts[queue] for queue in self.queues})
+        wanted = replace(wanted, topics=sorted(map(str, self.queues)))
         if self.epoch == 0:
             group.join(0, member := Member(self.name, None, subscription=wanted))
         else:
@@ -58,6 +71,7 @@ class Consumer:
 def test_no_partition_ever_has_two_owners_and_each_gets_one(seed):
     chance, group, counts = Random(seed), ConsumerGroup(), {1: 3, 2: 5, 3: 1}
     consumers = [Consumer(name, [1, 2]) for name in "abcde"]
+    stored = {}
     for _ in range(400):
         consumer, draw = chance.choice(consumers), chance.random()
         if draw < 0.6:
@@ -72,7 +86,10 @@ def test_no_partition_ever_has_two_owners_and_each_gets_one(seed):
             group.leave(0, consumer.name, None)
             consumer.epoch, consumer.owned = 0, set()
         elif group.members:
-            group = ConsumerGroup.restored(0, group.records())
+            group = ConsumerGroup.restored(0, stored)
+
+        stored = save(group, stored)
+        assert not group.members or fields_of(ConsumerGroup.restored(0, stored)) == fields_of(group)
         owned = [partition for each in consumers for partition in each.owned]
         assert len(owned) == len(set(owned))
     for consumer in consumers * 6:
@@ -111,7 +128,8 @@ def test_a_member_that_keeps_its_partitions_too_long_is_removed():
     beat(group, slow, other)
     assert (other.assigned, group.next_deadline(), group.expire(REBALANCE)) == (set(), REBALANCE, [slow])
     beat(group, other)
-    assert (len(other.assigned), group.expire(SESSION), group.records()) == (4, [other], {})
+    stored = save(group, {})
+    assert (len(other.assigned), group.expire(SESSION), save(group, stored)) == (4, [other], {})
 
 
 def test_an_old_epoch_may_commit_only_if_no_partition_was_lost_since():
@@ -133,3 +151,26 @@ def test_a_static_member_returns_to_its_partitions_and_cannot_run_twice():
     beat(group, other)
     assert (refusal.value.code, len(other.assigned)) == (Error.UNRELEASED_INSTANCE_ID, 2)
     assert (join(group, "second", "pod-1").assigned, group.epoch) == (static.assigned, 2)
+
+
+def test_changes_that_could_not_be_written_are_written_with_the_next():
+    def refuse(_):
+        raise OSError("the disk is full")
+
+    join(group := ConsumerGroup(), "first")
+    stored = save(group, {})
+    join(group, "second")
+    with pytest.raises(OSError, match="full"):
+        group.save(stored, refuse)
+
+    assert fields_of(ConsumerGroup.restored(0, save(group, stored))) == fields_of(group)
+
+
+def test_a_group_is_stored_only_while_it_is_small_enough():
+    join(group := ConsumerGroup(), "small")
+    stored = save(group, {})
+    group.join(0, Member("large", None, client_id="x" * MAX_STORED_BYTES))
+    assert save(group, stored) == {}
+
+    group.leave(0, "large", None)
+    assert save(group, {}).keys() == stored.keys()

@@ -10,7 +10,6 @@ from typing import ClassVar
 from openmessaging.broker.entry import Entry, InitTransactions, PutMembers
 from openmessaging.broker.kafka import decisions, transactions
 from openmessaging.broker.kafka.decisions import Committed
-from openmessaging.broker.kafka.membership import records
 from openmessaging.broker.kafka.membership.classic import INITIAL_DELAY, ClassicGroup, Member
 from openmessaging.broker.kafka.reader import Budget, Gap, TopicReader
 from openmessaging.model.kafka import stored
@@ -129,7 +128,7 @@ class ExactlyOnce(Workload):
         group.join(0, Member("m", None, {"range": b""}, 9, 9, on_joined=id), "consumer", new=not before)
         group.expire(INITIAL_DELAY)
         group.sync(1, group.members["m"], {}, id)
-        self.change(lambda _, now: Entry(now, [PutMembers("g", records.changes(before, group.records()))]))
+        group.save(before, lambda changes: self.change(lambda _, now: Entry(now, [PutMembers("g", changes)])))
         self._generation = group.generation
 
     def _values(self, queue: str) -> list[str]:

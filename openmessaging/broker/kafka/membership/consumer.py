@@ -8,14 +8,12 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping, Set
-from math import inf
 from typing import Self
 
 import msgspec
 
-from openmessaging.broker.kafka.membership import records
 from openmessaging.broker.kafka.membership.assignors import ASSIGNORS, TopicPartition
-from openmessaging.broker.kafka.membership.records import MAX_MEMBERS
+from openmessaging.broker.kafka.membership.members import MAX_MEMBERS, Members, Write, decode_members
 from openmessaging.model.kafka.errors import Error, KafkaError
 
 JOIN, LEAVE, AWAY = 0, -1, -2
@@ -58,6 +56,10 @@ class Member(msgspec.Struct, array_like=True, eq=False):
         """The queues that it subscribes to."""
         return self.subscription.queues
 
+    def stored(self) -> Member:
+        """Return what is stored of the member, which is all of it."""
+        return self
+
 
 class ConsumerGroup:
     """The members of one group. Methods raise KafkaError. Call `expire` at `next_deadline`."""
@@ -66,8 +68,9 @@ class ConsumerGroup:
 
     def __init__(self) -> None:
         self.epoch = 0
-        self.members: dict[str, Member] = {}
-        self._heard: dict[str, float] = {}
+        self.members: Members[Member] = Members()
+        self._owned: set[TopicPartition] = set()
+        """The partitions that are assigned to a member, or that one has yet to give up."""
         self._asked_to_revoke: dict[str, float] = {}
 
     @classmethod
@@ -75,13 +78,16 @@ class ConsumerGroup:
         """Load a group from its stored metadata, and restart its session timeouts."""
         group = cls()
         (group.epoch,) = msgspec.msgpack.decode(stored[cls.kind])
-        group.members = {each.id: each for each in records.members(stored, Member)}
-        group._heard, group._asked_to_revoke = dict.fromkeys(group.members, now), dict.fromkeys(group.members, now)
+        for member in decode_members(stored, Member):
+            group.members.add(member)
+            group._owned |= member.assigned | member.revoking
+            group._asked_to_revoke[member.id] = now
+            group._renew_session(now, member)
         return group
 
-    def records(self) -> dict[str, bytes]:
-        """The group's metadata to store."""
-        return records.encode(self.kind, (self.epoch,), self.members)
+    def save(self, stored: Mapping[str, bytes], write: Write) -> None:
+        """Write what has changed, as `Members.save` does."""
+        self.members.save(self.kind, (self.epoch,), stored, write)
 
     @property
     def phase(self) -> str:
@@ -98,7 +104,7 @@ class ConsumerGroup:
 
     def join(self, now: float, member: Member) -> None:
         """Add a member that owns nothing. It takes the place of an earlier one with its id or its instance id."""
-        static = self._static(member.instance_id)
+        static = self.members.static(member.instance_id)
         if static is not None and static.id != member.id and static.epoch != AWAY:
             reason = f"another running consumer has the group.instance.id {member.instance_id!r}"
             raise KafkaError(Error.UNRELEASED_INSTANCE_ID, reason)
@@ -110,11 +116,12 @@ class ConsumerGroup:
         if before is not None:
             member.target = before.target
             self._drop(before)
-        self.members[member.id], self._heard[member.id] = member, now
+        self.members.add(member)
         if before is None or before.subscription != member.subscription:
             self._rebalance()
         member.owns_since = self.epoch
         self._reconcile(now, member, None)
+        self._renew_session(now, member)
 
     def check_epoch(self, member: Member, epoch: int, owned: Set[TopicPartition] | None) -> None:
         """Refuse a heartbeat with an old epoch, unless the member has only missed the last answer."""
@@ -124,35 +131,37 @@ class ConsumerGroup:
 
     def keep_alive(self, now: float, member: Member, subscription: Subscription) -> bool:
         """Record a heartbeat; return whether the member's subscription and assignment are up to date."""
-        self._heard[member.id] = now
+        self._renew_session(now, member)
         return self._is_settled(member) and subscription == member.subscription
 
     def update(self, now: float, member: Member, subscription: Subscription, owned: Set[TopicPartition] | None) -> None:
         """Update a member's subscription, and reconcile its partitions with its target assignment."""
         if subscription != member.subscription:
-            before, member.subscription = member.subscription, subscription
-            is_same = (before.topics, before.pattern) == (subscription.topics, subscription.pattern)
-            for each in self.members.values() if is_same and before.queues != subscription.queues else ():
-                if each.subscription == before:  # it will notice the new or deleted topic too: spare it a second move
-                    each.subscription = msgspec.structs.replace(before, partitions=subscription.partitions)
-            self._rebalance()
+            before = member.subscription
+            self.members.remove(member)  # It is indexed by its queues.
+            member.subscription = subscription
+            self.members.add(member)
+            self._resubscribed(before, subscription)
+
         self._reconcile(now, member, owned)
+        self._renew_session(now, member)
 
     def leave(self, now: float, member_id: str, instance_id: str | None, *, returns: bool = False) -> None:
         """Remove a member, or keep the partitions of a static one that `returns`."""
         member = self.member(member_id, instance_id)
         if returns and member.instance_id is not None:
-            member.epoch, member.assigned, member.revoking = AWAY, member.assigned & member.target, set()
-            self._heard[member.id] = now
+            member.epoch = AWAY
+            self._assign(member, member.assigned & member.target)
+            self._renew_session(now, member)
         else:
             self._drop(member)
             self._rebalance()
 
     def member(self, member_id: str, instance_id: str | None, epoch: int | None = None) -> Member:
         """Look up a member, a static one also by its instance id alone. Refuses an epoch that may not commit."""
-        found = self.members.get(member_id) if member_id else self._static(instance_id)
+        found = self.members.get(member_id) if member_id else self.members.static(instance_id)
         if found is None or instance_id not in (None, found.instance_id):
-            raise KafkaError(Error.FENCED_INSTANCE_ID if self._static(instance_id) else Error.UNKNOWN_MEMBER_ID)
+            raise KafkaError(Error.FENCED_INSTANCE_ID if self.members.static(instance_id) else Error.UNKNOWN_MEMBER_ID)
         if epoch is not None and not min(found.owns_since, found.epoch) <= epoch <= found.epoch:
             raise KafkaError(Error.STALE_MEMBER_EPOCH)
         return found
@@ -163,20 +172,36 @@ class ConsumerGroup:
 
     def next_deadline(self) -> float:
         """The time of the next session or rebalance timeout; infinite for a group that can be forgotten."""
-        return min(map(self._expiry, self.members.values()), default=inf)
+        return self.members.next_timeout()
 
     def expire(self, now: float) -> list[Member]:
         """Remove and return the members whose session or rebalance timeout has passed."""
-        gone = [each for each in self.members.values() if self._expiry(each) <= now]
+        gone = [self.members[member_id] for member_id in self.members.timeouts.due(now, MAX_MEMBERS)]
         for each in gone:
             self._drop(each)
         if gone:
             self._rebalance()
         return gone
 
-    def _expiry(self, member: Member) -> float:
-        revoked = self._asked_to_revoke[member.id] + member.subscription.rebalance_timeout if member.revoking else inf
-        return min(self._heard[member.id] + member.subscription.session_timeout, revoked)
+    def _renew_session(self, now: float, member: Member) -> None:
+        timeout = now + member.subscription.session_timeout
+        if member.revoking:
+            timeout = min(timeout, self._asked_to_revoke[member.id] + member.subscription.rebalance_timeout)
+        self.members.timeouts.put(member.id, timeout)
+
+    def _resubscribed(self, before: Subscription, after: Subscription) -> None:
+        """Begin the epoch that follows the change of one member's subscription."""
+        if before.partitions == after.partitions and before.assignor == after.assignor:
+            self.epoch += 1
+            return
+
+        if before.topics == after.topics and before.pattern == after.pattern:
+            # Topics or partitions have come or gone. The other members will notice too, and one rebalance does for all.
+            for each in self.members.values():
+                if each.subscription == before:
+                    each.subscription = msgspec.structs.replace(before, partitions=after.partitions)
+                    self.members.changed.add(each.id)
+        self._rebalance()
 
     def _is_settled(self, member: Member) -> bool:
         return member.epoch in (self.epoch, AWAY) and member.assigned == member.target
@@ -187,35 +212,46 @@ class ConsumerGroup:
         subscriptions = {each.id: each.subscription.partitions for each in members}
         targets = ASSIGNORS[self.assignor](subscriptions, {each.id: each.target for each in members})
         for each in members:
+            if each.target == targets[each.id]:
+                continue
+
             each.target = targets[each.id]
+            self.members.changed.add(each.id)
             if each.epoch == AWAY:  # it reads nothing, so nobody need wait for it
-                each.assigned = each.assigned & each.target
+                self._assign(each, each.assigned & each.target)
 
     def _reconcile(self, now: float, member: Member, owned: Set[TopicPartition] | None) -> None:
         if member.revoking:
             if owned is None or not member.revoking.isdisjoint(owned):
                 return
             member.owns_since = self.epoch
-        member.revoking = member.assigned - member.target
-        if member.revoking:
-            member.assigned, self._asked_to_revoke[member.id] = member.assigned - member.revoking, now
+
+        revoking = member.assigned - member.target
+        self._assign(member, member.assigned - revoking, revoking)
+        if revoking:
+            self._asked_to_revoke[member.id] = now
             return
-        free = member.target - member.assigned
-        for each in self.members.values() if free else ():
-            free = free - each.assigned - each.revoking
+
+        free = member.target - self._owned
         self._advance(member, member.assigned | free)
 
     def _advance(self, member: Member, assigned: set[TopicPartition]) -> None:
-        member.assigned = assigned
+        self._assign(member, assigned)
         if member.epoch != self.epoch:
             member.previous_epoch, member.epoch = member.epoch, self.epoch
 
-    def _static(self, instance_id: str | None) -> Member | None:
-        named = (each for each in self.members.values() if each.instance_id == instance_id)
-        return None if instance_id is None else next(named, None)
+    def _assign(
+        self, member: Member, assigned: set[TopicPartition], revoking: Set[TopicPartition] = frozenset()
+    ) -> None:
+        self._owned -= member.assigned | member.revoking
+        self._owned |= assigned | revoking
+        member.assigned = assigned
+        member.revoking = set(revoking)
+        self.members.changed.add(member.id)
 
     def _drop(self, member: Member) -> None:
-        del self.members[member.id], self._heard[member.id]
+        self.members.remove(member)
+        self._owned -= member.assigned | member.revoking
         self._asked_to_revoke.pop(member.id, None)
 
 
@@ -224,6 +260,9 @@ class ShareGroup(ConsumerGroup):
 
     kind = protocol_type = "share"
     assignor = "simple"
+
+    def _resubscribed(self, _: Subscription, __: Subscription) -> None:
+        self._rebalance()
 
     def _rebalance(self) -> None:
         self.epoch += 1
