@@ -13,7 +13,6 @@ Source for resources: specification 1.0.0, "resource manager"; code table of the
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
-from heapq import heappop, heappush
 from math import inf
 from typing import Any, Protocol
 
@@ -44,8 +43,6 @@ from openmessaging.model.spi import GroupConfig, OutgoingBatch
 from openmessaging.model.timing import MAX_SECONDS, check_nack_delay
 from openmessaging.storage.timer_index import TimerIndex
 
-_MAX_EXPIRED = 1_000
-"""Maximum leases expired per tick; the rest remain due."""
 _MAX_DEAD_LETTERS = 1_000
 """A tick stops expiring leases after this many dead letters, or when its entry is full."""
 
@@ -80,9 +77,8 @@ class Engine(State):
         self.random = random.random
 
     def snapshot(self) -> bytes:
-        """The hard state; equal states give equal bytes. Write it only when the log is durable up to here, and after
-        `snapshot.check`. Raises OMSRuntimeException 1501."""
-        return snapshot.dump(self)
+        """Return the hard state, encoded at once. Under a lock, use `snapshot.Capture`. Raises 1501."""
+        return snapshot.Capture(self).encode()
 
     def restore(self, state: bytes) -> None:
         """Continue from a snapshot. Raises OMSRuntimeException 1101 for a newer format, 1501 for damaged bytes."""
@@ -420,32 +416,29 @@ class Engine(State):
     def tick(self, now_ms: int) -> Entry | None:
         """End expired leases, roll back overdue transactions, and wake groups with due retries. None if there is
         nothing to log."""
-        while self._wakes and self._wakes[0][0] <= now_ms:
-            group_id = heappop(self._wakes)[1]
+        for group_id in self._wakes.pop_due(now_ms):
             self._turns.pop(group_id, None)
             self.woken.add(group_id)
+
         expired: dict[int, HeldLease] = {}
         draft = Draft(self, self.limits, now_ms)
         dead_letters = 0
-        while len(expired) < _MAX_EXPIRED and dead_letters < _MAX_DEAD_LETTERS and draft.room > 0:
-            deadline = self._next_expiry()
-            if deadline is None or deadline > now_ms:
-                break
-            lease = self.leases[heappop(self._deadlines)[1]]
-            if lease.grace_until_ms > now_ms:
-                heappush(self._deadlines, (lease.grace_until_ms, lease.id))
-            elif lease.id not in expired:
+        for lease in self.deadlines.pop_expired(now_ms):
+            if lease.id not in expired:
                 expired[lease.id] = lease
                 dead_letters += self._fail(draft, lease, None, None, "the lease expired")
+            if dead_letters >= _MAX_DEAD_LETTERS or draft.room <= 0:
+                break
         for lease in expired.values():  # until the entry is applied they are held
-            heappush(self._deadlines, (lease.deadline_ms, lease.id))
+            self.deadlines.push(lease.deadline_ms, lease.id)
+
         draft.operations.extend(self.prepared.overdue(now_ms))
         return draft.entry() if draft.operations else time_out(self, now_ms)
 
     def prune(self, now_ms: int) -> None:
         """Discard past wake-ups and the deadlines of finished work, on a follower. On a leader, decisions do."""
-        while self._wakes and self._wakes[0][0] <= now_ms:
-            heappop(self._wakes)
+        while self._wakes.pop_due(now_ms):
+            pass
         self.woken.clear()
         self.prepared.next_end()
         self.next_due()
@@ -466,8 +459,8 @@ class Engine(State):
 
     def next_deadline(self) -> int | None:
         """When `tick` has something to do, in ms; may be in the past."""
-        expiry = self._next_expiry()
-        wake = self._wakes[0][0] if self._wakes else None
+        expiry = self.deadlines.next_ms()
+        wake = self._wakes.next_ms
         if self.prepared.waiting or self.transactions.open:
             rollback = self.prepared.next_end()
             abort = self.transactions.next_timeout()[0] if self.transactions.open else None
@@ -475,18 +468,6 @@ class Engine(State):
         if expiry is None or wake is None:
             return wake if expiry is None else expiry
         return min(expiry, wake)
-
-    def _next_expiry(self) -> int | None:
-        deadlines = self._deadlines
-        while deadlines:
-            deadline, lease_id = deadlines[0]
-            lease = self.leases.get(lease_id)
-            if lease is not None and lease.deadline_ms == deadline:
-                return deadline
-            if lease is not None and lease.deadline_ms < deadline == lease.grace_until_ms:
-                return deadline
-            heappop(deadlines)
-        return None
 
     def _fail(
         self,

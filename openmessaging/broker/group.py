@@ -6,19 +6,19 @@ Messages from `next` on were never delivered. A lease id and an offset together 
 
 from __future__ import annotations
 
-from bisect import bisect_left, bisect_right
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
-from heapq import heapify, heappop, heappush
 from itertools import count
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from openmessaging.broker import ranges
 from openmessaging.broker.entry import CommitOffset, Throttle
+from openmessaging.broker.offset_set import OffsetSet
 from openmessaging.broker.queue import Partition
 from openmessaging.broker.receiving import reserved
 from openmessaging.broker.receiving.key_order import KeyOrder
 from openmessaging.broker.receiving.priority import PriorityScheduler
+from openmessaging.broker.receiving.waiting import Waiting
 from openmessaging.filters import Condition, compile_condition
 from openmessaging.model.dead_letter import queue_of
 from openmessaging.model.errors import Code, error
@@ -29,135 +29,8 @@ if TYPE_CHECKING:
 
 MAX_BACKOFF_MS = 366 * 86_400_000
 """The longest back-off: about a year."""
-_SLACK = 64
-"""Outdated heap entries that are tolerated before the heap is rebuilt."""
-_NO_SPANS: dict[int, Span] = {}
-_EMPTY: list[Any] = []
-"""Shared by all cursors in which no message has waited yet, and never changed."""
 _turns = count(1)
 """Numbers the deliveries. Only their order matters, so all cursors can share it."""
-
-
-@dataclass(slots=True, eq=False)
-class Span:
-    """Messages `start` to `end` (exclusive), all delivered `attempt` times so far and not due before `visible_ms`."""
-
-    start: int
-    end: int
-    attempt: int
-    visible_ms: int
-
-    @property
-    def is_retry(self) -> bool:
-        """Whether its messages have failed, or were put off without counting the delivery."""
-        return bool(self.attempt or self.visible_ms)
-
-
-class Waiting:
-    """A cursor's retries and the messages that key order skipped, indexed by offset and by due time.
-
-    Stored as spans, so that memory grows with the gaps and not with the backlog.
-    """
-
-    __slots__ = ("_heap", "_spans", "_starts")
-
-    def __init__(self) -> None:
-        self._spans = _NO_SPANS
-        self._starts: list[int] = _EMPTY
-        self._heap: list[tuple[int, int]] = _EMPTY  # (visible_ms, start), including stale ones
-
-    def __len__(self) -> int:
-        return len(self._starts)
-
-    def __iter__(self) -> Iterator[Span]:
-        """Spans in order of offset."""
-        return map(self._spans.__getitem__, self._starts)
-
-    def add(self, start: int, end: int, attempt: int, visible_ms: int) -> None:
-        """Add messages that are not waiting yet, merging with equal neighbours."""
-        at = bisect_left(self._starts, start)
-        if at < len(self._starts):
-            right = self._spans[self._starts[at]]
-            if right.start == end and right.attempt == attempt and right.visible_ms == visible_ms:
-                end = right.end
-                self._drop(at)
-        if at:
-            left = self._spans[self._starts[at - 1]]
-            if left.end == start and left.attempt == attempt and left.visible_ms == visible_ms:
-                left.end = end
-                return
-        self._insert(at, Span(start, end, attempt, visible_ms))
-
-    def remove(self, start: int, end: int) -> None:
-        """Remove any waiting messages in `[start, end)`."""
-        at = max(bisect_right(self._starts, start) - 1, 0)
-        while at < len(self._starts):
-            span = self._spans[self._starts[at]]
-            if span.start >= end:
-                break
-            if span.end <= start:
-                at += 1
-                continue
-            rest = Span(end, span.end, span.attempt, span.visible_ms) if span.end > end else None
-            if span.start < start:
-                span.end = start
-                at += 1
-            else:
-                self._drop(at)
-            if rest is not None:
-                self._insert(at, rest)
-                break
-
-    def at(self, offset: int) -> Span | None:
-        """The span that holds an offset."""
-        at = bisect_right(self._starts, offset) - 1
-        if at < 0:
-            return None
-        span = self._spans[self._starts[at]]
-        return span if offset < span.end else None
-
-    def first(self) -> int | None:
-        """The lowest offset that waits."""
-        return self._starts[0] if self._starts else None
-
-    def has_due(self, now_ms: int) -> bool:
-        """Whether any message is due."""
-        return bool(self._starts and self.due(now_ms, 1))
-
-    def due(self, now_ms: int, messages: int) -> list[Span]:
-        """Enough due spans to cover `messages`, earliest first. Removes nothing."""
-        found: dict[int, Span] = {}
-        while messages > 0 and self._heap and self._heap[0][0] <= now_ms:
-            visible_ms, start = heappop(self._heap)
-            span = self._spans.get(start)
-            if span is not None and span.visible_ms == visible_ms and start not in found:
-                found[start] = span
-                messages -= span.end - start
-        for span in found.values():
-            heappush(self._heap, (span.visible_ms, span.start))
-        return list(found.values())
-
-    def set_back(self, by_ms: int) -> None:
-        """Move all due times earlier after the clock was set back."""
-        for span in self:
-            span.visible_ms = max(span.visible_ms - by_ms, 0)
-        self._heap = [(span.visible_ms, span.start) for span in self]
-        heapify(self._heap)
-
-    def _insert(self, at: int, span: Span) -> None:
-        if not self._starts:
-            self._spans, self._starts, self._heap = {}, [], []
-        self._starts.insert(at, span.start)
-        self._spans[span.start] = span
-        if len(self._heap) > 2 * len(self._starts) + _SLACK:
-            self._heap = [(span.visible_ms, span.start) for span in self]
-            heapify(self._heap)
-        else:
-            heappush(self._heap, (span.visible_ms, span.start))
-
-    def _drop(self, at: int) -> None:
-        del self._spans[self._starts[at]]
-        del self._starts[at]
 
 
 class Cursor:
@@ -171,6 +44,7 @@ class Cursor:
         "leases",
         "next",
         "partition",
+        "pending",
         "waiting",
         "watchers",
     )
@@ -180,6 +54,8 @@ class Cursor:
         self.next = start
         self.waiting = Waiting()
         self.leases: dict[int, HeldLease] = {}
+        self.pending = OffsetSet()
+        """The offsets of `waiting` and `leases` together, so that totals need no walk over either."""
         self.keys: KeyOrder | None = None
         self.last_new_turn = 0
         self.last_retry_turn = 0
@@ -191,25 +67,14 @@ class Cursor:
 
     def floor(self) -> int:
         """The offset below which everything is settled."""
-        waits = self.waiting.first()
-        if not self.leases:
-            return self.next if waits is None else min(waits, self.next)
-        return min(
-            self.next if waits is None else waits,
-            min((lease.left[0] for lease in self.leases.values()), default=self.next),
-        )
+        return self.pending.first() if self.pending.size else self.next
 
     def unsettled(self) -> list[tuple[int, int]]:
         """Ranges below `next` that are in flight or waiting, in order of offset."""
-        if not (self.leases or self.waiting):
-            return []
-        found = [(span.start, span.end) for span in self.waiting]
-        for lease in self.leases.values():
-            found += ranges.pairs(lease.left)
-        return sorted(found)
+        return list(self.pending.ranges())
 
     def deliver(self, start: int, end: int) -> None:
-        """Mark messages as in flight; new messages that this skips become waiting."""
+        """Pass messages, which are settled unless a lease is added for them. New ones before them become waiting."""
         if self.watchers:
             self.report(start, end)
 
@@ -221,14 +86,18 @@ class Cursor:
 
         if start < self.next:
             self.waiting.remove(start, end)
+            self.pending.remove(start, end)
             return
         if start > self.next:
             self.waiting.add(self.next, start, 0, 0)
+            self.pending.add(self.next, start)
         self.next = end
 
     def skip(self, start: int, end: int) -> None:
         """Settle waiting or new messages without delivering them."""
         self.report(start, end)
+        for span in self.waiting.within(start, end):
+            self.pending.remove(max(span.start, start), min(span.end, end))
         self.waiting.remove(start, end)
         if end > self.next:
             self.deliver(max(start, self.next), end)
@@ -256,6 +125,13 @@ class HeldLease:
     """As in `Lease`."""
     grace_until_ms: int = 0
     """After a downtime, the lease does not expire before this time, so that its holder can reconnect; soft state."""
+
+    def copy(self) -> HeldLease:
+        """Return a lease with the same hard state, which later changes of this one do not affect."""
+        left = self.left.copy()
+        return HeldLease(
+            self.id, self.group, self.cursor, left, self.attempt, self.deadline_ms, self.remote, self.holder
+        )
 
     def take(self, wanted: list[tuple[int, int]] | None) -> list[tuple[int, int]]:
         """Remove ranges (None: all) from the lease; return those it actually held."""
@@ -361,19 +237,19 @@ class Group:
 
     def in_flight(self) -> int:
         """The number of leased messages."""
-        return sum(ranges.size(lease.left) for cursor in self.cursors for lease in cursor.leases.values())
+        return sum(cursor.pending.size - cursor.waiting.size for cursor in self.cursors)
 
     def is_at_rest(self) -> bool:
         """Whether the group has no message in flight and none waiting for a retry."""
-        return not [cursor for cursor in self.cursors if cursor.leases or cursor.waiting._starts]
+        return not [cursor for cursor in self.cursors if cursor.pending.size]
 
     def may_have_more(self) -> bool:
         """Whether there are new or waiting messages."""
-        return any(cursor.next < cursor.partition.visible or len(cursor.waiting) for cursor in self.cursors)
+        return any(cursor.next < cursor.partition.visible or cursor.waiting.size for cursor in self.cursors)
 
     def retrying(self) -> int:
         """Messages that were delivered before and wait for their next attempt."""
-        return sum(span.end - span.start for cursor in self.cursors for span in cursor.waiting if span.is_retry)
+        return sum(cursor.waiting.retries for cursor in self.cursors)
 
     def lag(self) -> int:
         """Messages not settled yet, those in flight included; not durable ones do not count."""
@@ -381,16 +257,12 @@ class Group:
 
     def lag_in(self, cursor: Cursor) -> int:
         """The lag in one partition."""
-        touched = sum(end - start for start, end in cursor.unsettled()) if cursor.leases or cursor.waiting else 0
-        return max(0, cursor.partition.visible - cursor.next) + touched - self._for_others(cursor)
+        return max(0, cursor.partition.visible - cursor.next) + cursor.pending.size - self._for_others(cursor)
 
     def _for_others(self, cursor: Cursor) -> int:
         """Count a cursor's unsettled messages that are reserved for other groups."""
         partition = cursor.partition
         if not partition.reserved:
             return 0
-        return sum(
-            last - first
-            for start, end in [*cursor.unsettled(), (cursor.next, partition.visible)]
-            for first, last in reserved.for_others(partition.reserved, self.name, start, end)
-        )
+        others = reserved.for_others(partition.reserved, self.name, cursor.floor(), partition.visible)
+        return sum(cursor.pending.count(start, end) + max(end - max(start, cursor.next), 0) for start, end in others)

@@ -17,7 +17,6 @@ from functools import partial
 from math import inf
 from typing import TYPE_CHECKING
 
-from openmessaging.broker import snapshot
 from openmessaging.broker.applier import Applier
 from openmessaging.broker.engine import Engine
 from openmessaging.broker.entry import Entry, Reclaim, SetBack, decode
@@ -255,7 +254,7 @@ class ReplicatedStore:
         if index == self._snapshot_index or not self._has_replayed():
             return
         applier.repair()
-        state = snapshot.check(engine.snapshot())
+        state = engine.snapshot()
         applier.indexes.sync()
         engine.timers.save(engine.timers.capture(index))
         self._snapshots.save(index, state)

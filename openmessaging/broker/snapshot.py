@@ -1,14 +1,18 @@
 """The hard state as bytes: one byte of format version, then MessagePack. Same state, same bytes.
 
-As with entries, a snapshot has the lowest version that can express it.
+As with entries, a snapshot has the lowest version that can express it. Whatever can pile up is captured as a
+`LongList`, and encoded outside the store's lock.
 """
 
 from __future__ import annotations
 
-from collections import OrderedDict
+from collections.abc import Callable, Iterator
+from functools import partial
+from itertools import chain, islice
 from typing import Any
 
 import msgspec
+from msgspec.structs import replace
 
 from openmessaging.broker.atomic.idempotent import Named, Place
 from openmessaging.broker.atomic.prepared_partition import Prepared
@@ -17,12 +21,17 @@ from openmessaging.broker.group import Group, HeldLease
 from openmessaging.broker.kafka.sequences import Producer
 from openmessaging.broker.kafka.transaction_index import TransactionIndex
 from openmessaging.broker.kafka.transactional_ids import Transaction
+from openmessaging.broker.paged_dict import PagedDict
 from openmessaging.broker.queue import Partition, Queue
 from openmessaging.broker.receiving.reserved import Reserved
+from openmessaging.broker.receiving.waiting import Row, Waiting
 from openmessaging.broker.replay.copy_state import Copy
 from openmessaging.broker.routes import state as route
+from openmessaging.broker.snapshot_pieces import LongList, Outline, encode_items, later
 from openmessaging.broker.state import State
+from openmessaging.broker.timers.delayed_partition import DelayedPartition
 from openmessaging.broker.timers.timetable import Schedule
+from openmessaging.broker.wakeups import do_nothing
 from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException
 from openmessaging.model.spi import GroupConfig
 from openmessaging.storage.files import damage_error
@@ -140,43 +149,49 @@ class _State(msgspec.Struct, array_like=True, gc=False):
     kafka: _Kafka | None = None
 
 
-class _CheckedTransactions(_Transactions):
-    keys: list[tuple[str, list[msgspec.Raw]]]  # type: ignore[assignment]
+_STATE = Format(_State)
 
 
-class _CheckedState(_State):
-    """What `check` loads. It decodes the deduplication keys one by one: all at once would hold the GIL for long."""
+class Capture:
+    """The hard state at one moment. Create it under the store's lock, and call `encode` once, outside it.
 
-    transactions: _CheckedTransactions | None = None
+    Raises OMSRuntimeException 1501 if the state cannot be encoded.
+    """
+
+    def __init__(self, state: State) -> None:
+        original_leases: dict[int, HeldLease] = {}
+        try:
+            self._version, value = _versioned(_dump(state, original_leases))
+            self._outline = Outline(value)
+        except (TypeError, ValueError, OverflowError) as cause:
+            raise _unreadable(cause) from cause
+
+        self._captured_leases = state.captured_leases
+        self._captured_leases[self] = original_leases
+
+    def encode(self, pause: Callable[[], object] = do_nothing) -> bytes:
+        """Return the snapshot, calling `pause` between its pieces.
+
+        Each piece is read back, so that no unreadable snapshot replaces a good one or lets the log be trimmed. Raises
+        OMSRuntimeException 1501 if that fails.
+        """
+        try:
+            _load(State(), _STATE.decode_strictly(self._outline.without_lists))
+            parts = self._outline.fill(pause)
+        except Exception as cause:
+            raise _unreadable(cause) from cause
+        finally:
+            del self._captured_leases[self]
+        return b"".join([bytes((self._version,)), *parts])  # a large join releases the GIL
 
 
-_STATE, _CHECKED = Format(_State), Format(_CheckedState)
-_decode_key = msgspec.msgpack.Decoder(tuple[str, Place]).decode
+def _versioned(stored: _State) -> tuple[int, object]:
+    """Return the lowest version that can express a state, and the value to encode."""
+    if stored.kafka is not None:
+        return NEWEST_FORMAT, stored
 
-
-def dump(state: State) -> bytes:
-    """The hard state of a broker as bytes; `check` them before they are stored. Raises OMSRuntimeException 1501."""
-    try:
-        stored = _dump(state)
-        if stored.kafka is not None:
-            return bytes((NEWEST_FORMAT,)) + msgspec.msgpack.encode(stored)
-        earlier = msgspec.structs.astuple(stored)[:-1]  # the same bytes as ever: backups hold their digests
-        return bytes((THROTTLE_FORMAT if stored.throttles else FORMAT,)) + msgspec.msgpack.encode(earlier)
-    except (TypeError, ValueError, OverflowError) as cause:
-        raise _unreadable(cause) from cause
-
-
-def check(data: bytes) -> bytes:
-    """Return what `dump` wrote once it has been loaded again, so that no unreadable snapshot replaces a good one or
-    lets the log be trimmed. Needs no lock. Raises OMSRuntimeException 1501."""
-    try:
-        _load(State(), stored := _CHECKED.decode_strictly(memoryview(data)[1:]))
-        for _, keys in stored.transactions.keys if stored.transactions else ():
-            for key in keys:
-                _decode_key(key)
-    except Exception as cause:
-        raise _unreadable(cause) from cause
-    return data
+    earlier = msgspec.structs.astuple(stored)[:-1]  # the same bytes as ever: backups hold their digests
+    return THROTTLE_FORMAT if stored.throttles else FORMAT, earlier
 
 
 def _unreadable(cause: Exception) -> OMSRuntimeException:
@@ -185,24 +200,34 @@ def _unreadable(cause: Exception) -> OMSRuntimeException:
     return OMSRuntimeException(Code.STORAGE_SERVICE_ERROR, text, next_step=step, kind=ErrorKind.INTERNAL)
 
 
-def _dump(state: State) -> _State:
+def _dump(state: State, original_leases: dict[int, HeldLease]) -> _State:
     queues = sorted(state.queues.values(), key=lambda queue: queue.id)
-    leases = sorted(state.leases.values(), key=lambda lease: lease.id)
     compacted = [partition for _, partition in sorted(state.partitions.items()) if partition.generation]
     return _State(
         (state.next_queue_id, state.next_partition_id, state.next_group_id, state.next_lease_id),
         sorted(state.namespaces),
         [_dump_queue(queue) for queue in queues],
-        [_dump_lease(lease) for lease in leases],
+        later(_Lease, _dump_leases(list(state.leases.values()), original_leases)),
         _dump_time(state, queues),
         _dump_transactions(state),
         [_Compaction(x.id, x.generation, x.compacted, x.holes, x.first_index) for x in compacted],
         [copy for _, copy in sorted(state.copies.items())],
         route.dump(state.routes),
-        [(each.id, each.reserved) for queue in queues for each in queue.partitions if each.reserved],
+        [(each.id, _dump_reserved(each)) for queue in queues for each in queue.partitions if each.reserved],
         [group.throttle for _, group in sorted(state.groups.items()) if group.throttle is not None],
         _dump_kafka(state, queues),
     )
+
+
+def _dump_reserved(partition: Partition) -> Any:
+    return later(tuple[int, int, str], partition.reserved.copy())
+
+
+def _dump_leases(leases: list[HeldLease], originals: dict[int, HeldLease]) -> Iterator[Any]:
+    """Yield leases as they were captured, without the lock. A lease is put into `originals` before it changes."""
+    for lease in sorted(leases, key=lambda lease: lease.id):
+        present = lease.copy()  # first: if there is no original afterwards, this saw no change
+        yield _dump_lease(originals.get(lease.id, present))
 
 
 def _dump_lease(lease: HeldLease) -> Any:
@@ -216,18 +241,26 @@ def _dump_lease(lease: HeldLease) -> Any:
 
 def _dump_kafka(state: State, queues: list[Queue]) -> _Kafka | None:
     indexes = {each.id: each.transactions for queue in queues for each in queue.partitions}
+    producers, ids = state.sequences.producers, state.transactions
+    transactions = chain([each.copy() for each in ids.open.values()], (each for _, each in ids.idle.capture()))
     kafka = _Kafka(
         [queue.topic for queue in queues if queue.topic is not None],
-        list(state.sequences.producers.values()),
+        later(Producer, (each for _, each in producers.capture())) if producers else [],
         [each.committed for _, group in sorted(state.groups.items()) for each in group.cursors if each.committed],
         state.has_had_topics,
-        state.transactions.all(),
-        {partition_id: index for partition_id, index in indexes.items() if index.open or index.end},
+        later(Transaction, transactions) if ids.open or ids.idle else [],
+        {partition_id: _dump_index(index) for partition_id, index in indexes.items() if index.open or index.end},
         state.memberships,
         state.group_settings,
         {group_id: group.kafka_type for group_id, group in sorted(state.groups.items()) if group.kafka_type},
     )
     return kafka if any(msgspec.structs.astuple(kafka)) else None
+
+
+def _dump_index(index: TransactionIndex) -> TransactionIndex:
+    # The lists only grow, so their present length captures them.
+    aborted = {producer_id: later(int, islice(bounds, len(bounds))) for producer_id, bounds in index.aborted.items()}
+    return replace(index, aborted=aborted)
 
 
 def _load_kafka(state: State, kafka: _Kafka) -> None:
@@ -249,7 +282,7 @@ def _load_kafka(state: State, kafka: _Kafka) -> None:
 
 def _dump_time(state: State, queues: list[Queue]) -> _Time:
     delayed_partitions = [
-        _DelayedPartition(queue.name, number, each.id, each.start, each.end, each.dump())
+        _DelayedPartition(queue.name, number, each.id, each.start, each.end, _dump_bitmap(each))
         for queue in queues
         for number, each in sorted(queue.delayed_partitions.items())
     ]
@@ -259,8 +292,18 @@ def _dump_time(state: State, queues: list[Queue]) -> _Time:
         delayed_partitions,
         sorted((each.id, each.expiring) for each in partitions if each.expiring),
         sorted((each.id, each.expired) for each in groups if each.expired),
-        [schedule for _, schedule in sorted(state.timetable.by_name.items())],
+        later(Schedule, _by_name(list(state.timetable.by_name.values())), per_piece=16),
     )
+
+
+def _dump_bitmap(partition: DelayedPartition) -> tuple[int, int, Any]:
+    floor, done, pieces = partition.dump()
+    return floor, done, later(tuple[int, bytes], pieces)
+
+
+def _by_name(schedules: list[Schedule]) -> Iterator[Schedule]:
+    """Sort schedules once they are read, which is outside the lock."""
+    yield from sorted(schedules, key=lambda schedule: schedule.spec.name)
 
 
 def _load_time(state: State, time: _Time) -> None:
@@ -279,14 +322,19 @@ def _load_time(state: State, time: _Time) -> None:
 
 def _dump_transactions(state: State) -> _Transactions:
     prepared, partition = state.prepared, state.prepared.prepared_partition
+    producers = [(name, _copy_producer(each)) for name, each in state.once.producers.items()]
     return _Transactions(
         None if partition is None else (partition.id, partition.start, partition.end),
-        list(prepared.waiting.values()),
-        list(prepared.decided.items()),
-        list(state.once.producers.items()),
-        # Keys are only appended and removed, so the plain dict has the same order. It is several times quicker.
-        [(queue, list(dict.items(keys))) for queue, keys in sorted(state.once.keys.items())],
+        later(Prepared, list(prepared.waiting.values())),
+        later(tuple[str, bool], prepared.decided.copy().items()),
+        later(tuple[str, Named], producers, per_piece=1),
+        [(queue, later(tuple[str, Place], keys.capture())) for queue, keys in sorted(state.once.keys.items())],
     )
+
+
+def _copy_producer(producer: Named) -> Named:
+    queues = {queue: replace(recent, batches=recent.batches.copy()) for queue, recent in producer.queues.items()}
+    return replace(producer, queues=queues)
 
 
 def _dump_queue(queue: Queue) -> _Queue:
@@ -299,15 +347,16 @@ def _dump_queue(queue: Queue) -> _Queue:
 
 
 def _dump_group(group: Group) -> _Group:
-    cursors = [
-        _Cursor(cursor.next, [(span.start, span.end, span.attempt, span.visible_ms) for span in cursor.waiting])
-        for cursor in group.cursors
-    ]
+    cursors = [_Cursor(cursor.next, _dump_waiting(cursor.waiting)) for cursor in group.cursors]
     return _Group(group.id, group.name, msgspec.to_builtins(group.config), cursors)
 
 
+def _dump_waiting(waiting: Waiting) -> Any:
+    return LongList(waiting.capture(partial(encode_items, Row))) if waiting.size else []
+
+
 def load(state: State, data: bytes, note: Note = log_once) -> None:
-    """Replace a state by one that `dump` wrote; everything in it counts as durable. `note` is told of converted
+    """Replace a state by that of a snapshot; everything in it counts as durable. `note` is told of converted
     values.
 
     Raises OMSRuntimeException 1101 for a newer format, 1501 for damaged bytes; the state is then unchanged.
@@ -321,8 +370,6 @@ def load(state: State, data: bytes, note: Note = log_once) -> None:
     except msgspec.DecodeError as cause:
         raise damage_error(f"damaged snapshot: {cause}", next_step="Run `oms store verify`") from cause
     _load(state, stored)
-    if stored.transactions is not None:
-        state.once.keys.update((queue, OrderedDict(keys)) for queue, keys in stored.transactions.keys)
 
 
 def _load(state: State, stored: _State) -> None:
@@ -355,6 +402,7 @@ def _load(state: State, stored: _State) -> None:
             state.create_prepared_partition(*stored.transactions.prepared_partition)
         state.prepared.load(stored.transactions.waiting, stored.transactions.decided)
         state.once.producers.update(stored.transactions.producers)
+        state.once.keys.update((queue, PagedDict(keys)) for queue, keys in stored.transactions.keys)
 
 
 def _load_queue(state: State, stored: _Queue) -> None:
@@ -371,6 +419,7 @@ def _load_queue(state: State, stored: _Queue) -> None:
         group = Group(x.id, x.name, queue, config, [cursor.next for cursor in x.cursors])
         state.add_group(group)
         for cursor, stored_cursor in zip(group.cursors, x.cursors, strict=True):
-            for start, end, attempt, visible_ms in stored_cursor.waiting:
-                cursor.waiting.add(start, end, attempt, visible_ms)
+            cursor.waiting.load(stored_cursor.waiting)
+            for start, end, _, visible_ms in stored_cursor.waiting:
+                cursor.pending.add(start, end)
                 state.wake_at(visible_ms, group.id, 0)

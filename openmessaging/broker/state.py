@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Collection, Iterable, Iterator
-from heapq import heapify, heappush
 from typing import Any
 
 import msgspec
@@ -22,6 +21,7 @@ from openmessaging.broker.kafka.sequences import Sequences
 from openmessaging.broker.kafka.transactional_ids import TransactionalIds
 from openmessaging.broker.queue import Partition, Queue
 from openmessaging.broker.receiving import filter_scan
+from openmessaging.broker.receiving.deadlines import LeaseDeadlines, WakeTimes
 from openmessaging.broker.receiving.key_order import KeyOrder
 from openmessaging.broker.replay import copy_state
 from openmessaging.broker.routes import state as route
@@ -31,8 +31,6 @@ from openmessaging.broker.timers.timetable import Timetable
 from openmessaging.model.destination import DEFAULT_NAMESPACE
 from openmessaging.model.spi import GroupConfig
 
-_SLACK = 1_000
-"""Stale lease deadlines tolerated before the heap is rebuilt."""
 _MANY_GROUPS = 8
 """The number of groups in a queue from which a send checks only those with waiting consumers."""
 
@@ -84,8 +82,10 @@ class State:
         self._unstable: deque[tuple[int, Partition, int]] = deque()  # the same with the end, in open transactions
         self._seen_later: int | None = None  # index of the entry being applied, when its messages are not visible yet
         self._following: deque[tuple[int, HeldLease, KeyOrder, list[tuple[int, int]]]] = deque()  # (index, …, settled)
-        self._deadlines: list[tuple[int, int]] = []  # (ms, lease id), including stale ones
-        self._wakes: list[tuple[int, int]] = []  # (ms, group id): a retry becomes due
+        self.deadlines = LeaseDeadlines(self.leases)
+        self.captured_leases: dict[object, dict[int, HeldLease]] = {}
+        """For each snapshot that is being encoded, copies of the leases that have changed since it was captured."""
+        self._wakes = WakeTimes()
         self._turns: dict[int, int] = {}  # by group id, the wake-up in `_wakes` for its rate limit
 
     def apply(self, entry: Entry, index: int) -> list[bool]:
@@ -353,19 +353,26 @@ class State:
         """Register a lease."""
         self.leases[lease.id] = lease.cursor.leases[lease.id] = lease
         lease.group.has_leased = True
-        self._push_deadline(lease)
+        self.deadlines.push(lease.deadline_ms, lease.id)
+        for at in range(0, len(lease.left), 2):
+            lease.cursor.pending.add(lease.left[at], lease.left[at + 1])
 
-    def _push_deadline(self, lease: HeldLease) -> None:
-        heappush(self._deadlines, (lease.deadline_ms, lease.id))
-        if len(self._deadlines) > 2 * len(self.leases) + _SLACK:
-            self._deadlines = [(held.deadline_ms, held.id) for held in self.leases.values()]
-            heapify(self._deadlines)
+    def _preserve(self, lease: HeldLease) -> None:
+        """Copy a lease that is about to change, for the snapshots that are being encoded."""
+        for originals in list(self.captured_leases.values()):  # they end without the lock
+            if lease.id not in originals:
+                originals[lease.id] = lease.copy()
 
     def _settle(self, operation: ops.Settle, _: int) -> None:
         lease = self.leases.get(operation.lease_id)
         if lease is None:
             return
+        if self.captured_leases:
+            self._preserve(lease)
+
         taken = lease.take(operation.ranges)
+        for start, end in taken:
+            lease.cursor.pending.remove(start, end)
         for changed in lease.cursor.watchers:
             changed += taken
         keys = lease.cursor.keys
@@ -390,6 +397,7 @@ class State:
     def _requeue(
         self, lease: HeldLease, wanted: list[tuple[int, int]] | None, deliveries: int, visible_ms: int
     ) -> None:
+        self._preserve(lease)
         cursor = lease.cursor
         for start, end in lease.take(wanted):
             cursor.report(start, end)
@@ -404,16 +412,16 @@ class State:
         if due_ms <= now_ms:
             self.woken.add(group_id)
         else:
-            heappush(self._wakes, (due_ms, group_id))
+            self._wakes.add(due_ms, group_id)
 
     def set_back(self, by_ms: int) -> None:
         """Move lease deadlines, retries and rate limits earlier after the clock was set back, preserving durations."""
         for lease in self.leases.values():
+            self._preserve(lease)
             lease.deadline_ms = max(lease.deadline_ms - by_ms, 0)
             lease.grace_until_ms = max(lease.grace_until_ms - by_ms, 0)
-        self._deadlines = [(lease.deadline_ms, lease.id) for lease in self.leases.values()]
-        heapify(self._deadlines)
-        self._wakes = [(due_ms - by_ms, group_id) for due_ms, group_id in self._wakes]
+        self.deadlines = LeaseDeadlines(self.leases)
+        self._wakes.set_back(by_ms)
         self._turns.clear()
         self.transactions.set_back(by_ms)
         for group in self.groups.values():
@@ -421,15 +429,16 @@ class State:
                 next_ms = max(group.throttle.next_ms - by_ms, 0.0)
                 group.throttle = msgspec.structs.replace(group.throttle, next_ms=next_ms)
             for cursor in group.cursors:
-                if len(cursor.waiting):
+                if cursor.waiting.size:
                     cursor.waiting.set_back(by_ms)
                     cursor.keys = None  # it holds due times too, so rebuild it
 
     def _extend(self, operation: ops.Extend, _: int) -> None:
         if (lease := self.leases.get(operation.lease_id)) is not None:
+            self._preserve(lease)
             lease.deadline_ms = operation.deadline_ms
             lease.grace_until_ms = 0
-            self._push_deadline(lease)
+            self.deadlines.push(lease.deadline_ms, lease.id)
 
     def _release_all(self, operation: ops.ReleaseAll, _: int) -> None:
         for lease in list(self.leases.values()):
@@ -469,12 +478,28 @@ class State:
             if start <= cursor.floor():
                 continue  # all of it is settled
             group.forget_keys(partition.base)
-            cursor.next = max(cursor.next, start)
-            cursor.waiting.remove(0, start)
-            for lease in list(cursor.leases.values()):
-                lease.take([(0, start)])
-                if not lease.left:
-                    self._end_lease(lease)
+            self._trim_cursor(cursor, start)
+
+    def _trim_cursor(self, cursor: Cursor, start: int) -> None:
+        in_flight = cursor.pending.size - cursor.waiting.size
+        cursor.next = max(cursor.next, start)
+        cursor.waiting.trim(start)
+        cursor.pending.trim(start)
+
+        # The oldest leases come first, and are most likely to hold the trimmed messages.
+        remaining = cursor.pending.size - cursor.waiting.size
+        ended = []
+        for lease in cursor.leases.values():
+            if in_flight == remaining:
+                break
+            if lease.left[0] < start:
+                self._preserve(lease)
+                in_flight -= sum(last - first for first, last in lease.take([(0, start)]))
+            if not lease.left:
+                ended.append(lease)
+
+        for lease in ended:
+            self._end_lease(lease)
 
     def _create_delayed_partition(self, operation: ops.CreateDelayedPartition, _: int) -> None:
         self.next_partition_id = max(self.next_partition_id, operation.partition_id + 1)

@@ -210,9 +210,11 @@ def test_a_lease_that_was_extended_to_the_same_time_ends_once(leased):
     assert len(broker.tick().operations) == 1
 
 
-@pytest.mark.parametrize(("name", "max_delivery"), [("_MAX_EXPIRED", 2), ("_MAX_DEAD_LETTERS", 1)])
+@pytest.mark.parametrize(
+    ("name", "max_delivery"), [("receiving.deadlines.AT_ONCE", 2), ("engine._MAX_DEAD_LETTERS", 1)]
+)
 def test_a_tick_is_bounded_and_goes_on(monkeypatch, name, max_delivery):
-    monkeypatch.setattr(module, name, 3)
+    monkeypatch.setattr(f"openmessaging.broker.{name}", 3)
     broker = Broker()
     broker.send(*"01234")
     group = broker.join(max_delivery=max_delivery)

@@ -42,10 +42,11 @@ def test_floor_is_the_lowest_of_the_three_places():
     assert here.floor() == 5
     here.deliver(8, 20)
     assert (here.next, here.floor(), here.unsettled()) == (20, 5, [(5, 8)])
-    here.leases[1] = HeldLease(1, None, here, [10, 12, 15, 16], 1, 0)
+    here.pending.add(10, 12)
+    here.pending.add(15, 16)
     here.deliver(5, 8)
     assert (here.next, here.floor(), here.unsettled()) == (20, 10, [(10, 12), (15, 16)])
-    here.waiting.add(17, 18, 1, 0)
+    here.pending.add(17, 18)
     assert (here.floor(), here.unsettled()) == (10, [(10, 12), (15, 16), (17, 18)])
 
 

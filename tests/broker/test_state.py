@@ -103,7 +103,7 @@ def test_deadlines_of_leases_that_are_over_do_not_pile_up():
     for _ in range(3_000):
         (lease,) = broker.receive(group)
         broker.release(group, lease.lease_id)
-    assert len(broker.engine._deadlines) < 1_100
+    assert len(broker.engine.deadlines) < 1_100
     (lease,) = broker.receive(group)
     assert broker.engine.next_deadline() == lease.deadline_ms
 

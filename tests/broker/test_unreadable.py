@@ -3,6 +3,7 @@
 import pytest
 
 from openmessaging.broker.atomic.idempotent import Place
+from openmessaging.broker.paged_dict import PagedDict
 from openmessaging.drivers.embedded.threads import BlockingEmbeddedDriver
 from openmessaging.model.driver.routing import Route
 from openmessaging.model.errors import ErrorKind
@@ -57,7 +58,7 @@ def test_a_leader_refuses_it_too():
 
 
 def spoil(engine, key):
-    engine.once.keys[QUEUE] = {key: Place(0, 0, 0, None)}
+    engine.once.keys[QUEUE] = PagedDict([(key, Place(0, 0, 0, None))])
 
 
 @pytest.mark.parametrize("key", [17, 1 << 64], ids=["not decoded", "not encoded"])

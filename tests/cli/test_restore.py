@@ -8,7 +8,6 @@ import msgspec
 import pytest
 
 from openmessaging.broker import snapshot
-from openmessaging.broker.state import State
 from tests.cli.conftest import Oms
 
 
@@ -89,16 +88,16 @@ def test_where_it_cannot_be_written(oms_cli: Oms, backup: Path, tmp_path: Path) 
 def test_a_backup_by_a_release_that_stored_fewer_fields(
     oms_cli: Oms, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    written = snapshot.dump
+    written = snapshot.Capture.encode
 
-    def before_there_were_routes(state: State) -> bytes:
-        data = written(state)
+    def before_there_were_routes(*arguments) -> bytes:
+        data = written(*arguments)
         *fields, routes = msgspec.msgpack.decode(data[1:])
         assert routes == []
         return data[:1] + msgspec.msgpack.encode(fields)
 
     with monkeypatch.context() as patch:
-        patch.setattr(snapshot, "dump", before_there_were_routes)
+        patch.setattr(snapshot.Capture, "encode", before_there_were_routes)
         oms_cli("send", "orders", "first")
         noted = oms_cli.json("backup", str(tmp_path / "backup"))["digest"]
     found = oms_cli.json("restore", str(tmp_path / "backup"), "--store", str(tmp_path / "restored"))

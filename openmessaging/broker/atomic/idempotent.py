@@ -6,13 +6,13 @@ State in memory, in the log and in snapshots, bounded: per producer and queue th
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from itertools import islice
 from typing import NamedTuple
 
 import msgspec
 
 from openmessaging.broker.entry import OpenProducer, RecordDeduplication
+from openmessaging.broker.paged_dict import PagedDict
 from openmessaging.model.errors import Code, bad_argument, error
 from openmessaging.model.spi import Original, Unique
 
@@ -94,8 +94,8 @@ class Deduplication:
     def __init__(self) -> None:
         self.producers: dict[str, Named] = {}
         """The next to be evicted comes first."""
-        self.keys: dict[str, OrderedDict[str, Place]] = {}
-        """By queue; the oldest comes first. A plain dict would scan past all deleted keys to find its first."""
+        self.keys: dict[str, PagedDict[str, Place]] = {}
+        """By queue; the oldest comes first."""
 
     def find(self, queue: str, unique: Unique, count: int, oldest_ms: int) -> Place | None:
         """The location of an earlier duplicate, or None. Keys older than `oldest_ms` are ignored.
@@ -161,7 +161,7 @@ class Deduplication:
         if o.key is not None:
             keys = self.keys.get(o.queue)
             if keys is None:
-                keys = self.keys[o.queue] = OrderedDict()
+                keys = self.keys[o.queue] = PagedDict()
             keys.pop(o.key, None)
             keys[o.key] = place
             for key in _outdated(keys, now_ms - o.window_ms):
@@ -174,7 +174,7 @@ class Deduplication:
             named.queues.pop(queue, None)
 
 
-def _outdated(keys: dict[str, Place], oldest_ms: int) -> list[str]:
+def _outdated(keys: PagedDict[str, Place], oldest_ms: int) -> list[str]:
     found: list[str] = []
     for key, place in keys.items():
         if place.store_ms >= oldest_ms and len(keys) - len(found) <= MAX_KEYS:

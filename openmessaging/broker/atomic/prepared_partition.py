@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 
 from openmessaging.broker.entry import Decide, Prepare
+from openmessaging.broker.offset_set import OffsetSet
 from openmessaging.broker.queue import Partition, Queue
 
 MAX_DECIDED = 4_096
@@ -17,7 +18,7 @@ _MAX_ROLLED_BACK = 1_000
 """Maximum messages that one tick rolls back."""
 
 
-class Prepared(msgspec.Struct, array_like=True, gc=False):
+class Prepared(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """An undecided prepared message."""
 
     transaction_id: str
@@ -48,16 +49,15 @@ class Prepared(msgspec.Struct, array_like=True, gc=False):
 class PreparedPartition(Partition):
     """The hidden partition of prepared messages. Space before the oldest undecided one can be reclaimed."""
 
-    __slots__ = ("first",)
+    __slots__ = ("undecided",)
 
     def __init__(self, partition_id: int, start: int, end: int) -> None:
         super().__init__(partition_id, 0, Queue(0, "", {}), start, end)
-        self.first = end
-        """Offset of the oldest undecided message."""
+        self.undecided = OffsetSet()
 
     def consumed_before(self) -> int:
         """The offset below which all is decided."""
-        return self.first
+        return self.undecided.first() if self.undecided.size else self.end
 
 
 class PreparedMessages:
@@ -86,24 +86,27 @@ class PreparedMessages:
         """Register an undecided message."""
         self.waiting[prepared.transaction_id] = prepared
         self._push_deadline(prepared)
-        self._set_first()
+        if self.prepared_partition is not None:
+            self.prepared_partition.undecided.add(prepared.offset, prepared.offset + 1)
 
     def checked(self, transaction_id: str, next_ms: int) -> None:
         """Count a check and schedule the next."""
         prepared = self.waiting.get(transaction_id)
         if prepared is not None:
-            prepared.checks += 1
-            prepared.next_ms = next_ms
+            prepared = msgspec.structs.replace(prepared, checks=prepared.checks + 1, next_ms=next_ms)
+            self.waiting[transaction_id] = prepared
             self._push_deadline(prepared)
 
     def decide(self, transaction_id: str, committed: bool) -> None:
         """Record a commit or rollback."""
-        if self.waiting.pop(transaction_id, None) is None:
+        prepared = self.waiting.pop(transaction_id, None)
+        if prepared is None:
             return
         self.decided[transaction_id] = committed
         if len(self.decided) > MAX_DECIDED:
             del self.decided[next(iter(self.decided))]
-        self._set_first()
+        if self.prepared_partition is not None:
+            self.prepared_partition.undecided.remove(prepared.offset, prepared.offset + 1)
 
     def next_end(self) -> int | None:
         """When the next one is rolled back, in ms."""
@@ -139,8 +142,3 @@ class PreparedMessages:
 
     def _push_deadline(self, prepared: Prepared) -> None:
         heappush(self._ends, (prepared.end_ms, prepared.transaction_id))
-
-    def _set_first(self) -> None:
-        if self.prepared_partition is not None:
-            waiting = next(iter(self.waiting.values()), None)
-            self.prepared_partition.first = self.prepared_partition.end if waiting is None else waiting.offset

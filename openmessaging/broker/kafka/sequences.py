@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from collections.abc import Iterable
 
 import msgspec
 
 from openmessaging.broker.entry import RecordSequence
+from openmessaging.broker.paged_dict import PagedDict
 from openmessaging.model.kafka.errors import Error, KafkaError
 
 WRAP = 1 << 31
@@ -35,7 +35,7 @@ class Sequences:
     """All producers of a store."""
 
     def __init__(self) -> None:
-        self.producers: OrderedDict[tuple[int, int], Producer] = OrderedDict()
+        self.producers: PagedDict[tuple[int, int], Producer] = PagedDict()
         """By partition id and producer id, the longest idle first."""
 
     def load(self, producers: Iterable[Producer]) -> None:
@@ -67,4 +67,4 @@ class Sequences:
         kept = before.batches[1 - IN_FLIGHT :] if before is not None and before.epoch == batch.epoch else []
         producers[key] = Producer(*key, batch.epoch, now_ms, [*kept, (batch.first, batch.last, batch.offset)])
         while len(producers) > MAX_PRODUCERS or next(iter(producers.values())).last_ms < now_ms - EXPIRY_MS:
-            producers.popitem(last=False)
+            producers.popitem()

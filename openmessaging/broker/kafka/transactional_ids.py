@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from collections.abc import Iterable, Mapping
 from enum import StrEnum
 
 import msgspec
 
 from openmessaging.broker.entry import AddToTransaction, CommitOffset, EndTransaction, InitTransactions
+from openmessaging.broker.paged_dict import PagedDict
 from openmessaging.broker.queue import Partition
 
 MAX_EPOCH = (1 << 15) - 1
@@ -43,13 +43,17 @@ class Transaction(msgspec.Struct, array_like=True, gc=False):
     partition_ids: dict[int, None] = {}
     offsets: list[CommitOffset] = []
 
+    def copy(self) -> Transaction:
+        """Return a copy that can be changed while a snapshot reads the original, or the other way round."""
+        return msgspec.structs.replace(self, partition_ids=self.partition_ids.copy())
+
 
 class TransactionalIds:
     """All transactional ids of a store."""
 
     def __init__(self) -> None:
         self.open: dict[str, Transaction] = {}
-        self.idle: OrderedDict[str, Transaction] = OrderedDict()
+        self.idle: PagedDict[str, Transaction] = PagedDict()
         """The longest idle first."""
         self.by_producer: dict[int, Transaction] = {}
         self.connections: dict[str, int] = {}
@@ -94,12 +98,12 @@ class TransactionalIds:
             new.queues = self.by_producer.pop(before.producer_id).queues
         self.load((new,))
         while len(idle) > MAX_IDLE or next(iter(idle.values())).started_ms < now_ms - EXPIRY_MS:
-            del self.by_producer[idle.popitem(last=False)[1].producer_id]
+            del self.by_producer[idle.popitem()[1].producer_id]
 
     def add(self, operation: AddToTransaction, now_ms: int, partitions: Mapping[int, Partition]) -> None:
         """Add partitions and offsets to a transaction, which this may begin."""
         if (found := self.open.get(operation.transactional_id)) is None:
-            found = self.open[operation.transactional_id] = self.idle.pop(operation.transactional_id)
+            found = self.open[operation.transactional_id] = self.idle.pop(operation.transactional_id).copy()
             found.status, found.started_ms, found.previous, found.queues = Status.OPEN, now_ms, None, []
             self._next_timeout = None
         found.partition_ids.update(dict.fromkeys(operation.partition_ids))

@@ -12,7 +12,7 @@ import os.path
 from openmessaging.broker import snapshot
 from openmessaging.broker.runner import Runner
 from openmessaging.model.driver.backup import STATE, BackupPlan, BackupSegment
-from openmessaging.model.errors import Code, OMSRuntimeException, OMSUnsupportException, bad_argument
+from openmessaging.model.errors import Code, OMSUnsupportException, bad_argument
 from openmessaging.storage.backup import IDENTITY, users_in
 from openmessaging.storage.files import STORE_ID
 from openmessaging.storage.identity import store_id
@@ -37,14 +37,17 @@ class BackupAdmin:
         with runner.reclaiming, runner.lock:
             time_ms = runner.tick_locked()
             index, position = storage.max_index(), storage.max_position()
-            state = runner.engine.snapshot()
             segments = storage.segments()
-            number = runner.backup_pins.begin(state, runner.clock.monotonic())
+            capture = snapshot.Capture(runner.engine)
+            pin = runner.backup_pins.begin(b"", runner.clock.monotonic())  # keeps the segments until there is a state
+
         try:
-            snapshot.check(state)
-        except OMSRuntimeException:
-            self.end_backup(number)
-            raise
+            state = capture.encode()
+            with runner.lock:
+                number = runner.backup_pins.begin(state, runner.clock.monotonic())
+        finally:
+            self.end_backup(pin)
+
         runner.flush()
         runner.confirm_leadership()
         return BackupPlan(

@@ -5,13 +5,15 @@ Reclaiming, quotas and the reports of disk use all ask here.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager
+from functools import cached_property
 from typing import Literal
 
 import msgspec
 
-from openmessaging.broker import ranges
+from openmessaging.broker.atomic.prepared_partition import PreparedPartition
+from openmessaging.broker.offset_set import OffsetSet
 from openmessaging.broker.queue import TOPIC_RETENTION_MS, Partition, Queue
 from openmessaging.broker.state import State
 from openmessaging.broker.timers.delayed_partition import DelayedPartition
@@ -37,14 +39,32 @@ class Holder(msgspec.Struct, frozen=True, rename="camel"):
     live_bytes: int
 
 
-class Needed(msgspec.Struct, frozen=True):
-    """A partition's live offsets at one moment: none below `first`, all from `all_from` on, and some in between."""
+class Needed:
+    """A partition's live offsets at one moment: none below `first`, all from `all_from` on, and some in between.
 
-    partition: Partition
-    first: int
-    all_from: int
-    between: list[int]
-    """As bounds, see `ranges`. A delayed partition has its own bitmap instead."""
+    It is made under the lock from the offset at which the `unread` messages begin, and the sets of `pending` ones
+    before that. They are combined when first used, which needs no lock.
+    """
+
+    def __init__(self, partition: Partition, unread: int, pending: Iterable[OffsetSet] = ()) -> None:
+        self.partition = partition
+        self._unread = max(unread, partition.start)
+        self._pending = [each.copy() for each in pending if each.size]
+        self.first = min([self._unread, *(each.first() for each in self._pending)])
+        if isinstance(partition, DelayedPartition):  # it has its own bitmap
+            self.first = partition.floor
+
+    @cached_property
+    def _between(self) -> OffsetSet:
+        largest, *others = sorted(self._pending, key=lambda each: -each.size) or [OffsetSet()]
+        for other in others:
+            largest.update(other)
+        return largest
+
+    @cached_property
+    def all_from(self) -> int:
+        """The offset from which all are live."""
+        return self._between.run_start(self._unread)
 
     @property
     def kept_from(self) -> int:
@@ -56,8 +76,15 @@ class Needed(msgspec.Struct, frozen=True):
         """How many of `[start, end)` are live."""
         if isinstance(self.partition, DelayedPartition):
             return self.partition.pending_in(start, end)
-        some = sum(last - first for first, last in ranges.within(self.between, start, end))
-        return some + max(end - max(start, self.all_from), 0)
+        some = self._between.count(start, min(end, self._unread))
+        return some + max(end - max(start, self._unread), 0)
+
+    def covers(self, later: Needed, end: int) -> bool:
+        """Return whether all offsets below `end` that are live at a later moment were live at this one."""
+        end = min(end, self.all_from)
+        if later._unread < end and self.count(later._unread, end) < end - later._unread:
+            return False
+        return not any(each.count_not_in(self._between, end) for each in later._pending)
 
 
 class LiveBytes:
@@ -73,27 +100,19 @@ class LiveBytes:
 
     def needed_locked(self, partition: Partition) -> Needed:
         """Find a partition's live offsets. Limits of age and size do not count: they move the partition's start."""
-        start, queue = partition.start, partition.queue
+        queue = partition.queue
         if isinstance(partition, DelayedPartition):
-            return Needed(partition, partition.floor, partition.end, [])
-        if partition is self._state.prepared.prepared_partition:
-            all_from = partition.end
-            spans = [(each.offset, each.offset + 1) for each in self._state.prepared.waiting.values()]
-        elif _reason(queue) != "unacknowledged":
-            return Needed(partition, start, start, [])
-        else:
-            cursors = [group.cursors[partition.number] for group in queue.groups.values()]
-            all_from = min(partition.visible, *(cursor.next for cursor in cursors))
-            if queue.topic is not None:
-                all_from = min(all_from, self.stored_before(partition, self._clock.now_ms() - TOPIC_RETENTION_MS))
-            spans = [span for cursor in cursors for span in cursor.unsettled()]
-        between: list[int] = []
-        all_from = max(all_from, start)
-        for first, last in sorted(spans):
-            ranges.extend(between, max(first, between[-1] if between else start), min(last, all_from))
-        if between and between[-1] == all_from:
-            all_from, between = between[-2], between[:-2]
-        return Needed(partition, between[0] if between else all_from, all_from, between)
+            return Needed(partition, partition.end)
+        if isinstance(partition, PreparedPartition):
+            return Needed(partition, partition.end, [partition.undecided])
+        if _reason(queue) != "unacknowledged":
+            return Needed(partition, partition.start)
+
+        cursors = [group.cursors[partition.number] for group in queue.groups.values()]
+        unread = min(partition.visible, *(cursor.next for cursor in cursors))
+        if queue.topic is not None:
+            unread = min(unread, self.stored_before(partition, self._clock.now_ms() - TOPIC_RETENTION_MS))
+        return Needed(partition, unread, [cursor.pending for cursor in cursors])
 
     def needed(self, partition: Partition) -> Needed:
         """As `needed_locked`."""

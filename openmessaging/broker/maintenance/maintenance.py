@@ -147,9 +147,9 @@ class Maintenance:
             position = runner.storage.max_position()
             if index < 0 or index == self._snapshot_index:
                 return
-            state = runner.engine.snapshot()
             timers = runner.engine.timers.capture(index)
-        snapshot.check(state)
+            capture = snapshot.Capture(runner.engine)
+        state = capture.encode(self._gil_yield)
         runner.indexes.sync()
         runner.flush()
         runner.engine.timers.save(timers)  # only now: the removal of fired messages must be durable

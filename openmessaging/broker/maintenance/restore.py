@@ -71,4 +71,4 @@ def is_backed_up_state(disk: Disk, directory: str, digest: str, noted: str) -> b
         return False
     state = State()
     snapshot.load(state, found[1])
-    return hashlib.sha256(snapshot.dump(state)).hexdigest() == digest
+    return hashlib.sha256(snapshot.Capture(state).encode()).hexdigest() == digest

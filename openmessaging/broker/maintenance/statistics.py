@@ -6,7 +6,6 @@ from collections.abc import Iterable
 
 import msgspec
 
-from openmessaging.broker import ranges
 from openmessaging.broker.queue import Queue
 
 
@@ -30,7 +29,7 @@ class QueueTotals(msgspec.Struct, frozen=True, gc=False):
 
 
 def totals(queues: Iterable[Queue]) -> list[QueueTotals]:
-    """Totals per queue. The cost grows with groups, leases and gaps, not with messages."""
+    """Totals per queue. The cost grows with groups and partitions, not with messages."""
     return list(map(_totals, queues))
 
 
@@ -40,18 +39,13 @@ def _totals(queue: Queue) -> QueueTotals:
         stored += partition.visible
         gone += partition.start + partition.holes
     for group in queue.groups.values():
-        behind, at_rest = 0, group.is_at_rest()
-        for cursor in group.cursors:  # `Group.lag` and `in_flight` in one go, without sorting what they add up
+        behind = 0
+        for cursor in group.cursors:  # `Group.lag` and `in_flight` in one go
             if cursor.partition.visible > cursor.next:
                 behind += cursor.partition.visible - cursor.next
-            if at_rest:
-                continue
-            if cursor.waiting:
-                behind += sum(span.end - span.start for span in cursor.waiting)
-            if cursor.leases:
-                held = sum(ranges.size(lease.left) for lease in cursor.leases.values())
-                behind += held
-                in_flight += held
+            if pending := cursor.pending.size:
+                behind += pending
+                in_flight += pending - cursor.waiting.size
         settled += stored - behind
         lag += behind
     delayed = (

@@ -7,7 +7,6 @@ from collections import defaultdict
 from collections.abc import Collection
 from dataclasses import dataclass
 
-from openmessaging.broker import ranges
 from openmessaging.broker.maintenance.live import Needed
 from openmessaging.broker.maintenance.rewrite import Rewrite, Stored, batch_end, read, room_for_a_pass, share_of
 from openmessaging.broker.maintenance.steps import Steps, cost
@@ -133,8 +132,7 @@ class _Thinning(Rewrite):
     def _holds_locked(self) -> bool:
         """False if a group has moved back or joined, or the queue now keeps its messages."""
         now = self._runner.live.needed_locked(self.partition)
-        spans = [*ranges.pairs(now.between), (now.all_from, self._end)]
-        return all(self._needed.count(start, end) >= end - start for start, end in spans if start < self._end)
+        return self._needed.covers(now, self._end)
 
 
 def _live_places(needed: Needed, stored: Stored) -> list[int]:

@@ -216,8 +216,8 @@ def _free(engine: Engine, slot: _Slot) -> Iterator[tuple[int, int]]:
     end = min(slot.behind, slot.end, cursor.partition.end)
     if start >= end:
         return
-    for span in list(cursor.waiting):
-        if span.attempt == slot.attempt - 1 and span.start < end and span.end > start:
+    for span in cursor.waiting.within(start, end):
+        if span.attempt == slot.attempt - 1:
             yield max(span.start, start), min(span.end, end)
     if slot.attempt == 1 and max(start, cursor.next) < end:
         yield max(start, cursor.next), end

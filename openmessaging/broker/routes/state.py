@@ -7,6 +7,8 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from openmessaging.broker.entry import CreateRoute, DeleteRoute, PauseRoute, Routed
+from openmessaging.broker.paged_dict import PagedDict
+from openmessaging.broker.snapshot_pieces import later
 from openmessaging.filters import compile_condition
 from openmessaging.model.driver.routing import Deduplicate, Route, RouteResult
 from openmessaging.model.errors import Code, bad_argument, error
@@ -31,7 +33,7 @@ class StoredRoute:
         self.group_id = group_id
         self.routed = self.dropped = self.dead = 0
         self.paused = False
-        self.seen: dict[bytes, int] = {}
+        self.seen: PagedDict[bytes, int] = PagedDict()
         """Store time by digest, oldest first."""
         windows = [each.window for each in definition.operators if isinstance(each, Deduplicate)]
         self.window_ms = int(max(windows, default=0) * 1000)
@@ -116,7 +118,7 @@ def dump(routes: StoredRoutes) -> list[Dumped]:
             msgspec.to_builtins(each.definition),
             each.group_id,
             (each.routed, each.dropped, each.dead),
-            list(each.seen.items()),
+            later(tuple[bytes, int], each.seen.capture()),
             each.paused,
         )
         for _, each in sorted(routes.by_name.items())
@@ -128,7 +130,7 @@ def load(state: State, dumped: list[Dumped]) -> None:
     for each in dumped:
         route = _add(state, each.definition, each.group_id)
         route.routed, route.dropped, route.dead = each.counts
-        route.seen = dict(each.seen)
+        route.seen = PagedDict(each.seen)
         route.paused = each.paused
 
 

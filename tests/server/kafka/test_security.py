@@ -187,7 +187,7 @@ def test_reading_makes_a_topic_of_a_queue_only_for_a_user_who_manages_it(secured
         with owner.create_pull_consumer("jobs", "workers") as workers:
             assert workers.receive(PATIENCE).data == (b"usual" if manages else b"urgent")
     assert wire.fetch("jobs").error_code == (0 if manages else Error.INVALID_TOPIC_EXCEPTION)
-    snapshot.check(secured.served.node.driver.runner.read(snapshot.dump))
+    secured.served.node.driver.runner.read(snapshot.Capture).encode()
 
 
 def test_a_sender_makes_a_topic_of_a_queue_only_with_a_batch_that_is_stored(secured):
