@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from openmessaging.broker.calls.mailboxes import Mailboxes
 from openmessaging.broker.maintenance.statistics import QueueTotals
-from openmessaging.broker.receiving.direct import OnDelivery
+from openmessaging.broker.wakeups import Wake
 from openmessaging.model.driver.rpc import RpcMessage
 from openmessaging.model.spi import Delivery, Done, OutgoingBatch, Placement, SubscriptionSpec
 from openmessaging.model.spi import Driver as AnyDriver
@@ -19,12 +19,25 @@ if TYPE_CHECKING:
 
 
 class Subscription(AnySubscription, Protocol):
-    """A subscription that also supports direct delivery and recovery from a consumer crash."""
+    """A subscription that also supports fetches without a task, and recovery from a consumer crash."""
 
-    async def fetch(
-        self, max_messages: int, max_bytes: int, wait: float, take: OnDelivery | None = None
-    ) -> list[Delivery]:
-        """Return messages as soon as there are any. Some may be passed to `take` before they are returned."""
+    def poll(self, max_messages: int, max_bytes: int, wake: Wake | None) -> list[Delivery] | None:
+        """Lease the messages that are available now. If there are none, register `wake` to be called once.
+
+        Returns None, and registers nothing, if there is more to scan: call it again. Raises as `fetch`.
+        """
+        ...
+
+    def forget(self, wake: Wake) -> None:
+        """Unregister a callback of `poll`. If it was called already, the next consumer is woken in its place."""
+        ...
+
+    def has_woken_consumer(self) -> bool:
+        """Return whether a consumer of the group was woken and has not polled yet."""
+        ...
+
+    def check_permission(self) -> None:
+        """Raise OMSSecurityException if the user may no longer receive from the group."""
         ...
 
     def lease_holders(self) -> dict[int, int]:

@@ -25,9 +25,13 @@ class ReadThrottle:
         self._waiting: deque[asyncio.Future[None]] = deque()
         self._ticking = False
 
+    def has_room(self) -> bool:
+        """Return whether a read is allowed without waiting."""
+        return self._taken < BATCHES_PER_ITERATION and not self._waiting
+
     async def acquire(self) -> None:
         """Wait, in FIFO order, until a read is allowed. Returns at once if this iteration has budget left."""
-        if self._taken >= BATCHES_PER_ITERATION or self._waiting:
+        if not self.has_room():
             mine = asyncio.get_running_loop().create_future()
             self._waiting.append(mine)
             await mine

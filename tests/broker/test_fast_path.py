@@ -13,12 +13,12 @@ from hypothesis import strategies as st
 from openmessaging.broker.fast_path import MAX_ATTACHED
 from openmessaging.broker.maintenance.counters import GroupCounters
 from openmessaging.broker.receiving import direct
-from openmessaging.broker.receiving.direct import WaitingFetch
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.message import Record
 from openmessaging.model.spi import Delivery, OutgoingBatch
 from openmessaging.simulation.clock import SimulatedClock
 from openmessaging.storage.log import JOIN_BYTES
+from tests.broker.fetches import CallbackFetch
 from tests.broker.stores import QUEUE, CountingDisk, finish, in_thread, open_client, simulated
 from tests.simulation.interrupts import Interrupter
 from tests.waiting import PATIENCE, until
@@ -78,7 +78,7 @@ class Twin:
             self.held += [(number, each) for each in deliveries]
             self.answers += [repr(each) for each in deliveries]
 
-        fetch = WaitingFetch(lambda: self.answers.append(("woken", number)), self.loop.create_future(), take, 2, False)
+        fetch = CallbackFetch(lambda: self.answers.append(("woken", number)), self.loop, take, 2, False)
         take(self.runner.receive(self.groups[number], 2, 1 << 20, fetch if wait else None) or [])
 
     def read_on(self) -> None:

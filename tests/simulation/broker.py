@@ -17,7 +17,6 @@ from collections.abc import Callable
 from typing import ClassVar
 
 from openmessaging.broker.receiving import direct
-from openmessaging.broker.receiving.direct import WaitingFetch
 from openmessaging.broker.store import Store, StoreOptions, open_store
 from openmessaging.model.batch import encode, encode_shared, make_id
 from openmessaging.model.errors import OMSRuntimeException
@@ -26,6 +25,7 @@ from openmessaging.model.spi import Delivery, GroupConfig, OutgoingBatch
 from openmessaging.simulation.clock import SimulatedClock
 from openmessaging.simulation.disk import SimulatedDisk
 from openmessaging.simulation.seeds import main
+from tests.broker.fetches import CallbackFetch
 from tests.simulation.model import CONFIGS, QUEUE, Consumers, DeliveryModel
 from tests.simulation.rot import rot
 
@@ -129,7 +129,7 @@ class BrokerRun(DiskFaults):
         loop = asyncio.new_event_loop()
         name = self.random.choice(list(self.configs))
         given: list[Delivery] = []
-        fetch = WaitingFetch(_nothing, loop.create_future(), given.extend, self.random.choice((1, 50)), remote=False)
+        fetch = CallbackFetch(_nothing, loop, given.extend, self.random.choice((1, 50)), remote=False)
         store = self.store
         self._try(lambda: self.consumers.fetch(name, 5, fetch))
         self._send_by(

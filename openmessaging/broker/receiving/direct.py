@@ -7,64 +7,51 @@ messages is cheaper.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Protocol
 
 from openmessaging.broker.engine import Engine
 from openmessaging.broker.entry import Entry, Lease
 from openmessaging.broker.fast_path import MAX_ATTACHED
 from openmessaging.broker.queue import Partition
 from openmessaging.broker.runner import Runner
-from openmessaging.broker.wakeups import Wake
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.spi import Delivery, OutgoingBatch, Placement
 
-OnDelivery = Callable[[list[Delivery]], object]
-"""Receives leased, written messages; must not block."""
-
-
-class Found(Protocol):
-    """The part of `asyncio.Future` that a waiting fetch needs."""
-
-    def get_loop(self) -> object:
-        """The future's event loop."""
-
-    def done(self) -> bool:
-        """Whether the future is done."""
-
-    def set_result(self, found: list[Delivery], /) -> None:
-        """Resolve the future."""
-
 
 class WaitingFetch:
-    """The `Wake` of an asyncio fetch that also accepts direct deliveries.
+    """The base class of a `Wake` that also accepts direct deliveries.
 
     Args:
-        wake: makes it fetch again; called from any thread.
-        found: the future it awaits.
-        take: gets the deliveries immediately, before the awaiting task resumes.
+        loop: the event loop whose senders may call `take`.
         max_messages: the fetch's limit.
         remote: as in `Lease`.
         holder: as in `Lease`.
     """
 
-    __slots__ = ("found", "holder", "max_messages", "remote", "take", "wake")
+    __slots__ = ("holder", "is_waiting", "loop", "max_messages", "remote")
 
-    def __init__(
-        self, wake: Wake, found: Found, take: OnDelivery, max_messages: int, remote: bool, holder: int = 0
-    ) -> None:
-        self.wake = wake
-        self.found = found
-        self.take = take
+    def __init__(self, loop: object, max_messages: int, remote: bool, holder: int) -> None:
+        self.loop = loop
         self.max_messages = max_messages
         self.remote = remote
         self.holder = holder
+        self.is_waiting = True
+        """False once it is woken or served. Its owner sets it again before each `Runner.receive`."""
 
     def __call__(self) -> None:
-        """Wake the fetch."""
-        self.wake()
+        """Wake the fetch, unless that was done before."""
+        if self.is_waiting:
+            self.is_waiting = False
+            self.wake()
+
+    def wake(self) -> None:
+        """Arrange for another receive. It is called from any thread, and must not block or call into the store."""
+        raise NotImplementedError
+
+    def take(self, deliveries: list[Delivery]) -> None:
+        """Accept messages that are stored with their lease. It must not block or raise."""
+        raise NotImplementedError
 
 
 def send(runner: Runner, outgoing: OutgoingBatch, loop: object) -> Placement | None:
@@ -99,7 +86,7 @@ def _lease(runner: Runner, count: int, loop: object, leased: _Leased, partition:
         if group.throttle is not None:
             continue
         for fetch in fetches:
-            if fetch.__class__ is WaitingFetch and fetch.found.get_loop() is loop and not fetch.found.done():
+            if isinstance(fetch, WaitingFetch) and fetch.loop is loop and fetch.is_waiting:
                 number = runner.engine.next_lease_id + len(leases)
                 end = start + min(count, fetch.max_messages)
                 deadline_ms = runner.clock.now_ms() + int(config.invisible_time * 1000)
@@ -130,10 +117,8 @@ def _deliver(leased: _Leased, outgoing: OutgoingBatch, placement: Placement) -> 
             lease.attempt,
             lease.deadline_ms,
         )
-        try:
-            fetch.take([delivery])
-        finally:  # afterwards, so that a remote consumer does not wait for it
-            fetch.found.set_result([delivery])
+        fetch.is_waiting = False
+        fetch.take([delivery])
 
 
 def _revoke(runner: Runner, leased: _Leased, *, stored: bool) -> None:

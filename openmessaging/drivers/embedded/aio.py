@@ -17,7 +17,6 @@ from openmessaging.broker.atomic.resends import ResendSearch
 from openmessaging.broker.jobs import pacing
 from openmessaging.broker.jobs.service import JobService
 from openmessaging.broker.ownership import queues_of
-from openmessaging.broker.receiving.direct import OnDelivery, WaitingFetch
 from openmessaging.broker.runner import Runner
 from openmessaging.broker.wakeups import Wake
 from openmessaging.drivers.embedded.sender import Sender, call_in
@@ -242,9 +241,9 @@ class EmbeddedSubscription(SubscriptionDefaults):
         self._blocking = blocking
         self.runner = runner
         self.group = blocking.group
-        self._remote = blocking.remote
-        self._holder = blocking.holder
         self.in_flight_tracker = blocking.in_flight_tracker
+        self.poll = blocking.poll
+        self.forget = blocking.forget
         self.ack = blocking.ack
         self.nack = blocking.nack
         self.reject = blocking.reject
@@ -252,24 +251,19 @@ class EmbeddedSubscription(SubscriptionDefaults):
         self.abandon = blocking.abandon
         self.extend = blocking.extend
 
-    async def fetch(
-        self, max_messages: int, max_bytes: int, wait: float, take: OnDelivery | None = None
-    ) -> list[Delivery]:
+    async def fetch(self, max_messages: int, max_bytes: int, wait: float) -> list[Delivery]:
         """Return messages as soon as there are any, or an empty list after `wait` seconds.
 
-        Without `take`, nothing is leased during the wait, so cancelling is safe. With it, a lone producer on this event
-        loop may lease messages and pass them to `take` inside its send; they are returned one iteration later.
+        Nothing is leased during the wait, so cancelling is safe.
         """
-        group, remote, place = self.group, self._remote, self._blocking.place
-        holder = self._holder
-        receive = self.runner.receive
+        return await until(wait, partial(self.poll, max_messages, max_bytes), self.forget)
 
-        return await until(
-            wait,
-            lambda wake: receive(group, max_messages, max_bytes, wake, remote, place, holder),
-            lambda wake: self.runner.forget_receiver(group, wake),
-            None if take is None else lambda wake, found: WaitingFetch(wake, found, take, max_messages, remote, holder),
-        )
+    def has_woken_consumer(self) -> bool:
+        """Return whether a consumer of the group was woken and has not polled yet."""
+        return self.group.id in self.runner.receivers.notified
+
+    def check_permission(self) -> None:
+        """Do nothing, since an embedded store has no accounts."""
 
     def lease_holders(self) -> dict[int, int]:
         """Return the holder of each lease of the group, by lease id."""
@@ -295,20 +289,15 @@ class EmbeddedSubscription(SubscriptionDefaults):
         await in_thread(self._blocking.close)
 
 
-Found = asyncio.Future[list[Delivery] | None]
-"""The result of a wait. None means that messages may be available: check again."""
-
-
 async def until(
     wait: float,
     take: Callable[[Wake | None], list[Delivery] | None],
     forget: Callable[[Wake], None],
-    registered: Callable[[Wake, Found], Wake] | None = None,
 ) -> list[Delivery]:
     """Call `take` until it returns messages, for up to `wait` seconds.
 
     `take` registers the wake-up callback it is given. It returns None if it has more to scan, and is called again after
-    yielding to the event loop. `registered` wraps the callback in an object that can also end the wait with messages.
+    yielding to the event loop.
     """
     if wait <= 0:
         while (found := take(None)) is None:  # noqa: ASYNC110 - each call makes progress; this is not polling
@@ -317,23 +306,19 @@ async def until(
     loop = asyncio.get_running_loop()
     deadline = loop.time() + wait
     while True:
-        arrived: Found = loop.create_future()
+        arrived: asyncio.Future[bool] = loop.create_future()
         wake: Wake = partial(_wake, loop, arrived)
-        if registered is not None:
-            wake = registered(wake, arrived)
         found = take(wake)
         if found:
             return found
         if found is None and loop.time() < deadline:
             await asyncio.sleep(0)
             continue
-        timer = loop.call_at(deadline, settle, arrived, [], None)
+        timer = loop.call_at(deadline, settle, arrived, False, None)
         try:
-            found = await arrived
-            if found is not None:
-                if not found:  # a direct delivery has unregistered it
-                    forget(wake)
-                return found
+            if not await arrived:
+                forget(wake)
+                return []
         except BaseException:
             forget(wake)
             raise
@@ -341,8 +326,8 @@ async def until(
             timer.cancel()
 
 
-def _wake(loop: asyncio.AbstractEventLoop, arrived: Found) -> None:
+def _wake(loop: asyncio.AbstractEventLoop, arrived: asyncio.Future[bool]) -> None:
     if runs_here(loop):
-        settle(arrived, None, None)  # no need to wake the loop: the waiter resumes in its next iteration
+        settle(arrived, True, None)  # no need to wake the loop: the waiter resumes in its next iteration
     else:
-        call_in(loop, settle, arrived, None, None)
+        call_in(loop, settle, arrived, True, None)

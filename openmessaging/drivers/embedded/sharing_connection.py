@@ -45,7 +45,7 @@ class SharingConnection(Connection):
         if self._received_data:
             self._received_data = self._is_asked = False
         elif self._requests is not None and self._is_asked:
-            self._requests.end_fetches()  # new messages are for those who can work on them
+            self._requests.fetches.end_all()  # new messages are for those who can work on them
             self._renew(self._requests)
         elif self._requests is not None and self._requests.leases():
             self._is_asked = True  # one that answers decides for itself which leases it lets expire

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import secrets
 from collections.abc import Callable, Sequence
+from functools import partial
 
 from openmessaging.broker.admin import Admin
 from openmessaging.broker.atomic.transactions import Settled
@@ -213,13 +214,15 @@ class BlockingSubscription(SubscriptionDefaults):
 
     def fetch(self, max_messages: int, max_bytes: int, wait: float) -> list[Delivery]:
         """Return messages as soon as there are any; empty after `wait` seconds."""
-        runner, group, remote = self.runner, self.group, self.remote
-        return until(
-            runner,
-            wait,
-            lambda wake: runner.receive(group, max_messages, max_bytes, wake, remote, self.place, self.holder),
-            lambda wake: runner.forget_receiver(group, wake),
-        )
+        return until(self.runner, wait, partial(self.poll, max_messages, max_bytes), self.forget)
+
+    def poll(self, max_messages: int, max_bytes: int, wake: Wake | None) -> list[Delivery] | None:
+        """Lease the messages that are available now, or register `wake`. Returns and raises as `Runner.receive`."""
+        return self.runner.receive(self.group, max_messages, max_bytes, wake, self.remote, self.place, self.holder)
+
+    def forget(self, wake: Wake) -> None:
+        """Unregister a callback of `poll`."""
+        self.runner.forget_receiver(self.group, wake)
 
     def ack(self, lease_id: int, offsets: Sequence[int] | None) -> None:
         """Acknowledge offsets of a lease."""

@@ -13,6 +13,7 @@ from functools import partial
 from time import monotonic
 
 from openmessaging.endpoint.native.in_flight import holder_id
+from openmessaging.endpoint.native.read_gate import ReadGate
 from openmessaging.endpoint.native.requests import Requests
 from openmessaging.endpoint.native.state import ClientInfo, ConnectionState, as_address
 from openmessaging.endpoint.process_limits import full
@@ -59,12 +60,8 @@ class Connection(FramedConnection):
         """Whether GOAWAY was sent and may not have arrived yet."""
         self._storing = 0
         """Bytes of unconfirmed sends."""
-        self._reads = True
-        """Whether the client is reading from its socket."""
+        self._gate = ReadGate(state.throttle, self._limits.unread_bytes)
         self._stuck_since = 0.0
-        self._ready_lock = asyncio.Lock()
-        self._unblocked = asyncio.Event()
-        """Set when the client resumes reading, or leased messages have been sent."""
 
     def info(self) -> ClientInfo:
         """Describe the client. Valid after `connection_made`."""
@@ -75,7 +72,7 @@ class Connection(FramedConnection):
             self.since_ms,
             [] if self._requests is None else self._requests.consumed,
             self._storing,
-            self._reads,
+            self._gate.client_reads,
         )
 
     @property
@@ -107,7 +104,7 @@ class Connection(FramedConnection):
 
     def pause_writing(self) -> None:
         """Apply backpressure: the client is not reading."""
-        self._reads = False
+        self._gate.set_client_reads(False)
         if self._requests is not None:
             self._requests.mailboxes.reads = False
         self._stuck_since = self._loop.time()
@@ -115,10 +112,9 @@ class Connection(FramedConnection):
 
     def resume_writing(self) -> None:
         """Lift the backpressure."""
-        self._reads = True
+        self._gate.set_client_reads(True)
         if self._requests is not None:
             self._requests.mailboxes.reads = True
-        self._unblocked.set()
         self._update_flow_control()
 
     def connection_lost(self, failure: Exception | None) -> None:
@@ -263,8 +259,7 @@ class Connection(FramedConnection):
             self._answer,
             self.send_urgent,
             self._begin_storing,
-            self._ready,
-            state.throttle,
+            self._gate,
             state.metrics.errors,
             written,
             state.changed.set,
@@ -296,7 +291,6 @@ class Connection(FramedConnection):
             self.send_frame(kind, request, *pieces)
         if len(pieces) > 1 or len(pieces[0]) > LARGE_BYTES:
             self.flush()  # now, so that the transport's buffer size reflects it
-        self._unblocked.set()
 
     def _begin_storing(self, size: int, arrived: float) -> Callable[[], None]:
         """Count a send against the window; returns the function to call when it is answered."""
@@ -316,7 +310,7 @@ class Connection(FramedConnection):
     def _update_flow_control(self) -> None:
         """Pause reading while the send window is full or the client is not reading; otherwise resume."""
         limit = self._limits.window_bytes if self._reading else self._limits.window_bytes // 2
-        reading = self._storing <= limit and self._reads
+        reading = self._storing <= limit and self._gate.client_reads
         if reading != self._reading and not self._transport.is_closing():
             self._reading = reading
             if not reading:
@@ -341,16 +335,6 @@ class Connection(FramedConnection):
         elif self._reading and not self._transport.is_closing():
             self._transport.resume_reading()
 
-    async def _ready(self) -> None:
-        """Wait until the client can take more data and the read throttle allows it."""
-        async with self._ready_lock:
-            while not self._reads or (
-                self._requests is not None and self._requests.unsent_bytes > self._limits.unread_bytes
-            ):
-                self._unblocked.clear()
-                await self._unblocked.wait()
-            await self._state.throttle.acquire()
-
     def _handshake_timeout(self) -> None:
         what = "no HELLO" if self._authenticating is None else "the server could not admit the client"
         self._hang_up(error(Code.REQUEST_TIMEOUT, f"{what} within {self._limits.handshake} s"))
@@ -360,7 +344,7 @@ class Connection(FramedConnection):
 
     def _beat(self) -> None:
         """Send a heartbeat, and drop a client that is silent or has stopped reading."""
-        if not self._reads and self._loop.time() - self._stuck_since > self._limits.stuck:
+        if not self._gate.client_reads and self._loop.time() - self._stuck_since > self._limits.stuck:
             logger.warning("%s does not read what it was sent", self.client)
             self._transport.abort()
             return

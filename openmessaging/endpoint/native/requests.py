@@ -1,6 +1,6 @@
 """Execution of one connection's requests on a driver: sends, fetches, settlements, calls and RPC.
 
-Sends keep their order. Fetches and other requests that wait run in their own tasks and do not block later ones.
+Sends keep their order. Fetches wait in `fetches.py` and calls in their own tasks, so neither blocks later requests.
 """
 
 from __future__ import annotations
@@ -18,18 +18,18 @@ import msgspec
 
 from openmessaging.endpoint.native.acknowledgements import Confirmations, ReleasedLeases, settle
 from openmessaging.endpoint.native.batches import (
-    OVERHEAD_BYTES,
     fitting,
     last_fitting,
     validate_outgoing,
     validate_prepared,
     validate_send,
 )
+from openmessaging.endpoint.native.fetches import Fetches
 from openmessaging.endpoint.native.in_flight import GroupMember, InFlightTracker
 from openmessaging.endpoint.native.mailboxes import ConnectionMailboxes
+from openmessaging.endpoint.native.read_gate import ReadGate
 from openmessaging.endpoint.native.state import Handler, SendOrder
 from openmessaging.endpoint.spi import Driver
-from openmessaging.endpoint.throttle import ReadThrottle
 from openmessaging.model.driver.checking import Problem, Use
 from openmessaging.model.driver.replay import Page, Refused
 from openmessaging.model.driver.rpc import no_responders
@@ -39,11 +39,9 @@ from openmessaging.model.spi import Delivery, OutgoingBatch, Placement, Subscrip
 from openmessaging.system.loops import is_awaitable
 from openmessaging.system.supervisor import detach
 from openmessaging.wire import Call, Fetch, Kind, Refusal, Send, Settle, Started, Stored
-from openmessaging.wire.bodies import LARGE_BYTES, delivered_pieces
 from openmessaging.wire.operations import JOB_STORE_OPERATIONS, operation
 
 logger = logging.getLogger("openmessaging.server")
-Wait = Callable[[], Coroutine[Any, Any, None]]
 Answer = Callable[..., None]
 """Sends a frame: its kind, the request, the pieces of its body."""
 
@@ -63,10 +61,8 @@ class Requests:
     """The same without buffering."""
     _storing: Callable[[int, float], Callable[[], None]]
     """Is called with the size and arrival time of a send that has to wait; returns what to call after it."""
-    _ready: Wait
-    """Waits until the client can take more data. Nothing is leased before that."""
-    _throttle: ReadThrottle
-    """Is charged for what is read."""
+    _gate: ReadGate
+    """Holds back fetches and bulk reads."""
     _errors: Counter[int]
     """Counts errors by code."""
     _written: Callable[[], Awaitable[object] | None] | None
@@ -89,8 +85,6 @@ class Requests:
     def __post_init__(self) -> None:
         self._handling: set[int] = set()
         """The requests that run in `_handlers`, or wait for a job."""
-        self.unsent_bytes = 0
-        """Bytes leased for the client but not sent yet."""
         self._loop = asyncio.get_running_loop()
         self._members: dict[int, GroupMember] = {}
         """By subscription number."""
@@ -102,11 +96,11 @@ class Requests:
         self._sending: set[asyncio.Task[None]] = set()
         self._unchecked: list[tuple[list[OutgoingBatch], int, asyncio.Future[list[Placement] | None]]] = []
         """Sends for the next duplicate check: batches, `since_ms`, and where they were found."""
-        self._fetching: set[int] = set()
-        self._cut_short: set[int] = set()
+        self.fetches = Fetches(
+            self._answer, self._refuse, self._written, self._confirmations, self._gate, self._tracker, self._max_bytes
+        )
+        self._in_transit = self.fetches.in_transit
         self._draining = False
-        self._in_transit: dict[int, tuple[GroupMember, list[int]]] = {}
-        """Leases by fetch request, until the client confirms receipt."""
         self._last_subscription = 0
         self.services_due = 0.0
         """Loop time until which services may be reconnecting. Requests for them are stored instead of refused."""
@@ -229,64 +223,15 @@ class Requests:
 
     def fetch(self, request: int, body: Fetch) -> None:
         """Respond as soon as messages are available. Ignored during shutdown."""
-        if not self._draining:
-            self._fetching.add(request)
-            self._start(request, self._fetch(request, body))
-
-    async def _fetch(self, request: int, body: Fetch) -> None:
-        member = self._member(body.subscription)
-        subscription = member.subscription
-        fits = min(LARGE_BYTES, self._max_bytes - OVERHEAD_BYTES)
-
-        def take(deliveries: list[Delivery]) -> None:  # already written; too late to cancel
-            (delivery,) = deliveries
-            if len(delivery.data) < fits:
-                self._send_now(Kind.DELIVERED, request, _encode((deliveries, self._tracker.report_mode(member))))
-                self._on_their_way(request, member, [delivery.lease_id])
-            else:
-                self._deliver(request, member, deliveries)
-            del self._tasks[request]
-            self._throttle.take(deliveries)
-
-        await self._ready()
-        wanted = min(body.max_bytes, self._max_bytes)
-        deliveries = await subscription.fetch(body.max_messages, wanted, body.wait_ms / 1000, take)
-        if request not in self._tasks:
+        if self._draining:
             return
-        if deliveries and self._written is not None:
-            size = self._throttle.take(deliveries)
-            self.unsent_bytes += size
-            try:
-                if (writing := self._written()) is not None:
-                    await writing
-                else:  # earlier settlements were written along with the lease
-                    self._confirmations.confirm(self._confirmations.take())
-            except BaseException:  # cancelled while waiting
-                for lease_id in _leases(deliveries):
-                    subscription.release(lease_id, None)
-                raise
-            finally:
-                self.unsent_bytes -= size
-        self._deliver(request, member, deliveries)
 
-    def _deliver(self, request: int, member: GroupMember, deliveries: list[Delivery]) -> None:
-        deliveries, left = fitting(deliveries, self._max_bytes)
-        for each in left:
-            offsets = range(each.base_offset + each.first, each.base_offset + each.last)
-            member.subscription.release(each.lease_id, offsets)
-        if deliveries:
-            try:
-                self._answer(Kind.DELIVERED, request, *delivered_pieces(deliveries, self._tracker.report_mode(member)))
-            finally:  # afterwards, so that the consumer does not wait for it
-                self._on_their_way(request, member, _leases(deliveries))
-        else:
-            self._answer(Kind.DELIVERED, request, *delivered_pieces(deliveries))
-
-    def _on_their_way(self, request: int, member: GroupMember, leases: list[int]) -> None:
-        self._in_transit[request] = member, leases
-        if self._written is None:
-            for lease_id in leases:
-                member.record(lease_id)
+        try:
+            member = self._member(body.subscription)
+        except OMSRuntimeException as failure:
+            self._refuse(request, failure)
+            return
+        self.fetches.add(request, member, body)
 
     def leases(self) -> dict[int, GroupMember]:
         """The leases that the client has, or that are on their way to it."""
@@ -312,11 +257,13 @@ class Requests:
             self._refuse(request, failure)
             return
         failures = settle(subscription, body.steps, self._returned)
-        self._errors.update(refusal.code for _, refusal in failures)
+        for _, refusal in failures:
+            self._errors[refusal.code] += 1
         self._confirmations.settled(request, failures)
 
     def cancel(self, request: int) -> None:
         """Cancel a request. A fetch releases what it had leased."""
+        self.fetches.cancel(request)
         if (task := self._tasks.get(request)) is not None:
             task.cancel()
 
@@ -382,13 +329,13 @@ class Requests:
 
     async def _throttled(self, method: Callable[..., Awaitable[Any]], arguments: Sequence[Any]) -> Any:
         """Run a bulk read under flow control."""
-        await self._ready()
+        await self._gate.wait()
         value = await method(*arguments)
         if isinstance(value, Page) and value.deliveries:
-            self._throttle.take(value.deliveries)
+            self._gate.throttle.take(value.deliveries)
             value.deliveries = fitting(value.deliveries, self._max_bytes)[0]
         elif value and isinstance(value, list):
-            self._throttle.take(value)
+            self._gate.throttle.take(value)
             return fitting(value, self._max_bytes)[0]
         return last_fitting(value, self._max_bytes) if isinstance(value, Delivery) else value
 
@@ -482,17 +429,12 @@ class Requests:
     def _ended(self, request: int, task: asyncio.Task[None]) -> None:
         self._sending.discard(task)
         self._handling.discard(request)
-        self._fetching.discard(request)
         if self._tasks.get(request) is task:
             del self._tasks[request]
         if self._draining:
             self._idle()
-        is_cut_short = request in self._cut_short
-        self._cut_short.discard(request)
         if task.cancelled():
-            if is_cut_short and not self._draining:
-                self._answer(Kind.DELIVERED, request, *delivered_pieces([]))
-            elif not self._draining:
+            if not self._draining:
                 self._refuse(request, error(Code.REQUEST_TIMEOUT, "cancelled"))
         elif (failure := task.exception()) is not None:
             self._refuse(request, failure)
@@ -513,24 +455,14 @@ class Requests:
 
     @property
     def busy(self) -> bool:
-        """Whether requests are running or deliveries are unconfirmed."""
-        return (
-            bool(self._in_transit or self._confirmations.waiting)
-            or self.mailboxes.busy
-            or not self._tasks.keys() <= self._fetching
-        )
+        """Whether requests other than fetches are running or deliveries are unconfirmed."""
+        return bool(self._in_transit or self._confirmations.waiting or self._tasks) or self.mailboxes.busy
 
     def drain(self) -> None:
         """Stop leasing. Waiting fetches get no response; the client repeats them on another connection."""
         self._draining = self.mailboxes.draining = True
-        self.end_fetches()
+        self.fetches.drop_all()
         for request in self._handling:
-            self.cancel(request)
-
-    def end_fetches(self) -> None:
-        """Answer the fetches that wait with no messages."""
-        self._cut_short |= self._fetching
-        for request in list(self._fetching):
             self.cancel(request)
 
     def keep_for_resume(self) -> None:
@@ -548,6 +480,7 @@ class Requests:
         """Release the connection's resources. Leases still in transit are released now; the others stay, because the
         client may reconnect."""
         self._draining = True  # suppresses responses
+        await self.fetches.close()
         # Newest first, because asyncio removes all cancelled timers at the head of its heap in one iteration.
         for number, task in enumerate(list(reversed(self._tasks.values())), 1):
             task.cancel()
@@ -561,11 +494,6 @@ class Requests:
         for number in list(self._members):
             with contextlib.suppress(OMSRuntimeException):  # the store has closed or lost its leadership
                 await self._close_subscription(number)
-
-
-def _leases(deliveries: list[Delivery]) -> list[int]:
-    """Return the distinct lease ids; deliveries may share a lease."""
-    return list({each.lease_id: None for each in deliveries})
 
 
 _PER_ITERATION = 50

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from openmessaging.broker.receiving.direct import OnDelivery
+from openmessaging.broker.wakeups import Wake
 from openmessaging.endpoint.security.grants import GRANTABLE, Action
 from openmessaging.endpoint.security.identity import Identity
 from openmessaging.endpoint.security.jobs import GuardedJobs
@@ -306,6 +306,8 @@ class GuardedSubscription(SubscriptionDefaults):
         self._resource = resource
         self._receivable = guard.identity.passed[_RECEIVE]
         self.inner = inner
+        self.forget = inner.forget
+        self.has_woken_consumer = inner.has_woken_consumer
         self.ack = inner.ack
         self.nack = inner.nack
         self.reject = inner.reject
@@ -316,14 +318,21 @@ class GuardedSubscription(SubscriptionDefaults):
         self.flush = inner.flush
         self.close = inner.close
 
-    async def fetch(
-        self, max_messages: int, max_bytes: int, wait: float, take: OnDelivery | None = None
-    ) -> list[Delivery]:
-        """Return messages as soon as there are any."""
+    def check_permission(self) -> None:
+        """Raise OMSSecurityException if the user may no longer receive from the group."""
         if self._resource not in self._receivable:
             self._guard.need("fetch", _RECEIVE, self._resource)
-        given = None if take is None else lambda deliveries: take(deliveries) if self._may() else None
-        found: list[Delivery] = await self.inner.fetch(max_messages, max_bytes, wait, given)
+
+    def poll(self, max_messages: int, max_bytes: int, wake: Wake | None) -> list[Delivery] | None:
+        """Lease the messages that are available now, or register `wake`."""
+        self.check_permission()
+        found: list[Delivery] | None = self.inner.poll(max_messages, max_bytes, wake)
+        return found
+
+    async def fetch(self, max_messages: int, max_bytes: int, wait: float) -> list[Delivery]:
+        """Return messages as soon as there are any."""
+        self.check_permission()
+        found: list[Delivery] = await self.inner.fetch(max_messages, max_bytes, wait)
         if found and not self._may():
             for delivery in found:  # the permission was revoked during the wait
                 self.inner.release(delivery.lease_id, None)

@@ -11,12 +11,12 @@ from typing import Any
 import pytest
 
 from openmessaging.broker.receiving import direct
-from openmessaging.broker.receiving.direct import WaitingFetch
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.message import Record
 from openmessaging.model.spi import OutgoingBatch
 from openmessaging.model.timing import Timing, pack_times
 from openmessaging.simulation.clock import SimulatedClock
+from tests.broker.fetches import CallbackFetch
 from tests.broker.stores import QUEUE, Client, bodies, code_of, open_client, simulated
 
 
@@ -25,8 +25,7 @@ class Waiter:
 
     def __init__(self, client, group, loop, max_messages=10, remote=False):
         self.given, self.woken = [], 0
-        self.found = loop.create_future()
-        self.fetch = WaitingFetch(self._wake, self.found, self.given.extend, max_messages, remote)
+        self.fetch = CallbackFetch(self._wake, loop, self.given.extend, max_messages, remote)
         assert client.runner.receive(group, max_messages, 1 << 20, self.fetch, remote) == []
 
     def _wake(self):
@@ -56,7 +55,7 @@ def test_message_and_lease_are_one_entry(tmp_path, loop):
     before = client.runner.storage.max_index()
     assert send(client, loop, "a").base_offset == 0
     assert client.runner.storage.max_index() == before + 1
-    assert (bodies(waiter.given), waiter.found.result(), waiter.woken) == (["a"], waiter.given, 0)
+    assert (bodies(waiter.given), waiter.fetch.is_waiting, waiter.woken) == (["a"], False, 0)
     (delivery,) = waiter.given
     lease = client.runner.engine.leases[delivery.lease_id]
     assert (delivery.attempt, delivery.deadline_ms, delivery.partition) == (1, lease.deadline_ms, 0)
@@ -139,7 +138,7 @@ def test_who_waits_elsewhere_or_no_more_is_given_nothing(tmp_path, loop):
     group = client.join()
     elsewhere = asyncio.new_event_loop()
     other, over = Waiter(client, group, elsewhere), Waiter(client, group, loop)
-    over.found.cancel()
+    over.fetch.is_waiting = False
     send(client, loop, "a")
     assert (other.given, over.given, other.woken) == ([], [], 1)
     assert client.receive(group) == ["a"]

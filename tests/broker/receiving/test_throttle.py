@@ -10,11 +10,11 @@ from hypothesis import strategies as st
 
 from openmessaging.broker.entry import FORMAT, THROTTLE_FORMAT
 from openmessaging.broker.receiving import direct
-from openmessaging.broker.receiving.direct import WaitingFetch
 from openmessaging.broker.wakeups import Place
 from openmessaging.model.driver.routing import Route
 from openmessaging.model.message import Record
 from openmessaging.model.spi import OutgoingBatch, SubscriptionSpec
+from tests.broker.fetches import CallbackFetch
 from tests.broker.harness import Broker
 from tests.broker.stores import QUEUE, bodies, code_of, config, failure_of, open_client, simulated
 
@@ -105,7 +105,7 @@ def test_a_sender_hands_nothing_over_directly(client, throttle):
     throttle(client)
     loop = asyncio.new_event_loop()
     given = []
-    client.runner.receive(group, 10, 1 << 20, WaitingFetch(lambda: None, loop.create_future(), given.extend, 10, False))
+    client.runner.receive(group, 10, 1 << 20, CallbackFetch(lambda: None, loop, given.extend, 10, False))
     direct.send(client.runner, OutgoingBatch(QUEUE, None, client.batch("a", "b")), loop)
     loop.close()
     assert given == []

@@ -94,9 +94,10 @@ def test_all_of_a_queue_comes_in_small_frames() -> None:
 def test_a_server_that_answers_with_more_is_asked_for_less(monkeypatch: pytest.MonkeyPatch) -> None:
     """Servers of the first release do."""
     from openmessaging.drivers.oms import connection
-    from openmessaging.endpoint.native import requests
+    from openmessaging.endpoint.native import fetches, requests
 
-    monkeypatch.setattr(requests, "fitting", lambda deliveries, _: (deliveries, []))
+    for module in (fetches, requests):
+        monkeypatch.setattr(module, "fitting", lambda deliveries, _: (deliveries, []))
     monkeypatch.setattr(
         requests.Requests,
         "_result",

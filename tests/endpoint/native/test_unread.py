@@ -105,7 +105,7 @@ def test_many_requests_in_one_breath_and_their_end_share_the_loop(tmp_path) -> N
             raw.socket.sendall(b"".join(encode_frame(Kind.FETCH, 10 + at, waiting) for at in range(5_000)))
             requests = connection._requests
             assert requests is not None
-            until(lambda: len(requests._tasks) == 5_000)
+            until(lambda: len(requests.fetches) == 5_000)
             raw.socket.close()
-            until(lambda: not requests._tasks)
+            until(lambda: not requests.fetches)
     assert max(turns) < MOST_CALLS

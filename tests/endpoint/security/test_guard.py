@@ -23,7 +23,7 @@ from openmessaging.model.driver.settings import Backoff, GroupConfig
 from openmessaging.model.driver.transaction import Preparation, Settlement, TransactionCheck
 from openmessaging.model.errors import OMSRuntimeException, OMSSecurityException, error
 from openmessaging.model.message import Record
-from openmessaging.model.spi import Delivery, OutgoingBatch, SubscriptionSpec, Unique
+from openmessaging.model.spi import OutgoingBatch, SubscriptionSpec, Unique
 from tests.servers import memory
 from tests.waiting import PATIENCE
 
@@ -115,29 +115,6 @@ def test_a_right_that_is_taken_away_ends_a_fetch_that_waits() -> None:
         allowed = await sink.driver.subscribe(SubscriptionSpec(ORDERS, "kitchen", GroupConfig()))
         [delivery] = await allowed.fetch(1, 1 << 20, PATIENCE)
         assert delivery.attempt == 1  # what was leased for it went back uncounted
-
-    run(work)
-
-
-def test_a_sender_gives_nothing_to_a_fetch_whose_right_was_taken_away() -> None:
-    async def work(sink: RequestSink) -> None:
-        guard = sink.guard("receive default://orders")
-        subscription = await guard.subscribe(SubscriptionSpec(ORDERS, "kitchen", GroupConfig()))
-        while await sink.driver.send([batch(ORDERS, b"0")]) and not sink.driver.send_now(batch(ORDERS, b"0")):
-            pass  # until the sender is known to be alone
-        await subscription.fetch(100, 1 << 20, 0.0)
-        given: list[Delivery] = []
-        allowed = asyncio.ensure_future(subscription.fetch(1, 1 << 20, 10.0, given.extend))
-        await asyncio.sleep(0)
-        assert sink.driver.send_now(batch(ORDERS, b"1"))
-        assert (len(given), await allowed) == (1, given)
-        refused = asyncio.ensure_future(subscription.fetch(1, 1 << 20, 10.0, given.extend))
-        await asyncio.sleep(0)
-        guard.identity.regrant([], [], None)
-        assert sink.driver.send_now(batch(ORDERS, b"2"))
-        with pytest.raises(OMSSecurityException, match="1403"):
-            await refused
-        assert len(given) == 1
 
     run(work)
 

@@ -110,6 +110,7 @@ class Result:
 
     id = 1
     ack = nack = reject = release = abandon = lease_holders = extend = flush = close = print
+    forget = has_woken_consumer = print
 
 
 class Anything(DriverDefaults):
