@@ -34,11 +34,15 @@ Release = Callable[[OMSRuntimeException | None], None]
 """Called once the entry it waits for is durable (None) or can never be (the error)."""
 
 SLOW_SYNC = 0.002
-"""Sync duration in seconds above which an event loop delegates syncs to the thread."""
+"""Mean duration of recent syncs, in seconds, above which an event loop delegates syncs to the thread."""
+LONG_SYNC = 0.02
+"""Duration in seconds above which a single flush has the same effect."""
 STALLED_SYNC = 1.0
 """Sync duration in seconds above which callers with a timeout do the same."""
 RECENT_FLUSH = 0.01
 """Seconds after the last flush from which the disk may have stalled, so callers with a timeout use the thread."""
+_DECAY = 0.9
+"""The weight that earlier durations keep with each new one."""
 
 
 class Waiter:
@@ -101,10 +105,18 @@ class Committer:
         lock: the owner's lock.
         on_durable: called under the lock with the index that a sync has covered.
         sync: False for `flush=interval` and `never`: entries are only written, unless a caller asks for a sync.
+        replicated: whether a sync waits for other nodes. One slow sync is then enough to use the thread.
     """
 
     def __init__(
-        self, storage: Storage, lock: threading.Lock, on_durable: Callable[[int], None], clock: Clock, *, sync: bool
+        self,
+        storage: Storage,
+        lock: threading.Lock,
+        on_durable: Callable[[int], None],
+        clock: Clock,
+        *,
+        sync: bool,
+        replicated: bool = False,
     ) -> None:
         self._storage = storage
         self._lock = lock
@@ -115,7 +127,9 @@ class Committer:
         """Token of the current or next writer; None when idle."""
         self._waiting: deque[tuple[int, Release]] = deque()
         self._waiting_for_sync: deque[tuple[int, Release]] = deque()
+        self._long_sync = SLOW_SYNC if replicated else LONG_SYNC
         self._recent_worst = 0.0
+        self._recent_mean = 0.0
         self.answered = 0.0
         """Monotonic time at which the last flush finished."""
         self.covered = -inf
@@ -134,7 +148,7 @@ class Committer:
     @property
     def disk_is_fast(self) -> bool:
         """Whether syncs have lately been short enough to run inside an event loop."""
-        return self._recent_worst < SLOW_SYNC
+        return self._recent_mean < SLOW_SYNC and self._recent_worst < self._long_sync
 
     def commit(
         self,
@@ -224,16 +238,18 @@ class Committer:
         now = self._clock.monotonic()
         if blocking:
             return now if self._recent_worst < STALLED_SYNC and now - self.answered < RECENT_FLUSH else None
-        return now if self._recent_worst < SLOW_SYNC or not self._sync else None
+        return now if not self._sync or self.disk_is_fast else None
 
-    def note_flush(self, started: float) -> None:
+    def note_flush(self, started: float, write_only: bool = False) -> None:
         """Record that a flush has ended, which began at a monotonic time."""
         self.answered = now = self._clock.monotonic()
         took = now - started
         if self.observe is not None:
             self.observe(took)
-        worst = self._recent_worst * 0.9
+        worst = self._recent_worst * _DECAY
         self._recent_worst = took if took > worst else worst
+        if not write_only:  # A write is quick even on a slow disk.
+            self._recent_mean = self._recent_mean * _DECAY + took * (1 - _DECAY)
 
     def wait_locked(self, index: int, release: Release, *, sync: bool = False) -> None:
         """Register a callback for an index and ensure there is a writer; `sync` forces a sync in every flush mode."""
@@ -276,7 +292,7 @@ class Committer:
         except OMSRuntimeException as failure:
             run_uninterrupted(partial(self.fail, failure))
             raise
-        self.note_flush(started)
+        self.note_flush(started, write_only)
         waiting, for_sync = self._waiting, self._waiting_for_sync
         with self._lock:
             if enough:

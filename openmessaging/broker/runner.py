@@ -87,7 +87,9 @@ class Runner:
         self.durability = Durability.FSYNC if durable else Durability.MEMORY
         self.lock = threading.Lock()
         """Guards the state. Only code in `broker/` takes it."""
-        self._committer = Committer(storage, self.lock, self._on_durable, clock, sync=durable)
+        self._committer = Committer(
+            storage, self.lock, self._on_durable, clock, sync=durable, replicated=self.replicated
+        )
         self.start_writer = self._committer.start
         self.send_fast = FastPath(self, storage, self._committer).send if isinstance(storage, Log) else _no_fast_path
         """See `FastPath.send`."""

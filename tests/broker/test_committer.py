@@ -6,7 +6,7 @@ import threading
 
 import pytest
 
-from openmessaging.broker.committer import SLOW_SYNC, Committer, Waiter
+from openmessaging.broker.committer import LONG_SYNC, SLOW_SYNC, Committer, Waiter
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.simulation.clock import SimulatedClock
 from openmessaging.storage.memory import MemoryLog
@@ -50,11 +50,13 @@ class GatedLog(MemoryLog):
 class Owner:
     """What a runner has: the lock, the log, and what is durable."""
 
-    def __init__(self, *, sync: bool = True, clock: object = None) -> None:
+    def __init__(self, *, sync: bool = True, clock: object = None, replicated: bool = False) -> None:
         self.log = GatedLog()
         self.lock = threading.Lock()
         self.durable = -1
-        self.committer = Committer(self.log, self.lock, self._on_durable, clock or SystemClock(), sync=sync)
+        self.committer = Committer(
+            self.log, self.lock, self._on_durable, clock or SystemClock(), sync=sync, replicated=replicated
+        )
 
     def _on_durable(self, index: int) -> None:
         assert index >= self.durable
@@ -184,18 +186,40 @@ def test_what_is_released_may_wait_for_another_leader():
     owner.committer.close()
 
 
-def test_the_loop_leaves_a_slow_disk_to_the_thread_until_it_has_been_fast_for_a_while():
-    owner = Owner()
+def is_fast_after(owner, *durations):
     owner.committer._clock = owner.log.clock
-    owner.log.takes = SLOW_SYNC * 3
-    owner.send()
-    assert not owner.committer.disk_is_fast
-    owner.log.takes = SLOW_SYNC / 10
-    owner.send()
-    assert not owner.committer.disk_is_fast
-    for _ in range(20):
+    for seconds in durations:
+        owner.log.takes = seconds
         owner.send()
-    assert owner.committer.disk_is_fast
+    return owner.committer.disk_is_fast
+
+
+def test_an_occasional_slow_sync_leaves_the_syncs_in_the_loop():
+    owner = Owner()
+    for _ in range(10):
+        assert is_fast_after(owner, *[SLOW_SYNC / 10] * 10, SLOW_SYNC * 4)
+
+
+def test_one_slow_commit_of_a_cluster_moves_the_commits_to_the_thread():
+    assert not is_fast_after(Owner(replicated=True), SLOW_SYNC * 3)
+
+
+def test_quick_writes_do_not_hide_slow_syncs():
+    owner = Owner()
+    assert not is_fast_after(owner, *[SLOW_SYNC * 2] * 10)
+
+    owner.log.takes = 0
+    for _ in range(50):
+        assert owner.committer.commit_soon(lambda: True, print, write_only=True)
+    assert not owner.committer.disk_is_fast
+
+
+@pytest.mark.parametrize("slow", [[SLOW_SYNC * 3] * 5, [LONG_SYNC * 2]], ids=["several slow", "one long"])
+def test_the_loop_leaves_a_slow_disk_to_the_thread_until_it_has_been_fast_for_a_while(slow):
+    owner = Owner()
+    assert not is_fast_after(owner, *slow)
+    assert not is_fast_after(owner, SLOW_SYNC / 10)
+    assert is_fast_after(owner, *[SLOW_SYNC / 10] * 20)
 
 
 @pytest.mark.parametrize("started", [False, True])
