@@ -51,14 +51,25 @@ def write_store_backup(
     known, identity = contents(disk, marker), _identity(read)
     complete = _complete(disk, directory)
     path = next(iter(complete), directory)
-    anew = bool(complete and known and identity) and has_gap(complete[path], plan)
-    if anew and known != identity:
+    anew = bool(complete and identity) and has_gap(complete[path], plan)
+    if anew and not _is_same_store(known, identity, complete[path], plan):
         reason = "the backups in this directory are of another store, or of this one before it was restored or copied"
         raise bad_argument(reason, next_step="Back up into a new directory; this one can still be restored")
     written = write_backup(disk, _new_series(disk, directory, complete) if anew else path, plan, read, progress)
     if identity and known != identity:
         replace_whole(disk, marker, [identity])
     return written, anew
+
+
+def _is_same_store(known: bytes, identity: bytes, last: Manifest, plan: BackupPlan) -> bool:
+    """Whether a store that has freed what follows a directory's last backup is the one that was backed up there."""
+    if known:
+        return known == identity
+
+    # Up to 0.3.0 no id was noted, and no entry is left to compare. So a store passes if its log could be the sequel.
+    first = plan.segments[0]
+    point = last.points[-1]
+    return first.base_index > point.index and first.base_position >= point.position
 
 
 def _identity(read: Read) -> bytes:

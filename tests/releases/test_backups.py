@@ -1,4 +1,4 @@
-"""A store keeps the id that a release gave it, so the release's series of backups go on."""
+"""Backups go on in the directory that a release has begun, and the release's stay restorable."""
 
 import json
 from pathlib import Path
@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 
 from openmessaging import blocking
-from tests.released import FOURTH, ROOT, oms, run, since
+from tests.released import FOURTH, ROOT, THIRD, oms, run, since
 
-pytestmark = [pytest.mark.slow, pytest.mark.parametrize("then", since(FOURTH), indirect=True)]
+pytestmark = pytest.mark.slow
 
 WORK = """
 import pathlib, sys, time
@@ -28,26 +28,43 @@ with oms.connect(store, {"segment_bytes": 1 << 18}) as mq, mq.create_pull_consum
 """Stores an invoice, and works until a part of the log is freed. The next backup must then begin a series."""
 
 
-def test_series_of_backups_go_on_and_each_is_restored(then: Path, tmp_path: Path) -> None:
-    backup = str(tmp_path / "backup")
+def work_and_back_up(sources: Path, store: Path, invoice: str) -> list[dict] | None:
+    run(sources, "-c", WORK, str(store), invoice)
+    printed = oms(sources, "backup", str(store.parent / "backup"), "--url", str(store), "--json")
+    return json.loads(printed).get("restorable")
 
-    def work_and_back_up(sources: Path, store: str, invoice: str) -> list[dict]:
-        run(sources, "-c", WORK, str(tmp_path / store), invoice)
-        return json.loads(oms(sources, "backup", backup, "--url", str(tmp_path / store), "--json"))["restorable"]
 
-    work_and_back_up(then, "store", "first")
-    series_before = work_and_back_up(then, "store", "second")
-    all_series = work_and_back_up(ROOT, "store", "third")
-    assert all_series[:2] == series_before
-
+def invoices_in(all_series: list[dict], directory: Path) -> list[list[str]]:
+    """Restore the end of each series, and return its invoices."""
+    backup = str(directory / "backup")
     invoices = []
     for number, series in enumerate(all_series):
-        restored = str(tmp_path / f"restored-{number}")
+        restored = str(directory / f"restored-{number}")
         printed = oms(ROOT, "restore", backup, "--store", restored, "--to", str(series["last_index"]), "--json")
         assert json.loads(printed)["verified"]
         with blocking.connect(restored) as mq:
             invoices.append([message.text for message in mq.resource_manager().browse("invoices")])
-    assert invoices == [["first"], ["first", "second"], ["first", "second", "third"]]
+    return invoices
+
+
+@pytest.mark.parametrize("then", since(FOURTH), indirect=True)
+def test_series_of_backups_go_on_and_each_is_restored(then: Path, tmp_path: Path) -> None:
+    work_and_back_up(then, tmp_path / "store", "first")
+    series_before = work_and_back_up(then, tmp_path / "store", "second")
+    all_series = work_and_back_up(ROOT, tmp_path / "store", "third")
+    assert all_series[:2] == series_before
+    assert invoices_in(all_series, tmp_path) == [["first"], ["first", "second"], ["first", "second", "third"]]
 
     with pytest.raises(AssertionError, match="of another store, or of this one before it was restored"):
-        work_and_back_up(ROOT, "restored-2", "fourth")
+        work_and_back_up(ROOT, tmp_path / "restored-2", "fourth")
+
+
+@pytest.mark.parametrize("then", [THIRD], indirect=True)
+def test_backups_go_on_in_a_directory_that_does_not_name_its_store(then: Path, tmp_path: Path) -> None:
+    work_and_back_up(then, tmp_path / "store", "first")
+    all_series = work_and_back_up(ROOT, tmp_path / "store", "second")
+    assert invoices_in(all_series, tmp_path) == [["first"], ["first", "second"]]
+    oms(then, "restore", str(tmp_path / "backup"), "--store", str(tmp_path / "downgraded"))
+
+    with pytest.raises(AssertionError, match="of another store"):
+        work_and_back_up(ROOT, tmp_path / "restored-1", "third")
