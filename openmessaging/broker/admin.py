@@ -25,6 +25,8 @@ from openmessaging.model.spi import DelayedInfo, GroupInfo, QueueInfo, Subscript
 
 _READ_POSITION = re.compile(r"read:([0-9]{1,9}):([0-9]{1,18}):(.+)")
 """The partition, offset and history of a reader of pages."""
+_PAGE = 250
+"""How many delayed messages or schedules are described in one hold of the lock."""
 
 
 class Admin(RouteAdmin):
@@ -151,7 +153,17 @@ class Admin(RouteAdmin):
 
     def list_delayed(self, name: str, maximum: int) -> list[DelayedInfo]:
         """List up to `maximum` delayed messages of a queue. Raises 1404."""
-        return self.runner.read(lambda engine: delays.delayed(engine, name, maximum))
+        found: list[DelayedInfo] = []
+        positions: dict[int, int] = {}
+
+        def next_page(engine: Engine) -> list[DelayedInfo]:
+            return delays.delayed(engine, name, min(maximum - len(found), _PAGE), positions)
+
+        while True:
+            page = self.runner.read(next_page)
+            found += page
+            if len(page) < _PAGE:
+                return found
 
     def find_delayed(self, name: str, message_id: str) -> DelayedInfo | None:
         """Describe a delayed message; None if it is not pending. Raises 1404, 1418 for an invalid id."""
@@ -189,12 +201,15 @@ class Admin(RouteAdmin):
 
     def list_schedules(self) -> list[ScheduleInfo]:
         """All schedules, by name."""
+        timetable = self.runner.read(lambda engine: engine.timetable)
+        names = sorted(timetable.by_name.copy())
 
-        def look(engine: Engine) -> list[ScheduleInfo]:
-            timetable = engine.timetable
-            return [timetable.info(name) for name in sorted(timetable.by_name)]
-
-        return self.runner.read(look)
+        found: list[ScheduleInfo] = []
+        for at in range(0, len(names), _PAGE):
+            with self.runner.lock:
+                found += [timetable.info(name) for name in names[at : at + _PAGE] if name in timetable.by_name]
+        self.runner.confirm_leadership()
+        return found
 
     def read_schedule(self, name: str) -> ScheduleSpec:
         """A schedule's definition, with its message. Raises 1404."""

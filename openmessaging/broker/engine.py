@@ -440,7 +440,6 @@ class Engine(State):
         while self._wakes.pop_due(now_ms):
             pass
         self.woken.clear()
-        self.prepared.next_end()
         self.next_due()
 
     def fire(self, now_ms: int) -> Entry | None:
@@ -463,7 +462,7 @@ class Engine(State):
         wake = self._wakes.next_ms
         if self.prepared.waiting or self.transactions.open:
             rollback = self.prepared.next_end()
-            abort = self.transactions.next_timeout()[0] if self.transactions.open else None
+            abort = self.transactions.timeouts.earliest()
             return min([time for time in (expiry, wake, rollback, abort) if time is not None], default=None)
         if expiry is None or wake is None:
             return wake if expiry is None else expiry

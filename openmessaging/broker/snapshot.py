@@ -257,10 +257,11 @@ def _dump_kafka(state: State, queues: list[Queue]) -> _Kafka | None:
     return kafka if any(msgspec.structs.astuple(kafka)) else None
 
 
-def _dump_index(index: TransactionIndex) -> TransactionIndex:
+def _dump_index(index: TransactionIndex) -> Any:
+    """The fields of a `TransactionIndex`."""
     # The lists only grow, so their present length captures them.
     aborted = {producer_id: later(int, islice(bounds, len(bounds))) for producer_id, bounds in index.aborted.items()}
-    return replace(index, aborted=aborted)
+    return index.open, aborted, index.end
 
 
 def _load_kafka(state: State, kafka: _Kafka) -> None:

@@ -114,7 +114,7 @@ class RunFile:
         self._refs_at = self._dues_at + self.count * 8
         self._ids_at = self._refs_at + self.count * 8
         self._id_range = range(self._id(0)[0], sum(self._id(self._ids - 1)[:2])) if self._ids else range(0)
-        self._block: list[Timer] = []
+        self._block = array("q"), array("Q")
         self._block_at = 0
         self.first = first or (0, 0, 0)
         """The timer that is due first, of a raw run."""
@@ -132,20 +132,22 @@ class RunFile:
         if self.at == RAW:
             return self.first
         if self.at >= self.count:
-            self._block = []
             return None
-        if not self._block_at <= self.at < self._block_at + len(self._block):
-            self._block, self._block_at = self.read(self.at, BLOCK), self.at
-        return self._block[self.at - self._block_at]
+        if not 0 <= self.at - self._block_at < len(self._block[0]):
+            self._block = self.columns(self.at, min(BLOCK, self.count - self.at))
+            self._block_at = self.at
+
+        dues, refs = self._block
+        place = self.at - self._block_at
+        return self._timer_of(dues[place], refs[place])
 
     def read(self, at: int, count: int) -> list[Timer]:
         """Read timers starting at `at`."""
         dues, refs = self.columns(at, min(count, self.count - at))
-        delayed_partitions = self.delayed_partitions
-        return [
-            (due, delayed_partitions[ref >> OFFSET_BITS], ref & OFFSET_MASK)
-            for due, ref in zip(dues, refs, strict=True)
-        ]
+        return list(map(self._timer_of, dues, refs))
+
+    def _timer_of(self, due_ms: int, ref: int) -> Timer:
+        return due_ms, self.delayed_partitions[ref >> OFFSET_BITS], ref & OFFSET_MASK
 
     def columns(self, at: int = 0, count: int | None = None) -> tuple[array[int], array[int]]:
         """Read due times and refs starting at `at`; all by default."""
@@ -158,7 +160,7 @@ class RunFile:
 
     def ids(self) -> list[BatchId]:
         """All ids."""
-        return [self._id(at) for at in range(self._ids)]
+        return self._read_ids(0, self._ids)
 
     def find(self, message_id: int) -> BatchId | None:
         """The batch that holds a message."""
@@ -168,8 +170,11 @@ class RunFile:
         return _holder(self._id(at - 1), message_id) if at else None
 
     def _id(self, at: int) -> BatchId:
-        high, low, count, partition_id, base = ID.unpack(self._opened().read_at(self._ids_at + at * ID.size, ID.size))
-        return (high << 64) | low, count, partition_id, base
+        return self._read_ids(at, 1)[0]
+
+    def _read_ids(self, at: int, count: int) -> list[BatchId]:
+        rows = ID.iter_unpack(self._opened().read_at(self._ids_at + at * ID.size, count * ID.size))
+        return [(high << 64 | low, size, partition_id, base) for high, low, size, partition_id, base in rows]
 
 
 def find_in(ids: Sequence[BatchId], message_id: int) -> BatchId | None:

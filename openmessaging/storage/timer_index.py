@@ -15,11 +15,11 @@ import contextlib
 import os
 from array import array
 from bisect import insort
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from heapq import heapify, heappop, heappush, heapreplace, nsmallest
 from itertools import count
-from typing import Protocol
+from typing import Protocol, TypeVar
 
 from openmessaging.storage.cache import OpenFiles
 from openmessaging.storage.files import failed
@@ -51,6 +51,14 @@ LATEST_MS = 1 << 62
 _MERGED_RUNS = 64
 _MERGED_TIMERS = 8 * LIMIT
 _OPEN_FILES = 64
+STEP = 500
+"""How many timers or ids one hold of the lock may find to be finished."""
+_PEEK = 50
+"""The same for `next_ms`, which every receive calls."""
+
+T = TypeVar("T")
+Lock = contextlib.AbstractContextManager[object]
+_HELD: Lock = contextlib.nullcontext()
 
 
 class Chunk:
@@ -115,7 +123,10 @@ class DelayedPartitions(Protocol):
 
 
 class TimerIndex:
-    """The timers of all delayed partitions. Its owner holds a lock around all calls but `save` and `compact`.
+    """The timers of all delayed partitions.
+
+    Its owner holds a lock around all calls but `save`. `sort` and `merge` can be given that lock instead, and then hold
+    it only for short steps. They must not run beside `save`.
 
     Args:
         disk: the file system; None: all stays in memory.
@@ -144,6 +155,8 @@ class TimerIndex:
         self._runs.clear()
         self._unsynced: list[int] = []
         self._ids: list[BatchId] = []
+        self._swept = 0
+        """The place in `_ids` at which the search for finished ones goes on."""
         self._taken: list[Timer] = []
         self._deferred: dict[tuple[int, int], int] = {}
         self._held = 0
@@ -171,29 +184,48 @@ class TimerIndex:
 
     def next_ms(self) -> int | None:
         """The next due time; may belong to a message that is no longer pending."""
-        self._requeue()
-        heap = self._heap
-        while heap:
-            _, _, source = heap[0]
-            timer = source.timer()
-            if timer is not None and self._counts(timer):
-                return timer[0]
-            self._step(source)
+        self.discard_finished(_PEEK)
+        if self._heap:
+            return self._heap[0][0]
+
         self.active = False
         return None
 
+    def discard_finished(self, limit: int = STEP) -> bool:
+        """Drop up to `limit` leading timers whose messages have left, and return whether there may be more."""
+        self._requeue()
+        for _ in range(limit):
+            if not self._heap:
+                return False
+
+            source = self._heap[0][2]
+            timer = source.timer()
+            if timer is not None and self._counts(timer):
+                return False
+            if isinstance(source, RunFile) and source.raw:
+                return False
+            self._step(source)
+        return True
+
     def due(self, now_ms: int, limit: int) -> list[Timer]:
-        """Up to `limit` due timers, earliest first. The next call requeues those whose messages are still pending."""
+        """Return up to `limit` due timers, earliest first. The next call requeues those that are still pending.
+
+        It stops early after many finished timers, or after sorting a run. `next_ms` tells whether more are due.
+        """
         self._requeue()
         heap, found = self._heap, self._taken
-        while heap and heap[0][0] <= now_ms and len(found) < limit:
+        finished = 0
+        while heap and heap[0][0] <= now_ms and len(found) < limit and finished < STEP:
             source = heap[0][2]
-            if isinstance(source, RunFile) and source.raw:
+            if isinstance(source, RunFile) and source.raw:  # Maintenance has had no time for it, as after downtime.
                 self.sort(source)
-                continue
+                break
+
             timer = source.timer()
             if timer is not None and self._counts(timer):
                 found.append(timer)
+            else:
+                finished += 1
             self._step(source)
         return list(dict.fromkeys(found))
 
@@ -309,44 +341,69 @@ class TimerIndex:
         emptiest = nsmallest(_MERGED_RUNS, sorted_runs, key=lambda run: run.count - run.at)
         return emptiest if sum(run.count - run.at for run in emptiest) <= _MERGED_TIMERS else []
 
-    def merge(self, runs: Sequence[RunFile]) -> None:
-        """Replace several runs with one that holds their pending timers."""
-        timers = sorted(timer for run in runs for timer in run.read(run.at, run.count) if self._counts(timer))
-        ids = self._waiting_ids(each for run in runs for each in run.ids())
+    def merge(self, runs: Sequence[RunFile], lock: Lock = _HELD) -> None:
+        """Replace several runs with one that holds their pending timers. Nothing changes if the write fails."""
+        timers: list[Timer] = []
+        ids: list[BatchId] = []
+        for run in runs:
+            timers += _filter_in_steps(self._counts, run.read(run.at, run.count), lock)
+            ids += _filter_in_steps(self._is_any_waiting, run.ids(), lock)
+
         partition_ids = sorted({partition_id for _, partition_id, _ in timers} | {each[2] for each in ids})
         places = {partition_id: at for at, partition_id in enumerate(partition_ids)}
         dues = array("q", [due for due, _, _ in timers])
         refs = array("Q", [places[partition_id] << OFFSET_BITS | offset for _, partition_id, offset in timers])
-        if self._write(list(places), dues, refs, sorted(ids)):
-            numbers = {run.number for run in runs}
-            self._heap = [item for item in self._heap if not _is_run_of(item[2], numbers)]
-            heapify(self._heap)
-            for number in numbers:
-                self._drop_run(number)
+        dues, refs = in_order(dues, refs)
+
+        if merged := self._write(encode_run(partition_ids, dues, refs, sorted(ids)), lock):
+            with lock:
+                self._replace(runs, [merged])
 
     def raw(self, until_ms: int) -> RunFile | None:
-        """A raw run with a timer due by `until_ms`, or None."""
+        """Return the earliest raw run if it has a timer due by `until_ms`, or holds up `discard_finished`."""
+        leading = self._heap[0][2] if self._heap else None
+        if isinstance(leading, RunFile) and leading.raw and not self._counts(leading.first):
+            return leading
+
         first = min((run for run in self._runs.values() if run.raw), key=lambda run: run.first[0], default=None)
         return None if first is None or first.first[0] > until_ms else first
 
-    def sort(self, run: RunFile, ordered: tuple[array[int], array[int]] | None = None) -> None:
-        """Replace a raw run, if it still exists, with a sorted one; `ordered` is `in_order` of its columns. If the
-        write fails, its timers move to memory."""
-        if self._runs.get(run.number) is not run:
-            return
+    def sort(self, run: RunFile, lock: Lock = _HELD) -> None:
+        """Replace a raw run, if it still exists, with a sorted one. If the write fails, its timers move to memory."""
         ids = run.ids()
-        if not self._write(run.delayed_partitions, *(ordered or in_order(*run.columns())), ids):
-            timers = sorted(run.read(0, run.count))
-            for partition_id in {partition_id for _, partition_id, _ in timers}:
-                theirs = [(due, offset) for due, each, offset in timers if each == partition_id]
-                self._push(Chunk.of(partition_id, [due for due, _ in theirs], [offset for _, offset in theirs]))
-            self._ids = sorted(self._ids + ids)
-            self._held += len(timers) + len(ids)
-        self._heap[:] = [item for item in self._heap if item[2] is not run]  # in place: callers hold a reference
-        heapify(self._heap)
-        self._drop_run(run.number)
+        dues, refs = in_order(*run.columns())
+        if ordered := self._write(encode_run(run.delayed_partitions, dues, refs, ids), lock):
+            with lock:
+                self._replace([run], [ordered])
+            return
+
+        chunks = _chunks_of(run)
+        with lock:
+            if self._replace([run], chunks):
+                self._ids = sorted(self._ids + ids)
+                self._held += run.count + len(ids)
 
     # ---- inside ----------------------------------------------------------------------------------------------------
+
+    def _replace(self, runs: Sequence[RunFile], sources: Sequence[Chunk | RunFile]) -> bool:
+        """Put new sources in the place of runs. Returns False, and drops them, if a run has gone since it was read."""
+        written = [source for source in sources if isinstance(source, RunFile)]
+        if any(self._runs.get(run.number) is not run for run in runs):
+            self._gone += [run.number for run in written]
+            return False
+
+        for run in written:
+            self._runs[run.number] = run
+            self._unsynced.append(run.number)
+        for source in sources:
+            self._push(source)
+
+        replaced = set(runs)
+        self._heap = [item for item in self._heap if item[2] not in replaced]
+        heapify(self._heap)
+        for run in runs:
+            self._drop_run(run.number)
+        return True
 
     def _push(self, source: Chunk | RunFile) -> None:
         timer = source.timer()
@@ -358,9 +415,6 @@ class TimerIndex:
 
     def _step(self, source: Chunk | RunFile) -> None:
         """Advance the source at the top of the heap by one timer."""
-        if isinstance(source, RunFile) and source.raw:
-            self.sort(source)  # and it is the first of the heap again
-            return
         source.at += 1
         timer = source.timer()
         if timer is not None:
@@ -377,9 +431,18 @@ class TimerIndex:
             return False
         return not self._deferred or due >= self._deferred.get((partition_id, offset), due)
 
-    def _waiting_ids(self, ids: Iterable[BatchId]) -> list[BatchId]:
-        waiting = self.delayed_partitions.any_waiting
-        return [each for each in ids if waiting(each[2], each[3], each[3] + each[1])]
+    def _is_any_waiting(self, batch: BatchId) -> bool:
+        _, size, partition_id, base = batch
+        return self.delayed_partitions.any_waiting(partition_id, base, base + size)
+
+    def _sweep_ids(self) -> None:
+        """Drop the finished ones among the next `LIMIT` ids in memory. At most half as many come between two calls."""
+        start = self._swept if len(self._ids) > max(self._swept, LIMIT) else 0
+        kept = list(filter(self._is_any_waiting, self._ids[start : start + LIMIT]))
+        self._ids[start : start + LIMIT] = kept
+
+        end = start + len(kept)
+        self._swept = end if end < len(self._ids) else 0
 
     def _requeue(self) -> None:
         """Requeue timers returned by `due` whose messages are still pending."""
@@ -395,12 +458,17 @@ class TimerIndex:
 
     def _make_room(self, now_ms: int) -> None:
         """Write the in-memory timers as a run, unless most are already finished."""
+        self._held = 0
+        if self._disk is None:
+            self._sweep_ids()
+            return
+
         chunks = [source for _, _, source in self._heap if isinstance(source, Chunk)]
         left = sum(len(chunk.dues) - chunk.at for chunk in chunks)
-        if self._disk is None or left < LIMIT // 4:
-            self._ids = self._waiting_ids(self._ids)
-            self._held = 0
+        if left < LIMIT // 4:
+            self._sweep_ids()
             return
+
         places: dict[int, int] = {}
         dues, refs = array("q"), array("Q")
         for chunk in chunks:
@@ -413,42 +481,33 @@ class TimerIndex:
                 refs.extend([place + offset for offset in offsets])
         for _, _, partition_id, _ in self._ids:
             places.setdefault(partition_id, len(places))
-        self._held = 0
+
         nearest = min(chunks, key=lambda chunk: chunk.next_ms)
         first = nearest.first() if nearest.next_ms - now_ms >= FAR_MS else None
         if first is None:
             dues, refs = in_order(dues, refs)
-        if self._write(list(places), dues, refs, self._ids, first):
+        if run := self._write(encode_run(list(places), dues, refs, self._ids), _HELD, first):
             self._heap = [item for item in self._heap if isinstance(item[2], RunFile)]
-            heapify(self._heap)
             self._ids = []
+            self._replace([], [run])
 
-    def _write(
-        self,
-        delayed_partitions: Sequence[int],
-        dues: array[int],
-        refs: array[int],
-        ids: Sequence[BatchId],
-        first: Timer | None = None,
-    ) -> bool:
-        """Write and register a run, raw if `first` is given. False, with nothing changed, if the write fails."""
-        if self._disk is None:
-            return False
-        number, self._next_number = self._next_number, self._next_number + 1
+    def _write(self, data: bytes, lock: Lock, first: Timer | None = None) -> RunFile | None:
+        """Write the file of a new run, which is raw if `first` is given. Returns None if that fails."""
+        assert self._disk is not None
+        with lock:
+            number = self._next_number
+            self._next_number += 1
+
         try:
             if not self._runs:
                 self._disk.make_directory(self._directory)
             opened = self._opener(number)
-            data = encode_run(delayed_partitions, dues, refs, ids)
             opened().write_at(0, [data])
-            run = RunFile(number, opened, 0 if first is None else RAW, data, first)
+            return RunFile(number, opened, 0 if first is None else RAW, data, first)
         except (OSError, Damaged):
-            self._gone.append(number)
-            return False
-        self._runs[number] = run
-        self._unsynced.append(number)
-        self._push(run)
-        return True
+            with lock:
+                self._gone.append(number)
+            return None
 
     def _opener(self, number: int) -> Callable[[], File]:
         assert self._files is not None
@@ -468,5 +527,19 @@ class _NoDelayedPartitions:
         return False
 
 
-def _is_run_of(source: Chunk | RunFile, numbers: set[int]) -> bool:
-    return isinstance(source, RunFile) and source.number in numbers
+def _filter_in_steps(is_kept: Callable[[T], bool], items: list[T], lock: Lock) -> list[T]:
+    kept: list[T] = []
+    for at in range(0, len(items), STEP):
+        with lock:
+            kept += filter(is_kept, items[at : at + STEP])
+    return kept
+
+
+def _chunks_of(run: RunFile) -> list[Chunk]:
+    """Read a raw run into memory, as one sorted chunk for each delayed partition."""
+    columns: dict[int, tuple[list[int], list[int]]] = {}
+    for due, partition_id, offset in sorted(run.read(0, run.count)):
+        dues, offsets = columns.setdefault(partition_id, ([], []))
+        dues.append(due)
+        offsets.append(offset)
+    return [Chunk.of(partition_id, dues, offsets) for partition_id, (dues, offsets) in columns.items()]

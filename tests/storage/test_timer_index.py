@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.simulation.disk import SimulatedDisk
 from openmessaging.storage import timer_index
-from openmessaging.storage.timer_file import RAW, in_order
+from openmessaging.storage.timer_file import RAW
 from openmessaging.storage.timer_index import LATEST_MS, TimerIndex
 from openmessaging.system import SystemDisk
 
@@ -42,10 +42,25 @@ def add(
 
 
 def fire(index: TimerIndex, waiting: Waiting, now: int, limit: int = 1000) -> list[tuple[int, int, int]]:
-    found = index.due(now, limit)
-    for _, delayed_partition, offset in found:
-        del waiting.waiting[delayed_partition, offset]
+    """Fire all that is due, in as many calls as it takes."""
+    found = []
+    while (next_ms := index.next_ms()) is not None and next_ms <= now:
+        for due, delayed_partition, offset in index.due(now, limit):
+            del waiting.waiting[delayed_partition, offset]
+            found.append((due, delayed_partition, offset))
     return found
+
+
+def maintained_next_ms(index: TimerIndex) -> int | None:
+    """The next due time once maintenance has dropped the finished timers. Before that, it may only be earlier."""
+    before = index.next_ms()
+    while index.discard_finished() or index.raw(-1):
+        if raw := index.raw(-1):
+            index.sort(raw)
+
+    after = index.next_ms()
+    assert after is None or before <= after
+    return after
 
 
 @pytest.fixture(autouse=True)
@@ -131,7 +146,7 @@ def test_it_is_a_sorted_set(seed: int, on_disk: bool) -> None:
                 else:
                     assert not waiting.waiting or (not checkpoint.timers and not checkpoint.runs)
             entry += 1
-        assert index.next_ms() == min(waiting.waiting.values(), default=None)
+        assert maintained_next_ms(index) == min(waiting.waiting.values(), default=None)
     expected = sorted((due, *place) for place, due in waiting.waiting.items())
     assert sorted(fire(index, waiting, now + 1000, 100_000)) == expected
     assert index.next_ms() is None
@@ -205,7 +220,7 @@ def test_what_is_far_away_is_sorted_when_it_comes_near(tmp_path: Path) -> None:
     assert index.next_ms() == min(waiting.waiting.values())
     assert index.find(1_000_007) == [(1, 7)]
     while (raw := index.raw(5_000)) is not None:
-        index.sort(raw, in_order(*raw.columns()))
+        index.sort(raw)
         index.sort(raw)  # it is gone: nothing happens
     assert {at for _, at in index.capture(0).runs} == {0}
     assert index.find(1_000_007) == [(1, 7)]
@@ -221,7 +236,7 @@ def test_what_is_due_in_a_raw_run_comes_in_order(tmp_path: Path) -> None:
     again, _ = made(SystemDisk(), str(tmp_path))
     again.delayed_partitions = waiting
     assert again.restore(3)
-    assert again.next_ms() == min(waiting.waiting.values())
+    assert maintained_next_ms(again) == min(waiting.waiting.values())
     expected = sorted((due, *place) for place, due in waiting.waiting.items())
     assert fire(again, waiting, expected[4][0]) == expected[:5]
     assert fire(again, waiting, 5_000) == expected[5:]
@@ -254,3 +269,32 @@ def test_a_raw_run_begins_with_what_still_waits() -> None:
     assert found.first == (200, 3, 0)
     assert index.next_ms() == 200
     assert [due for due, _, _ in fire(index, waiting, 600)] == [200, 500]
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_timers_may_fire_and_come_between_the_steps_of_a_sort_or_a_merge(seed: int) -> None:
+    chance = random.Random(seed)
+    index, waiting = made(SimulatedDisk(chance), "/timers")
+    for base in range(0, 300, 10):
+        add(index, waiting, 1, base, [chance.randrange(20, 300) for _ in range(10)], 0)
+
+    class BusyLock:
+        now = 0
+
+        def __enter__(self) -> None:
+            self.now += chance.randrange(1, 9)
+            add(index, waiting, 2, self.now, [self.now + 50], self.now)
+            fire(index, waiting, self.now)
+            assert min(waiting.waiting.values()) > self.now
+
+        def __exit__(self, *_: object) -> None:
+            pass
+
+    lock = BusyLock()
+    while raw := index.raw(LATEST_MS):
+        index.sort(raw, lock)
+    index.merge(index.compact(), lock)
+
+    assert all(place in index.find(place[0] * 1_000_000 + place[1]) for place in waiting.waiting)
+    fire(index, waiting, LATEST_MS)
+    assert waiting.waiting == {}

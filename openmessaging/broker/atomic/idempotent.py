@@ -123,6 +123,19 @@ class Deduplication:
                 return place
         return None
 
+    def kept_since(self, queue: str, oldest_ms: int, limit: int) -> int:
+        """Return a time up to `oldest_ms`, such that not many more than `limit` of a queue's keys are older."""
+        keys = self.keys.get(queue)
+        if keys is None:
+            return oldest_ms
+
+        for count, place in enumerate(keys.values()):
+            if place.store_ms >= oldest_ms:
+                break
+            if count == limit:
+                return place.store_ms + 1  # The keys of one millisecond go together, or they might never go.
+        return oldest_ms
+
     def spared(self) -> list[OpenProducer]:
         """The operations that put the least needed producer first, for a new name to evict it.
 

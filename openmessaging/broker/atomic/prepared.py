@@ -94,11 +94,11 @@ def decide_end(engine: Engine, now_ms: int, transaction_id: str, commit: bool) -
 
 def decide_checks(engine: Engine, now_ms: int, producer: str, count: int) -> Entry:
     """Issue up to `count` due checks, of about `READ_BYTES` in all; no operations if none is due."""
-    due = within(engine, engine.prepared.due(producer, now_ms, count))
+    due = _within(engine, engine.prepared.due(producer, now_ms, count))
     return Entry(now_ms, [ops.Checked(each.transaction_id, now_ms + each.interval_ms) for each in due])
 
 
-def within(engine: Engine, waiting: Iterable[Prepared]) -> list[Prepared]:
+def _within(engine: Engine, waiting: Iterable[Prepared]) -> list[Prepared]:
     """The leading prepared messages that fit one response, about `READ_BYTES`."""
     found: list[Prepared] = []
     room = READ_BYTES

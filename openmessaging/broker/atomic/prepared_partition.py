@@ -3,19 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from heapq import heappop, heappush
 from typing import Any
 
 import msgspec
 
+from openmessaging.broker.deadlines import Deadlines
 from openmessaging.broker.entry import Decide, Prepare
 from openmessaging.broker.offset_set import OffsetSet
 from openmessaging.broker.queue import Partition, Queue
 
 MAX_DECIDED = 4_096
 """Outcomes remembered, so that repeating one succeeds and contradicting one fails."""
-_MAX_ROLLED_BACK = 1_000
-"""Maximum messages that one tick rolls back."""
+_AT_ONCE = 1_000
+"""Maximum messages that one entry rolls back or checks."""
 
 
 class Prepared(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -69,7 +69,9 @@ class PreparedMessages:
         """In order of preparation."""
         self.decided: dict[str, bool] = {}
         """Whether it was committed; the oldest first."""
-        self._ends: list[tuple[int, str]] = []  # rollback deadlines, including stale ones
+        self._rollbacks: Deadlines[int] = Deadlines()
+        self._checks: dict[str, Deadlines[int]] = {}
+        """The next checks, by producer id."""
 
     def open(self, partition_id: int, start: int = 0, end: int = 0) -> PreparedPartition:
         """Create the prepared partition."""
@@ -85,7 +87,7 @@ class PreparedMessages:
     def add(self, prepared: Prepared) -> None:
         """Register an undecided message."""
         self.waiting[prepared.transaction_id] = prepared
-        self._push_deadline(prepared)
+        self._set_deadlines(prepared)
         if self.prepared_partition is not None:
             self.prepared_partition.undecided.add(prepared.offset, prepared.offset + 1)
 
@@ -95,13 +97,16 @@ class PreparedMessages:
         if prepared is not None:
             prepared = msgspec.structs.replace(prepared, checks=prepared.checks + 1, next_ms=next_ms)
             self.waiting[transaction_id] = prepared
-            self._push_deadline(prepared)
+            self._set_deadlines(prepared)
 
     def decide(self, transaction_id: str, committed: bool) -> None:
         """Record a commit or rollback."""
         prepared = self.waiting.pop(transaction_id, None)
         if prepared is None:
             return
+
+        self._rollbacks.discard(transaction_id)
+        self._cancel_check(prepared)
         self.decided[transaction_id] = committed
         if len(self.decided) > MAX_DECIDED:
             del self.decided[next(iter(self.decided))]
@@ -110,29 +115,20 @@ class PreparedMessages:
 
     def next_end(self) -> int | None:
         """When the next one is rolled back, in ms."""
-        while self._ends:
-            end_ms, transaction_id = self._ends[0]
-            prepared = self.waiting.get(transaction_id)
-            if prepared is not None and prepared.end_ms == end_ms:
-                return end_ms
-            heappop(self._ends)
-        return None
+        return self._rollbacks.earliest()
 
     def overdue(self, now_ms: int) -> list[Decide]:
         """Rollback operations for the overdue messages."""
-        if (self.next_end() or now_ms + 1) > now_ms:
-            return []
-        over = [each.transaction_id for each in self.waiting.values() if each.end_ms <= now_ms]
-        return [Decide(transaction_id, False) for transaction_id in over[:_MAX_ROLLED_BACK]]
+        return [Decide(transaction_id, False) for transaction_id in self._rollbacks.due(now_ms, _AT_ONCE)]
 
     def due(self, producer: str, now_ms: int, count: int) -> list[Prepared]:
-        """Messages of a producer id whose check is due, the longest waiting first."""
-        found = (
-            each
-            for each in self.waiting.values()
-            if each.producer == producer and each.next_ms <= now_ms and each.checks < each.limit
-        )
-        return [each for each, _ in zip(found, range(count), strict=False)]
+        """Return up to `count` of a producer id's messages whose checks are most overdue, in order of preparation."""
+        checks = self._checks.get(producer)
+        if checks is None:
+            return []
+
+        found = [self.waiting[transaction_id] for transaction_id in checks.due(now_ms, min(count, _AT_ONCE))]
+        return sorted(found, key=lambda each: each.offset)
 
     def load(self, waiting: Iterable[Prepared], decided: Iterable[tuple[str, bool]]) -> None:
         """Load from a snapshot."""
@@ -140,5 +136,18 @@ class PreparedMessages:
             self.add(prepared)
         self.decided.update(decided)
 
-    def _push_deadline(self, prepared: Prepared) -> None:
-        heappush(self._ends, (prepared.end_ms, prepared.transaction_id))
+    def _set_deadlines(self, prepared: Prepared) -> None:
+        self._rollbacks.put(prepared.transaction_id, prepared.end_ms)
+        if prepared.checks < prepared.limit:
+            self._checks.setdefault(prepared.producer, Deadlines()).put(prepared.transaction_id, prepared.next_ms)
+        else:
+            self._cancel_check(prepared)
+
+    def _cancel_check(self, prepared: Prepared) -> None:
+        checks = self._checks.get(prepared.producer)
+        if checks is None:
+            return
+
+        checks.discard(prepared.transaction_id)
+        if not checks:
+            del self._checks[prepared.producer]

@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from openmessaging.broker.atomic.idempotent import Place
 from openmessaging.broker.draft import Draft
 from openmessaging.broker.entry import Entry, OpenProducer, RecordDeduplication, Settle
@@ -21,6 +23,8 @@ from openmessaging.model.errors import Code, bad_argument, error
 from openmessaging.model.spi import OutgoingBatch
 
 MAX_METADATA = 256
+_FORGOTTEN_AT_ONCE = 1_000
+"""How many more of a queue's deduplication keys an entry may forget than it adds."""
 
 
 class Settled(NamedTuple):
@@ -52,6 +56,8 @@ def commit(
     before a tick has ended it: a commit must guarantee that no other consumer got the message.
     """
     known = [_send(draft, state, outgoing) for outgoing in batches]
+    _limit_forgetting(draft, state)
+
     wanted: dict[tuple[int, int], list[int] | None] = {}
     for group_id, lease_id, offsets, passage in settled:
         if passage is not None:
@@ -103,6 +109,23 @@ def _send(draft: Draft, state: State, outgoing: OutgoingBatch) -> Place | None:
         RecordDeduplication(*facts, unique.producer, unique.sequence, unique.key, window_ms, unique.metadata)
     )
     return None
+
+
+def _limit_forgetting(draft: Draft, state: State) -> None:
+    """Keep the first send after a pause from forgetting all of its queue's keys at once.
+
+    A logged window only says which keys to forget, so it is widened. Every release replays that alike.
+    """
+    limit = _FORGOTTEN_AT_ONCE + len(draft.operations)
+    kept_since: dict[str, int] = {}
+    for at, operation in enumerate(draft.operations):
+        if not isinstance(operation, RecordDeduplication) or operation.key is None:
+            continue
+
+        queue = operation.queue
+        if queue not in kept_since:
+            kept_since[queue] = state.once.kept_since(queue, draft.now_ms - operation.window_ms, limit)
+        draft.operations[at] = replace(operation, window_ms=draft.now_ms - kept_since[queue])
 
 
 def _window_ms(draft: Draft, outgoing: OutgoingBatch) -> int:

@@ -15,6 +15,7 @@ from openmessaging.broker.engine import Engine
 from openmessaging.broker.entry import Checked, Entry
 from openmessaging.broker.runner import Runner
 from openmessaging.model.driver.transaction import InDoubt, Preparation
+from openmessaging.model.limits import READ_BYTES
 from openmessaging.model.spi import OutgoingBatch, Placement, ProducerEpoch
 
 
@@ -93,9 +94,26 @@ class Transactor:
 
     def in_doubt(self) -> list[InDoubt]:
         """Undecided messages, oldest first, as many as fit one response."""
-        return self._runner.read(
-            lambda engine: [self._in_doubt(each) for each in prepared.within(engine, engine.prepared.waiting.values())]
-        )
+        runner = self._runner
+        waiting = runner.read(lambda engine: engine.prepared.waiting)
+
+        found: list[InDoubt] = []
+        room = READ_BYTES
+        for transaction_id, each in waiting.copy().items():
+            with runner.lock:  # one message at a time, to keep other callers running
+                if runner.closed:
+                    raise runner.closed
+                if transaction_id not in runner.engine.prepared.waiting:
+                    continue
+                described = self._in_doubt(each)
+
+            found.append(described)
+            room -= len(described.data)
+            if room <= 0:
+                break
+
+        runner.confirm_leadership()
+        return found
 
     def _in_doubt(self, waiting: Prepared) -> InDoubt:
         batch = prepared.stored_batch(self._runner.engine, waiting)

@@ -22,9 +22,9 @@ _UNCHANGED = GroupConfig()
 
 
 def candidates(state: State) -> list[int]:
-    """The ids of all groups, and of deleted groups whose expiry state is still stored."""
-    keys = [key[1:] for key in state.group_settings if key.startswith(NOTE)]
-    return sorted({*state.groups, *(int(key) for key in keys if key.isdecimal())})
+    """Return the ids of all groups, and of deleted groups whose expiry state is still stored. Needs no lock."""
+    keys = [key[1:] for key in state.group_settings.copy() if key.startswith(NOTE)]
+    return sorted({*state.groups.copy(), *(int(key) for key in keys if key.isdecimal())})
 
 
 def check(
@@ -40,14 +40,13 @@ def check(
         in_use: the names of the groups that have members, or were used since the last check.
     """
     operations: list[AnyOperation] = []
-    in_transactions = {group_id for group_id, _ in state.transactions.pending_offsets()}
     for group_id in ids:
         group, before = state.groups.get(group_id), _note(state, group_id)
         if group is None or not _has_commits(group):
             after = {}
         elif before == _NATIVE or _is_native(state, group):
             after = _NATIVE
-        elif retention_ms is None or group.name in in_use or group_id in in_transactions:
+        elif retention_ms is None or group.name in in_use or _is_in_transaction(state, group):
             after = {}
         else:
             after = _idle(group, before, now_ms)
@@ -69,6 +68,10 @@ def before_commit(state: State, group: Group) -> list[PutGroupSettings]:
     if _note(state, group.id) != _NATIVE and (not _has_commits(group) or _is_native(state, group)):
         return [_put(group.id, _NATIVE)]
     return used(state, group)
+
+
+def _is_in_transaction(state: State, group: Group) -> bool:
+    return any((group.id, cursor.partition.id) in state.transactions.pending_offsets for cursor in group.cursors)
 
 
 def _has_commits(group: Group) -> bool:

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from bisect import bisect_right
+from heapq import heappop, heappush
 
 import msgspec
 
 
-class TransactionIndex(msgspec.Struct, array_like=True, gc=False):
+class TransactionIndex(msgspec.Struct, array_like=True, dict=True):
     """The transactions of one partition. Committed ones take no memory: a marker is known by its batch's header."""
 
     open: dict[int, int] = {}
@@ -17,11 +18,19 @@ class TransactionIndex(msgspec.Struct, array_like=True, gc=False):
     end: int = 0
     """The offset after the last marker."""
 
+    def __post_init__(self) -> None:
+        # A heap of where each producer's first aborted transaction ends. It is no field, and so not stored.
+        self._first_ends = sorted((bounds[1], producer_id) for producer_id, bounds in self.aborted.items())
+
     def close(self, producer_id: int, marker: int, *, committed: bool) -> None:
         """End a producer's transaction with the marker at an offset."""
         first, self.end = self.open.pop(producer_id, None), marker + 1
-        if first is not None and not committed:
-            self.aborted.setdefault(producer_id, []).extend((first, self.end))
+        if first is None or committed:
+            return
+
+        if producer_id not in self.aborted:
+            heappush(self._first_ends, (self.end, producer_id))
+        self.aborted.setdefault(producer_id, []).extend((first, self.end))
 
     def aborted_from(self, producer_id: int, offset: int) -> int | None:
         """The first offset of the aborted transaction that a producer's batch belongs to, if any. Needs no lock."""
@@ -31,7 +40,16 @@ class TransactionIndex(msgspec.Struct, array_like=True, gc=False):
 
     def forget_before(self, offset: int) -> None:
         """Forget the aborted transactions whose markers are below an offset."""
-        left = {
-            producer_id: bounds[bisect_right(bounds, offset) & ~1 :] for producer_id, bounds in self.aborted.items()
-        }
-        self.aborted = {producer_id: bounds for producer_id, bounds in left.items() if bounds}
+        if offset >= self.end:
+            self.aborted = {}
+            self._first_ends = []
+
+        while self._first_ends and self._first_ends[0][0] <= offset:
+            _, producer_id = heappop(self._first_ends)
+            bounds = self.aborted[producer_id]
+            left = bounds[bisect_right(bounds, offset) & ~1 :]  # A copy, since readers take no lock.
+            if left:
+                self.aborted[producer_id] = left
+                heappush(self._first_ends, (left[1], producer_id))
+            else:
+                del self.aborted[producer_id]

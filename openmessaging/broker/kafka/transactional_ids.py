@@ -7,6 +7,7 @@ from enum import StrEnum
 
 import msgspec
 
+from openmessaging.broker.deadlines import Deadlines
 from openmessaging.broker.entry import AddToTransaction, CommitOffset, EndTransaction, InitTransactions
 from openmessaging.broker.paged_dict import PagedDict
 from openmessaging.broker.queue import Partition
@@ -53,42 +54,34 @@ class TransactionalIds:
 
     def __init__(self) -> None:
         self.open: dict[str, Transaction] = {}
+        """The oldest first."""
         self.idle: PagedDict[str, Transaction] = PagedDict()
         """The longest idle first."""
         self.by_producer: dict[int, Transaction] = {}
         self.connections: dict[str, int] = {}
         """The number of the newest connection that added to each open transaction; soft state."""
-        self._next_timeout: tuple[int, str] | None = None
+        self.timeouts: Deadlines[int] = Deadlines()
+        """When each open transaction is aborted, in ms."""
+        self.pending_offsets: dict[tuple[int, int], set[str]] = {}
+        """The open transactions that have an offset, by the ids of its group and its partition."""
 
     def get(self, transactional_id: str) -> Transaction | None:
         """Look up an id."""
         return self.open.get(transactional_id) or self.idle.get(transactional_id)
-
-    def all(self) -> list[Transaction]:
-        """Every id, in the order that `load` needs."""
-        return [*self.open.values(), *self.idle.values()]
 
     def load(self, transactions: Iterable[Transaction]) -> None:
         """Add the ids of a snapshot."""
         for each in transactions:
             (self.open if each.status is Status.OPEN else self.idle)[each.id] = each
             self.by_producer[each.producer_id] = each
-
-    def pending_offsets(self) -> set[tuple[int, int]]:
-        """The ids of the group and the partition of each offset in an open transaction."""
-        return {(each.group_id, each.partition_id) for found in self.open.values() for each in found.offsets}
-
-    def next_timeout(self) -> tuple[int, str]:
-        """When the next open transaction times out, in ms, and its id. There must be one."""
-        if self._next_timeout is None:
-            self._next_timeout = min((each.started_ms + each.timeout_ms, each.id) for each in self.open.values())
-        return self._next_timeout
+            if each.status is Status.OPEN:
+                self._index(each, each.offsets)
 
     def set_back(self, by_ms: int) -> None:
         """Move the timeouts earlier after the clock was set back."""
-        self._next_timeout = None
         for each in self.open.values():
             each.started_ms -= by_ms
+            self._index(each, [])
 
     def init(self, operation: InitTransactions, now_ms: int) -> None:
         """Give an id its new producer, and forget idle ids."""
@@ -104,23 +97,37 @@ class TransactionalIds:
         """Add partitions and offsets to a transaction, which this may begin."""
         if (found := self.open.get(operation.transactional_id)) is None:
             found = self.open[operation.transactional_id] = self.idle.pop(operation.transactional_id).copy()
+            self.by_producer[found.producer_id] = found
             found.status, found.started_ms, found.previous, found.queues = Status.OPEN, now_ms, None, []
-            self._next_timeout = None
         found.partition_ids.update(dict.fromkeys(operation.partition_ids))
         found.queues = sorted({*found.queues, *(partitions[each].queue.name for each in operation.partition_ids)})
         found.offsets = merged_offsets(found.offsets, operation.offsets)
+        self._index(found, operation.offsets)
 
     def end(self, operation: EndTransaction, partitions: Mapping[int, Partition]) -> None:
         """End a transaction. Its markers are placed afterwards, at the ends of its partitions."""
         found = self.idle[operation.transactional_id] = self.open.pop(operation.transactional_id)
         self.connections.pop(found.id, None)
-        self._next_timeout = None
+        self._unindex(found)
         for partition in filter(None, map(partitions.get, found.partition_ids)):
             partition.transactions.close(found.producer_id, partition.end, committed=operation.committed)
         found.status = Status.COMMITTED if operation.committed else Status.ABORTED
         found.partition_ids, found.offsets = {}, []
         if operation.timed_out:  # or the producer could commit the rest of this transaction as another
             found.previous, found.epoch = (found.producer_id, found.epoch), min(found.epoch + 1, MAX_EPOCH)
+
+    def _index(self, transaction: Transaction, new_offsets: list[CommitOffset]) -> None:
+        self.timeouts.put(transaction.id, transaction.started_ms + transaction.timeout_ms)
+        for offset in new_offsets:
+            self.pending_offsets.setdefault((offset.group_id, offset.partition_id), set()).add(transaction.id)
+
+    def _unindex(self, transaction: Transaction) -> None:
+        self.timeouts.discard(transaction.id)
+        for offset in transaction.offsets:
+            key = (offset.group_id, offset.partition_id)
+            self.pending_offsets[key].remove(transaction.id)
+            if not self.pending_offsets[key]:
+                del self.pending_offsets[key]
 
 
 def merged_offsets(earlier: list[CommitOffset], later: list[CommitOffset]) -> list[CommitOffset]:

@@ -110,12 +110,10 @@ def end(state: State, now_ms: int, found: Transaction, *, committed: bool) -> En
 
 def time_out(state: State, now_ms: int) -> Entry | None:
     """Abort the transaction that is most overdue, if any is."""
-    if not state.transactions.open:
+    overdue = state.transactions.timeouts.due(now_ms, 1)
+    if not overdue:
         return None
-    due_ms, name = state.transactions.next_timeout()
-    if due_ms > now_ms:
-        return None
-    return _ending(state, now_ms, state.transactions.open[name], committed=False, timed_out=True)
+    return _ending(state, now_ms, state.transactions.open[overdue[0]], committed=False, timed_out=True)
 
 
 def _ending(state: State, now_ms: int, found: Transaction, *, committed: bool, timed_out: bool = False) -> Entry:

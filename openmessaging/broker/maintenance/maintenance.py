@@ -27,7 +27,6 @@ from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.storage.index import IndexDamaged
 from openmessaging.storage.memory import MemorySnapshots
 from openmessaging.storage.snapshot import KEPT, SnapshotStore
-from openmessaging.storage.timer_file import in_order
 from openmessaging.storage.timer_index import FAR_MS, TimerIndex
 from openmessaging.system import Clock
 from openmessaging.system.supervisor import SupervisedThread
@@ -52,6 +51,8 @@ _SENT_PER_STEP, _MOST_STEPS = 1 << 20, 64
 """Cleaning does a step more for so many new bytes, so that it keeps up with senders."""
 _SORTED_RUNS = 4
 """Maximum raw runs of timers that a round sorts."""
+_DISCARD_STEPS = 200
+"""A round drops up to 100,000 finished timers, which is more than a leader can fire meanwhile."""
 
 
 class Maintenance:
@@ -318,16 +319,20 @@ def snapshot_is_due(size_bytes: int, entries: int, max_entries: int | None = Non
 
 
 def merge_timers(timers: TimerIndex, lock: AbstractContextManager[object], clock: Clock) -> None:
-    """Sort the runs of timers that are due soon, and merge runs if there are many."""
+    """Drop finished timers, sort the runs that are due soon, and merge runs if there are many."""
+    for _ in range(_DISCARD_STEPS):
+        with lock:
+            if not timers.discard_finished():
+                break
+
     for _ in range(_SORTED_RUNS):
         with lock:
             raw = timers.raw(clock.now_ms() + FAR_MS)
-            if raw is None:
-                break
-            columns = raw.columns()
-        ordered = in_order(*columns)  # about 20 ms, outside the lock
-        with lock:
-            timers.sort(raw, ordered)
+        if raw is None:
+            break
+        timers.sort(raw, lock)
+
     with lock:
-        if runs := timers.compact():
-            timers.merge(runs)
+        runs = timers.compact()
+    if runs:
+        timers.merge(runs, lock)

@@ -52,6 +52,20 @@ class Browser:
                 return deliveries
             offset = lease.end  # all of it is damaged
 
+    def skip_aborted(self, destination: str, partition: int, offset: int) -> int:
+        """Return an offset further into a long run of aborted messages, or `offset` if no such run begins there.
+
+        An event loop calls this until it stays, since `browse` would pass them all in one call. Raises as `browse`.
+        """
+        with self.runner.lock:
+            found = self._partition(destination, partition)
+            start = max(offset, found.start)
+            if start >= found.transactions.end:
+                return offset
+
+            end, holes = self.runner.contents.live(found.id, start, found.visible, 1)
+            return end if holes == [(start, end)] else offset
+
     def page(
         self, destination: str, partition: int, offset: int, history: str, deliveries: list[Delivery]
     ) -> tuple[Page, bool]:
@@ -105,19 +119,19 @@ class Browser:
         """Return a group's next messages without leasing them (lease_id 0). Raises 1404."""
         runner = self.runner
 
-        def look(_: Engine) -> list[Found]:
-            leases: list[Lease] = []
-            entry = None
-            while not leases and (entry is None or entry.operations):
-                if entry is not None:  # nothing scanned matched the filter
-                    runner.stage_locked(entry)
-                now_ms = runner.tick_locked()
-                found = runner.engine.group(queue, group)
-                entry = runner.engine.decide_peek(now_ms, found, max_messages, runner.contents.budget(max_bytes))
-                leases = [replace(each, lease_id=0) for each in entry.leases()]
-            return runner.contents.found(leases, runner.engine)
+        def look(engine: Engine) -> list[Found] | None:
+            budget = runner.contents.budget(max_bytes)
+            entry = engine.decide_peek(runner.clock.now_ms(), engine.group(queue, group), max_messages, budget)
+            leases = [replace(each, lease_id=0) for each in entry.leases()]
+            if entry.operations and not leases:  # All that it came to has expired, or misses the filter.
+                runner.stage_locked(entry)
+                return None
+            return runner.contents.found(leases, engine)
 
-        return [each for lease, number, spans in runner.read(look) for each in self._read(queue, number, lease, spans)]
+        found = None
+        while found is None:
+            found = runner.read(look)
+        return [each for lease, number, spans in found for each in self._read(queue, number, lease, spans)]
 
     def _read(self, destination: str, partition: int, lease: Lease, spans: list[IndexEntry]) -> list[Delivery]:
         contents = self.runner.contents

@@ -18,6 +18,8 @@ from openmessaging.model.limits import BATCH_BYTES
 
 MAX_KEPT = 1_000
 """Copies that a store remembers, under way or complete."""
+_MIN_BATCH_COST = BATCH_BYTES // 1_000
+"""The bytes that a batch counts for at least, so that a step also ends among aborted or damaged ones."""
 
 
 def begin(
@@ -70,7 +72,7 @@ def advance(draft: Draft, state: State, contents: Contents, name: str, max_messa
                     check_keys(batch, target.name)
                 draft.place(target.name, partition.base % target.count, batch, partition.priority)
                 max_messages -= batch.count
-            room -= len(data)
+            room -= max(len(data), _MIN_BATCH_COST)
             at = stop if base < end else end
         at = max(at, begun)
         if at != begun:

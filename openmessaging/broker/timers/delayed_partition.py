@@ -64,16 +64,19 @@ class DelayedPartition(Partition):
             start = stop
         return count
 
-    def waiting(self) -> Iterator[int]:
-        """Yield the pending offsets in order. The partition must not change meanwhile."""
-        at = self.floor
+    def waiting(self, start: int = 0) -> Iterator[int]:
+        """Yield the pending offsets from `start` on, in order. The partition must not change meanwhile."""
+        at = max(start, self.floor)
         while at < self.end:
             number, bit = divmod(at, PIECE)
             stop = min(self.end, (number + 1) * PIECE)
             piece = self._done.get(number, b"")
             if piece is not None:
-                bits = int.from_bytes(piece, "little") >> bit
-                yield from (offset for offset in range(at, stop) if not bits >> (offset - at) & 1)
+                pending = ~(int.from_bytes(piece, "little") >> bit) & (1 << stop - at) - 1
+                while pending:
+                    lowest = pending & -pending
+                    yield at + lowest.bit_length() - 1
+                    pending ^= lowest
             at = stop
 
     def leave(self, offset: int) -> None:

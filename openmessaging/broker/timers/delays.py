@@ -108,14 +108,21 @@ def decide_reschedule(engine: Engine, now_ms: int, name: str, message_id: str, n
     return draft.entry()
 
 
-def delayed(engine: Engine, name: str, maximum: int) -> list[DelayedInfo]:
-    """Delayed messages of a queue, in the order of sending per partition. Raises 1404."""
+def delayed(engine: Engine, name: str, maximum: int, positions: dict[int, int] | None = None) -> list[DelayedInfo]:
+    """List delayed messages of a queue, in the order of sending per partition. Raises 1404.
+
+    To list them in pages, pass the same `positions` to each call. It keeps the next offset by partition id.
+    """
+    if positions is None:
+        positions = {}
+
     found: list[DelayedInfo] = []
     for partition in queue_named(engine, name).delayed_partitions.values():
-        for offset in partition.waiting():
+        for offset in partition.waiting(positions.get(partition.id, 0)):
             if len(found) >= maximum:
                 return found
             found.append(_describe(engine, partition, offset))
+            positions[partition.id] = offset + 1
     return found
 
 

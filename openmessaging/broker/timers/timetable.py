@@ -8,21 +8,21 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterator
 from datetime import UTC, datetime
-from heapq import heapify, heappop, heappush
 from itertools import takewhile
 from typing import NamedTuple
 from zoneinfo import ZoneInfo
 
 import msgspec
 
+from openmessaging.broker.deadlines import Deadlines
 from openmessaging.model.driver.schedule import MAX_STEP_MS, ScheduleInfo, ScheduleSpec
 from openmessaging.model.errors import bad_argument, unsupported
 
 _FIRST_SPAN_MS = 3_600_000
 _CORRECTION_MS = 3 * 3_600_000
 """A clock that was set back further had the wrong time, as Debian's cron assumes too."""
-_SLACK = 1_000
-"""Stale heap entries tolerated before the heap is rebuilt."""
+_DUE_AT_ONCE = 500
+"""How many schedules one entry fires. The others stay due."""
 
 
 class Schedule(msgspec.Struct, frozen=True, array_like=True):
@@ -68,24 +68,25 @@ class Timetable:
         self.by_name: dict[str, Schedule] = {}
         self.deferred: dict[str, tuple[int, str]] = {}
         """Retry time (ms) and error of each failing schedule."""
-        self._heap: list[tuple[int, str]] = []
+        self._due: Deadlines[int] = Deadlines()
 
     def put(self, schedule: Schedule) -> None:
         """Add or replace a schedule."""
         name = schedule.spec.name
         self.by_name[name] = schedule
         self.deferred.pop(name, None)
-        self._push(name)
+        self._plan(schedule)
 
     def drop(self, name: str) -> None:
         """Remove a schedule if it exists."""
         self.by_name.pop(name, None)
         self.deferred.pop(name, None)
+        self._due.discard(name)
 
     def defer(self, name: str, until_ms: int, problem: str) -> None:
         """Postpone a schedule that cannot send now."""
         self.deferred[name] = until_ms, problem
-        self._push(name)
+        self._plan(self.by_name[name], until_ms)
 
     def info(self, name: str) -> ScheduleInfo:
         """Describe a schedule."""
@@ -93,39 +94,17 @@ class Timetable:
 
     def next_ms(self) -> int | None:
         """When the next one is due."""
-        heap = self._heap
-        while heap:
-            time, name = heap[0]
-            if self._due_ms(name) == time:
-                return time
-            heappop(heap)
-        return None
+        return self._due.earliest()
 
     def due(self, now_ms: int) -> list[Schedule]:
-        """The due schedules, earliest first. They stay due until replaced, dropped or deferred."""
-        found: list[tuple[int, str]] = []
-        while (time := self.next_ms()) is not None and time <= now_ms:
-            item = heappop(self._heap)
-            if not found or found[-1] != item:
-                found.append(item)
-        for item in found:
-            heappush(self._heap, item)
-        return [self.by_name[name] for _, name in found]
+        """Return the first due schedules, earliest first. They stay due until replaced, dropped or deferred."""
+        return [self.by_name[name] for name in self._due.due(now_ms, _DUE_AT_ONCE)]
 
-    def _due_ms(self, name: str) -> int | None:
-        schedule = self.by_name.get(name)
-        if schedule is None or schedule.paused or not schedule.next_ms:
-            return None
-        deferred = self.deferred.get(name)
-        return schedule.next_ms if deferred is None else max(schedule.next_ms, deferred[0])
-
-    def _push(self, name: str) -> None:
-        due = self._due_ms(name)
-        if due is not None:
-            heappush(self._heap, (due, name))
-        if len(self._heap) > 2 * len(self.by_name) + _SLACK:
-            self._heap = [(time, each) for each in self.by_name if (time := self._due_ms(each)) is not None]
-            heapify(self._heap)
+    def _plan(self, schedule: Schedule, not_before_ms: int = 0) -> None:
+        if schedule.paused or not schedule.next_ms:
+            self._due.discard(schedule.spec.name)
+        else:
+            self._due.put(schedule.spec.name, max(schedule.next_ms, not_before_ms))
 
 
 class Passed(NamedTuple):

@@ -192,6 +192,10 @@ class EmbeddedDriver(DriverDefaults):
     ) -> list[Delivery]:
         """Read from an offset, waiting at the end of the partition."""
         blocking = self._blocking
+        while (reached := blocking.skip_aborted(destination, partition, offset)) > offset:
+            offset = reached
+            await asyncio.sleep(0)
+
         return await until(
             wait,
             lambda wake: blocking.browse(destination, partition, offset, max_messages, wake),

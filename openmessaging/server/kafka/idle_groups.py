@@ -15,6 +15,7 @@ from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.kafka.errors import KafkaError
 from openmessaging.server.kafka.topics import Topics
 from openmessaging.system.supervisor import supervise
+from openmessaging.system.threads import in_thread
 
 logger = logging.getLogger("openmessaging.server")
 _INTERVAL = 600.0
@@ -46,7 +47,7 @@ class IdleGroups:
         """Check all groups, a few at a time."""
         try:
             self._in_use.update(self._with_members())
-            ids = self._topics.look(group_expiry.candidates)
+            ids = await in_thread(group_expiry.candidates, self._topics.engine)
             for at in range(0, len(ids), _AT_ONCE):
                 expired: list[tuple[str, str]] = []
                 self._topics.change(None, partial(self._decide, ids[at : at + _AT_ONCE], expired))

@@ -58,7 +58,8 @@ class KafkaListener(Listener):
 
     def _gauges(self) -> Iterable[Family]:
         found = {} if self.coordinator is None else self.coordinator.topics.engine.transactions.open.copy()
-        age = max([0, *(self.node.now_ms() - each.started_ms for each in found.values())]) / 1000
+        oldest = next(iter(found.values()), None)
+        age = 0.0 if oldest is None else max(self.node.now_ms() - oldest.started_ms, 0) / 1000
         yield single("oms_kafka_open_transactions", "gauge", "Open transactions of Kafka's producers", len(found))
         yield single("oms_kafka_transaction_age_seconds", "gauge", "Age of the oldest open one", age)
         kept = MAX_PARTITIONS - self.fetch_room.left

@@ -267,7 +267,7 @@ def test_times_that_count_no_more_do_not_pile_up() -> None:
     table = Timetable()
     for time in range(1, 5_000):
         table.put(schedule("a", time))
-    assert len(table._heap) <= 2_000
+    assert len(table._due) == 1
     assert table.next_ms() == 4_999
 
 

@@ -17,10 +17,14 @@ async def handle(client: Client, request: m.DescribeProducersRequest) -> m.Descr
             with client.reporting(result):
                 partition = client.partition(topic.name, result.partition_index, Action.LOOK)
                 wanted[partition.id] = partition, result
-    for each in client.topics.look(lambda engine: list(engine.sequences.producers.values())) if wanted else ():
+    if not wanted:
+        return response
+
+    for _, each in client.topics.look(lambda engine: engine.sequences.producers.capture()):
         if each.partition_id in wanted:
             partition, result = wanted[each.partition_id]
             first = partition.transactions.open.get(each.id, -1)
             state = m.ProducerState(each.id, each.epoch, each.batches[-1][1], each.last_ms, 0, first)
             result.active_producers.append(state)
+        await client.take_turns()
     return response

@@ -15,12 +15,18 @@ async def handle(client: Client, request: m.ListTransactionsRequest) -> m.ListTr
     """List the ids that pass all filters."""
     states, producers, now_ms = set(request.state_filters), set(request.producer_id_filters), client.node.now_ms()
     with client.reporting(response := m.ListTransactionsResponse(0, 0, sorted(states - _STATES))):
-        response.transaction_states = [
-            m.ListTransactionsTransactionState(each.id, each.producer_id, each.status)
-            for each in (client.topics.look(lambda engine: engine.transactions.all()) if client.coordinates() else ())
-            if (not states or each.status in states)
-            and (not producers or each.producer_id in producers)
-            and (request.duration_filter < 0 or now_ms - each.started_ms > request.duration_filter)
-            and transacting.may_use(client, each, Action.LOOK)
-        ]
+        if not client.coordinates():
+            return response
+
+        by_producer = client.topics.look(lambda engine: engine.transactions.by_producer)
+        for each in by_producer.copy().values():
+            is_wanted = (
+                (not states or each.status in states)
+                and (not producers or each.producer_id in producers)
+                and (request.duration_filter < 0 or now_ms - each.started_ms > request.duration_filter)
+            )
+            if is_wanted and transacting.may_use(client, each, Action.LOOK):
+                listed = m.ListTransactionsTransactionState(each.id, each.producer_id, each.status)
+                response.transaction_states.append(listed)
+            await client.take_turns()
     return response

@@ -39,23 +39,20 @@ def _group(client: Client, group_id: str, wanted: _Wanted, stable: bool) -> m.Of
     result = m.OffsetFetchResponseGroup(group_id)
     with client.reporting(result):
         name = names.group_name(group_id)
-        unstable = set[tuple[int, int]]()
         if client.version > 1:  # a follower refuses here, but version 1 has errors only for partitions
-            unstable = client.topics.look(lambda engine: engine.transactions.pending_offsets() if stable else set())
+            client.topics.look(lambda _: None)
         if wanted is not None:
-            result.topics = [_topic(client, name, each.name, each.partition_indexes, unstable) for each in wanted]
+            result.topics = [_topic(client, name, each.name, each.partition_indexes, stable) for each in wanted]
             return result
         for queue in [each.queue for each in client.coordinator.stored(group_id)]:
             if (topic := names.topic_name(client.topics.engine, queue)) and client.may(Action.LOOK, queue.name):
-                found = _topic(client, name, topic, range(queue.count), unstable)
+                found = _topic(client, name, topic, range(queue.count), stable)
                 found.partitions = [each for each in found.partitions if each.committed_offset != -1 or each.error_code]
                 result.topics += [found] if found.partitions else []
     return result
 
 
-def _topic(
-    client: Client, group: str, topic: str, numbers: Iterable[int], unstable: set[tuple[int, int]]
-) -> m.OffsetFetchResponseTopics:
+def _topic(client: Client, group: str, topic: str, numbers: Iterable[int], stable: bool) -> m.OffsetFetchResponseTopics:
     results = [m.OffsetFetchResponsePartitions(number, *Committed()) for number in dict.fromkeys(numbers)]
 
     def look(engine: Engine) -> None:
@@ -65,7 +62,7 @@ def _topic(
         for result in results:
             if 0 <= result.partition_index < queue.count:
                 cursor = found.cursors[result.partition_index]
-                if (found.id, cursor.partition.id) in unstable:
+                if stable and (found.id, cursor.partition.id) in engine.transactions.pending_offsets:
                     result.error_code = Error.UNSTABLE_OFFSET_COMMIT
                 else:
                     result.committed_offset, result.committed_leader_epoch, result.metadata = decisions.committed(
