@@ -105,7 +105,7 @@ def purged_delayed_messages(client, count):
 def expired_messages(client, count):
     group = client.join()
     client.join("peeking")
-    records = [Record(b"old", None, None, {"expireTime": 1})] * 100
+    records = [Record(b"old", None, None, {"expireTime": client.runner.clock.now_ms() + 1})] * 100
     for first in range(0, count, 100):
         origin = {"born_ms": client.runner.clock.now_ms(), "producer_id": 1, "first_sequence": first}
         batch = encode(records, shared=encode_shared({}), attributes=EXPIRES, **origin)
@@ -202,7 +202,7 @@ def abort_transactions(client, count):
 
 def aborted_transactions(client, count):
     partition = abort_transactions(client, count)
-    yield lambda: client.browse(count=1)
+    yield lambda: client.browse(offset=count * 3 // 4, count=1)
     client.admin.begin_copy("copy", QUEUE, OTHER, [(0, count)], True)
     yield lambda: client.admin.advance_copy("copy", 100)
     yield lambda: apply(client, ops.Trim(partition.id, 10))

@@ -12,6 +12,8 @@ from openmessaging.broker.draft import Draft
 from openmessaging.broker.entry import Entry, Retry, Settle
 from openmessaging.broker.group import HeldLease
 from openmessaging.broker.jobs.first_attempts import FirstAttempt
+from openmessaging.broker.jobs.index import IndexBehind
+from openmessaging.broker.jobs.indexer import STEP
 from openmessaging.broker.jobs.queues import JobQueues, partition_for
 from openmessaging.broker.jobs.reader import MessageReader
 from openmessaging.broker.queue import Partition
@@ -29,7 +31,10 @@ from openmessaging.storage.segment.writer import reserve_bytes
 
 
 class Attempts:
-    """Checks the claims of workers, and stages what they report. Called under the runner's lock."""
+    """Checks the claims of workers, and stages what they report. Called under the runner's lock.
+
+    A heartbeat or a finish raises IndexBehind, with nothing staged, while many cancellations are unread: call again.
+    """
 
     def __init__(self, runner: Runner) -> None:
         self._runner = runner
@@ -165,25 +170,34 @@ class Attempts:
 
         partition = partition_for(queues.cancellations, job_id)
         cancelled = self._cancelled.get(partition.id)
-        # Compaction may have removed deletions that were not read yet.
-        if cancelled is None or cancelled.position < partition.compacted or cancelled.start != partition.start:
-            cancelled = self._cancelled[partition.id] = _CancelledIds(partition.start)
+        if cancelled is None or cancelled.start != partition.start:
+            cancelled = self._cancelled[partition.id] = _CancelledIds(partition)
 
-        while cancelled.position < partition.end:
+        if cancelled.position < partition.end:
             cancelled.read_more(self._reader, partition)
+        if cancelled.position < partition.end:
+            raise IndexBehind
         return job_id in cancelled.ids
 
 
 class _CancelledIds:
     """The keys in a partition of cancellations, between the offsets `start` and `position`."""
 
-    def __init__(self, start: int) -> None:
-        self.start = start
-        self.position = start
+    def __init__(self, partition: Partition) -> None:
+        self.start = partition.start
+        self.position = partition.start
         self.ids: set[str | None] = set()
+        self._generations = (partition.generation, partition.indexed)
 
     def read_more(self, reader: MessageReader, partition: Partition) -> None:
-        found, position = reader.read(partition, self.position, partition.end)
+        generations = (partition.generation, partition.indexed)
+        if generations != self._generations and self.position < partition.compacted:
+            # Compaction may have removed deletions that were not read yet.
+            self.position = self.start
+            self.ids.clear()
+        self._generations = generations
+
+        found, position = reader.read(partition, self.position, min(self.position + STEP, partition.end))
         for _, _, message in found:
             if message.data:
                 self.ids.add(message.key)

@@ -40,6 +40,8 @@ class Tail(msgspec.Struct):
     """Offsets below `position` that must be read again."""
     unchecked: list[Range] = []
     """Offsets at which the anchors have changed."""
+    unreviewed: Range = (0, 0)
+    """Offsets at which messages may have been settled unseen. Those that were are moved to `unchecked`."""
 
 
 class GroupProgress(msgspec.Struct):
@@ -124,7 +126,7 @@ class GroupIndex:
             self._watched[partition.id] = watched
             if isinstance(watched, Cursor | DelayedPartition):
                 watched.watchers += (tail.unchecked,)
-            _review(tail, partition, cursor)
+            _review(tail, partition)
 
         tail.next = cursor.next if cursor else partition.start
 
@@ -155,7 +157,8 @@ class GroupIndex:
         changes: list[Change] = []
         while tail.unread and self._budget > 0:
             start, end = tail.unread.pop()
-            reached = self._read(partition, max(start, partition.start), end, changes)
+            first, last = self._first_unsettled(partition, start, end)
+            reached = self._read(partition, first, last, changes)
             if reached < end:
                 tail.unread.append((reached, end))
 
@@ -163,6 +166,18 @@ class GroupIndex:
         if tail.position < partition.stable_end and self._budget > 0:
             tail.position = self._read(partition, tail.position, partition.stable_end, changes)
         return changes
+
+    def _first_unsettled(self, partition: Partition, start: int, end: int) -> Range:
+        """Find the first run of unsettled messages in `[start, end)`. It is empty, at `end`, if there is none."""
+        if isinstance(partition, DelayedPartition):
+            runs = partition.pending_ranges(start)
+            first, last = next(runs, (end, end))
+        elif cursor := self.queues.cursor(partition):
+            runs = cursor.pending.ranges(start, end)
+            first, last = next(runs, (max(start, cursor.next), end))
+        else:
+            first, last = max(start, partition.start), end
+        return min(first, end), min(last, end)
 
     def _floor(self, partition: Partition) -> int:
         """The offset below which a partition has nothing to tell."""
@@ -205,10 +220,12 @@ class GroupIndex:
 
     def _recheck(self) -> bool:
         self.write()
-        existing = {partition.id for partition in self.queues.all_partitions()}
+        existing = {partition.id: partition for partition in self.queues.all_partitions()}
         for partition_id, tail in list(self.progress.tails.items()):
             if partition_id not in existing and tail.start < LARGEST:
                 self._trim(partition_id, tail, LARGEST)
+            if partition_id in existing and tail.unreviewed[0] < tail.unreviewed[1]:
+                self._find_settled(existing[partition_id], tail)
             if tail.unchecked:
                 self._recheck_anchors(partition_id, tail.unchecked)
             if self._budget <= 0:
@@ -221,6 +238,16 @@ class GroupIndex:
         self._decide_again(self.database.jobs_lapsed(self.progress.number, self.now_ms, STEP))
         self.write()
         return self._budget > 0
+
+    def _find_settled(self, partition: Partition, tail: Tail) -> None:
+        start, end = tail.unreviewed
+        while start < end and self._budget > 0:
+            unsettled_start, unsettled_end = self._first_unsettled(partition, start, end)
+            if start < unsettled_start:
+                tail.unchecked.append((start, unsettled_start))
+            start = unsettled_end
+            self._budget -= 1
+        tail.unreviewed = (start, end)
 
     def _recheck_anchors(self, partition_id: int, unchecked: list[Range]) -> None:
         while unchecked and self._budget > 0:
@@ -275,25 +302,15 @@ class GroupIndex:
             del by_task[task]
 
 
-def _review(tail: Tail, partition: Partition, cursor: Cursor | None) -> None:
+def _review(tail: Tail, partition: Partition) -> None:
     """Plan the work after a restart or a seek, when any message may have been settled unseen, or be unsettled again."""
+    tail.unreviewed = (0, tail.position)
     if isinstance(partition, DelayedPartition):
-        pieces = [(start, start + STEP) for start in range(partition.floor, tail.position, STEP)]
-        tail.unchecked += [(0, partition.floor), *(each for each in pieces if partition.pending_in(*each) < STEP)]
         return
-
-    next_offset = cursor.next if cursor else partition.start
-    unsettled = [*(cursor.unsettled() if cursor else ()), (next_offset, partition.end)]
 
     # From the old `next` on, nothing was left out or had begun. Reading a message again also decides its state again.
     passed = min(tail.next, tail.position)
-    tail.unread = _merged([*tail.unread, *((start, min(end, passed)) for start, end in unsettled)])
-
-    settled_from = 0
-    for start, end in unsettled:
-        if settled_from < start:
-            tail.unchecked.append((settled_from, start))
-        settled_from = end
+    tail.unread = _merged([*tail.unread, (partition.start, passed)])
 
 
 def _merged(spans: list[Range]) -> list[Range]:

@@ -105,17 +105,17 @@ class JobQueues:
             return _UNDELIVERED
         if span := cursor.waiting.at(offset):
             return Unsettled(span.attempt)
-        return self._in_lease(cursor, offset) if cursor.leases else None
+        return self._in_lease(cursor, offset) if offset in cursor.pending else None
 
-    def _in_lease(self, cursor: Cursor, offset: int) -> Unsettled | None:
+    def _in_lease(self, cursor: Cursor, offset: int) -> Unsettled:
         leased = self._leased.get(cursor.partition.id)
         if leased is None:
             leased = [(*span, lease.attempt) for lease in cursor.leases.values() for span in ranges.pairs(lease.left)]
             leased.sort()
             self._leased[cursor.partition.id] = leased
 
-        start, end, attempt = leased[bisect_left(leased, (offset + 1,)) - 1]
-        return Unsettled(attempt, is_leased=True) if start <= offset < end else None
+        _, _, attempt = leased[bisect_left(leased, (offset + 1,)) - 1]
+        return Unsettled(attempt, is_leased=True)
 
     def was_purged(self, claimed: tuple[int, int] | None) -> bool:
         """See `Facts`."""

@@ -40,8 +40,13 @@ class JobService:
 
     async def heartbeat_jobs(self, queue: str, group: str, heartbeats: list[JobHeartbeat]) -> list[ClaimStatus]:
         """Record that jobs start or still run."""
-        with self._runner.lock:
-            statuses = self._attempts.heartbeat_locked(queue, group, heartbeats)
+        while True:
+            try:
+                with self._runner.lock:
+                    statuses = self._attempts.heartbeat_locked(queue, group, heartbeats)
+                break
+            except IndexBehind:
+                await asyncio.sleep(0)
 
         if ClaimStatus.CANCELLED in statuses:  # A job must not be stopped for a cancellation that a crash can undo.
             await self._commit(self._has_staged_locked)
@@ -49,14 +54,21 @@ class JobService:
 
     async def finish_jobs(self, queue: str, group: str, finished: list[FinishedJob]) -> list[ClaimStatus]:
         """End attempts, atomically and durably."""
-        statuses: list[ClaimStatus] = []
+        statuses: list[ClaimStatus] | None = None
 
         def stage() -> bool:
-            statuses.extend(self._attempts.finish_locked(queue, group, finished))
+            nonlocal statuses
+            try:
+                statuses = self._attempts.finish_locked(queue, group, finished)
+            except IndexBehind:
+                return False
             return True
 
-        await self._commit(stage)
-        return statuses
+        while True:
+            await self._commit(stage)
+            if statuses is not None:
+                return statuses
+            await asyncio.sleep(0)
 
     # ---- lookups -----------------------------------------------------------------------------------------------------
 

@@ -9,7 +9,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
+from openmessaging.broker.offset_set import lowest_bit
 from openmessaging.broker.queue import Partition
+from openmessaging.broker.ranges import Range
 
 if TYPE_CHECKING:
     from openmessaging.broker.queue import Queue
@@ -66,6 +68,11 @@ class DelayedPartition(Partition):
 
     def waiting(self, start: int = 0) -> Iterator[int]:
         """Yield the pending offsets from `start` on, in order. The partition must not change meanwhile."""
+        for first, end in self.pending_ranges(start):
+            yield from range(first, end)
+
+    def pending_ranges(self, start: int) -> Iterator[Range]:
+        """Yield the offsets of `waiting` as ranges. A range also ends where its piece does."""
         at = max(start, self.floor)
         while at < self.end:
             number, bit = divmod(at, PIECE)
@@ -74,9 +81,10 @@ class DelayedPartition(Partition):
             if piece is not None:
                 pending = ~(int.from_bytes(piece, "little") >> bit) & (1 << stop - at) - 1
                 while pending:
-                    lowest = pending & -pending
-                    yield at + lowest.bit_length() - 1
-                    pending ^= lowest
+                    first = lowest_bit(pending)
+                    end = first + lowest_bit(~(pending >> first))
+                    yield at + first, at + end
+                    pending = pending >> end << end
             at = stop
 
     def leave(self, offset: int) -> None:
