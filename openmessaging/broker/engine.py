@@ -172,7 +172,7 @@ class Engine(State):
         group = self.groups.get(group.id) or self._current(group)
         if group.throttle is None:
             plan = self.receive(now_ms, group, max_messages, bound, remote, numbers, holder)
-            return self._with_expired(plan) if plan.expired_runs else Entry(now_ms, plan.operations)
+            return self._with_expired(plan) if plan.expired_count else Entry(now_ms, plan.operations)
         entry, delivered = Entry(now_ms), 0
         if allowed := throttle.allowance(group.throttle, now_ms, max_messages):
             plan = self.receive(now_ms, group, allowed, bound, remote, numbers, holder)
@@ -703,7 +703,7 @@ class FetchPlan:
         "_contents",
         "_lease_id",
         "_lifetime_ms",
-        "expired_runs",
+        "expired_count",
         "group",
         "holder",
         "messages",
@@ -740,7 +740,7 @@ class FetchPlan:
         self._lifetime_ms = int(group.config.invisible_time * 1000)
         self._bound = bound
         self._contents = contents
-        self.expired_runs = 0  # bounded, to limit the entry's size
+        self.expired_count = 0  # bounded, since each is decoded under the lock
 
     def lease(self, cursor: Cursor, start: int, end: int, deliveries: int) -> None:
         """Lease from `[start, end)` until the plan is full, splitting where the size limit requires."""
@@ -771,9 +771,9 @@ class FetchPlan:
                 stop, expired = expiry.first_run(self._contents, partition_id, start, stop, self.now_ms)
                 if expired:
                     self.operations.append(Expire(self.group.id, partition_id, start, stop))
+                    self.expired_count += stop - start
                     start = stop
-                    self.expired_runs += 1
-                    self.open = self.expired_runs < expiry.AT_ONCE
+                    self.open = self.expired_count < expiry.PER_RECEIVE
                     continue
             operation = Lease(
                 self._lease_id,

@@ -24,7 +24,7 @@ from openmessaging.model.message import Record
 from openmessaging.model.spi import OutgoingBatch, Unique
 from openmessaging.model.timing import Timing
 from openmessaging.simulation.clock import SimulatedClock
-from openmessaging.storage import timer_file, timer_index
+from openmessaging.storage import log, timer_file, timer_index
 from tests.broker.jobs.client import driver_of
 from tests.broker.lock_work import assert_bounded, lock_work, work_of
 from tests.broker.stores import QUEUE, open_client, simulated
@@ -37,6 +37,7 @@ OTHER = "default://other"
 def _short_runs(monkeypatch):
     monkeypatch.setattr(timer_index, "LIMIT", 500)
     monkeypatch.setattr(timer_file, "BLOCK", 4)  # the same share of a run
+    monkeypatch.setattr(log, "BLOCK_BYTES", 1024)  # or the small pile would fit one block of the read cache
     monkeypatch.setattr(timer_index, "MERGE_ABOVE", 1)
 
 

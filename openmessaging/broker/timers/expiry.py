@@ -27,7 +27,9 @@ if TYPE_CHECKING:
 PREFIX = "expired."
 """Prefix of the properties added to an expired message."""
 AT_ONCE = 1_000
-"""Maximum messages that expire in one entry."""
+"""Maximum messages in one run, which are decoded together."""
+PER_RECEIVE = 1_000
+"""After so many expired messages, a receive returns what it has."""
 
 
 def first_run(contents: Contents, partition_id: int, start: int, end: int, now_ms: int) -> tuple[int, bool]:

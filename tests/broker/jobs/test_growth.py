@@ -69,7 +69,8 @@ def test_lookups_also_after_a_restart_a_purge_and_the_expiry_of_results(assert_b
 
 def cancellations(jobs, count):
     async def cancel_many(last_id):
-        for job_id in [*map(str, range(count)), last_id]:
+        # The ids repeat, because the measurement would take the doubling of a set for work.
+        for job_id in [*(str(number % 50) for number in range(count)), last_id]:
             await jobs.driver.send([jobs.batch(Record(b"1", job_id), queue=CANCELLATIONS)])
         jobs.runner.indexes.drain()
 
