@@ -32,6 +32,13 @@ def search(page, label: str, text: str) -> None:
     expect(page.get_by_text("looking…")).to_have_count(0)
 
 
+def test_the_overview_shows_background_work_that_keeps_failing(visit, monkeypatch):
+    problem = "the background task maintenance keeps failing with KeyError"
+    monkeypatch.setattr("openmessaging.system.supervisor.problems", lambda: [problem])
+
+    expect(visit().get_by_role("alert").filter(has_text=problem)).to_be_visible()
+
+
 def test_the_overview_moves(visit):
     page = visit()
     expect(page.get_by_role("heading", name="Overview")).to_be_visible()

@@ -23,7 +23,7 @@ import math
 import sys
 import threading
 import types
-from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterator
+from collections.abc import Awaitable, Callable, Container, Coroutine, Generator, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any
 from unittest import mock
@@ -42,13 +42,14 @@ class InjectedError(Exception):
 class Fault:
     """An order to strike the work of one name. `Faults.inject` makes it."""
 
-    def __init__(self, name: str, times: float, at: str | None) -> None:
+    def __init__(self, name: str, times: float, at: str | None, threads: Container[threading.Thread] | None) -> None:
         self.name = name
         self.at = at
         self.raised = 0
         self.handled = 0
         """How many of the exceptions the supervisor has dealt with, which includes calling `on_failure`."""
         self._times = times
+        self._threads = threads
         self._lock = threading.Lock()
 
     def __repr__(self) -> str:
@@ -67,6 +68,9 @@ class Fault:
         self._times = 0
 
     def _take(self) -> InjectedError | None:
+        if self._threads is not None and threading.current_thread() not in self._threads:
+            return None
+
         with self._lock:
             if self.raised >= self._times:
                 return None
@@ -82,7 +86,9 @@ class Faults:
         self._faults: dict[str, Fault] = {}
         self._tasks: set[_TaskRun] = set()
 
-    def inject(self, name: str, *, times: float = 1, at: str | None = None) -> Fault:
+    def inject(
+        self, name: str, *, times: float = 1, at: str | None = None, threads: Container[threading.Thread] | None = None
+    ) -> Fault:
         """Strike the work of this name as soon as possible, also if it starts later. This returns at once.
 
         Args:
@@ -90,8 +96,9 @@ class Faults:
             times: how many exceptions to raise, in all tasks or threads of that name together, or `ALWAYS`.
             at: the name of a function. A thread is struck only when it calls that function, which may be a built-in
                 one, and a task only while it waits inside it.
+            threads: strike only these threads and their tasks, such as those of one node among several.
         """
-        fault = self._faults[name] = Fault(name, times, at)
+        fault = self._faults[name] = Fault(name, times, at, threads)
         for run in self._tasks.copy():
             run.strike_soon()
         return fault
