@@ -1,6 +1,8 @@
 """The background work of a cluster's nodes, and of the ledger below them."""
 
 import asyncio
+import itertools
+import sys
 import threading
 from contextlib import closing, suppress
 
@@ -8,13 +10,14 @@ import pytest
 
 from openmessaging import OMSRuntimeException, blocking
 from openmessaging.ledger import Ledger
+from openmessaging.ledger.peers.replies import Replies
 from openmessaging.server.cluster.connection import ClusterConnection
 from openmessaging.testing.servers import free_port
 from tests.ledger.test_ledger import Sizes
 from tests.server.cluster.nodes import PATIENT, Nodes
 from tests.server.http.clients import CLIENT
 from tests.server.http.streams import Socket
-from tests.supervision.faults import ALWAYS
+from tests.supervision.faults import ALWAYS, InjectedError
 from tests.waiting import PATIENCE, until
 
 
@@ -137,3 +140,21 @@ def test_a_ledger_whose_state_machine_fails_refuses_writes(faults, tmp_path):
         assert "InjectedError" in ledger.status().problem
         with pytest.raises(OMSRuntimeException):
             ledger.append(b"x")
+
+
+def test_no_call_that_fails_leaves_the_replies_locked():
+    """A node could otherwise not close after its timer has failed."""
+    for failing_call in range(20):
+        calls = itertools.count(-failing_call)
+
+        def on_call(_frame, event, _argument, calls=calls):
+            if event == "call" and next(calls) == 0:
+                raise InjectedError
+
+        with closing(Replies(print)) as replies:
+            with suppress(InjectedError):
+                sys.setprofile(on_call)
+                replies.read_idle(0)
+                sys.setprofile(None)
+
+            assert not replies._reading._is_owned()

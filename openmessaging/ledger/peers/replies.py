@@ -11,7 +11,6 @@ import socket
 import threading
 import time
 from collections.abc import Callable
-from contextlib import suppress
 
 from openmessaging.ledger.peers.frames import FrameReader
 from openmessaging.ledger.peers.outgoing import WOULD_BLOCK
@@ -38,11 +37,13 @@ class Replies:
         """Have a connection read, and block until `ended` is set, which its end does too."""
         connection.setblocking(False)
         self._selector.register(connection, selectors.EVENT_READ, (connection, sender, FrameReader(), ended))
-        ended.wait()
-        self._selector.unregister(connection)
-        self._wanted = True
-        with self._reading:  # the caller closes the socket, which nobody must be reading then
-            pass
+        try:
+            ended.wait()
+        finally:
+            self._selector.unregister(connection)
+            self._wanted = True
+            with self._reading:  # the caller closes the socket, which nobody must be reading then
+                pass
 
     def wait(self, done: Callable[[], bool], deadline: float) -> bool:
         """Process followers' replies until `done()` is true or the deadline (monotonic) passes; returns `done()`."""
@@ -83,8 +84,10 @@ class Replies:
         except (OSError, ValueError):  # the selector is closed, or empty on Windows
             time.sleep(seconds)
         finally:
-            with suppress(RuntimeError):
+            try:  # noqa: SIM105 - a call of `suppress` could itself be interrupted, and leave the lock held
                 self._reading.release()
+            except RuntimeError:
+                pass
         self._reads += 1
         if self._sleepers:
             with self._read_done:
