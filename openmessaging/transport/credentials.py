@@ -12,11 +12,12 @@
 from __future__ import annotations
 
 import ssl
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from typing import Any
 
 from openmessaging.model.access_point import is_loopback
-from openmessaging.model.errors import bad_argument
+from openmessaging.model.errors import Code, OMSRuntimeException, bad_argument, error
 from openmessaging.model.passwords import revealed
 from openmessaging.transport.reloading import ReloadingContext
 
@@ -27,12 +28,13 @@ ATTRIBUTES = ("ACCOUNT_KEY", "TLS", *_FILES, "ALLOW_CLEARTEXT")
 def key_of(attributes: Mapping[str, Any]) -> Callable[[], str]:
     """Return a function that gives the account's key, or an empty string. Call it for each connection.
 
-    That raises OMSRuntimeException 1418 if ACCOUNT_KEY is an async function.
+    That raises OMSRuntimeException 1503 if the function in ACCOUNT_KEY fails, and 1418 if it is async.
     """
     given = attributes.get("ACCOUNT_KEY") or ""
 
     def key() -> str:
-        value = given() if callable(given) else given
+        with _translating_failures():
+            value = given() if callable(given) else given
         if not isinstance(value, Awaitable):
             return _as_text(value)
 
@@ -49,12 +51,25 @@ def async_key_of(attributes: Mapping[str, Any]) -> Callable[[], Awaitable[str]]:
     given = attributes.get("ACCOUNT_KEY") or ""
 
     async def key() -> str:
-        value = given() if callable(given) else given
-        if isinstance(value, Awaitable):
-            value = await value
+        with _translating_failures():
+            value = given() if callable(given) else given
+            if isinstance(value, Awaitable):
+                value = await value
         return _as_text(value)
 
     return key
+
+
+@contextmanager
+def _translating_failures() -> Iterator[None]:
+    """Turn an exception of the user's function into a retryable error, so that drivers treat it as an outage."""
+    try:
+        yield
+    except OMSRuntimeException:
+        raise
+    except Exception as cause:
+        reason = f"the function in ACCOUNT_KEY raised {type(cause).__name__}"  # Its text may hold a secret.
+        raise error(Code.SERVICE_NOT_AVAILABLE, reason, next_step="Check the service that issues the token") from cause
 
 
 def _as_text(key: object) -> str:

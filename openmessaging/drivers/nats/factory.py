@@ -17,6 +17,8 @@ from __future__ import annotations
 
 import asyncio
 import re
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -183,8 +185,16 @@ def _account(access_point: AccessPoint, attributes: dict[str, Any]) -> dict[str,
             import nkeys  # type: ignore[import-not-found,import-untyped,unused-ignore]  # noqa: F401 - nats-py signs with it
         return {"user_credentials": credentials} if credentials else {"nkeys_seed_str": found}
     if access_point.account_id:
-        return {"user": access_point.account_id, "password": key}
-    return {"token": key} if key() else {}
+        return {"user": access_point.account_id, "password": partial(_key_for_client, key)}
+    return {"token": partial(_key_for_client, key)} if key() else {}
+
+
+def _key_for_client(key: Callable[[], str]) -> str:
+    """Return the key to nats-py, which stops reconnecting for good after anything but a connection error."""
+    try:
+        return key()
+    except OMSRuntimeException as failure:
+        raise ConnectionError(failure.reason) from failure
 
 
 def _seed_in(name: str, given: str) -> str:
@@ -210,6 +220,8 @@ def _is_refused(failure: Exception) -> bool:
 
 def _not_connected(url: str, failures: list[Exception]) -> OMSRuntimeException:
     for failure in failures:
+        if isinstance(failure.__cause__, OMSRuntimeException):  # See `_key_for_client`.
+            return failure.__cause__
         if _is_refused(failure):
             step = "Give the account in the URL and ACCOUNT_KEY, or CREDENTIALS, or NKEY_SEED"
             return error(Code.UNAUTHORIZED, f"{url}: {failure}", next_step=step)

@@ -84,7 +84,7 @@ class Dialer:
         return False
 
     async def _dial_any(self, addresses: list[Address], more: dict[str, Any]) -> asyncpg.Connection:
-        arguments = {**self._arguments, **more, "password": await self._password()}
+        arguments = {**self._arguments, **more, "password": await self._key() or None}
 
         failures: list[Exception] = []
         for address in addresses:
@@ -102,17 +102,6 @@ class Dialer:
 
         # A host's refusal says more than that another is a standby, and that more than that one is down.
         raise min(failures, key=lambda each: (isinstance(each, OSError), isinstance(each, asyncpg.InternalClientError)))
-
-    async def _password(self) -> str | None:
-        try:
-            return await self._key() or None
-        except OMSRuntimeException:
-            raise
-        except Exception as cause:
-            reason = f"the function in ACCOUNT_KEY raised {type(cause).__name__}"
-            raise error(
-                Code.SERVICE_NOT_AVAILABLE, reason, next_step="Check the service that issues the token"
-            ) from cause
 
     async def _connect(self, host: str, port: int, arguments: dict[str, Any]) -> asyncpg.Connection:
         if len(self._addresses) > 1 and await is_silent((host, port)):

@@ -8,6 +8,7 @@ from typing import Any
 from hiredis import HiredisError, Reader, pack_command
 
 from openmessaging.drivers.redis.node import Address, Command, Dialer
+from openmessaging.model.errors import OMSRuntimeException
 
 _TIMEOUT = 1.0
 """Seconds after which a call is left to the event loop, which knows how to wait for a server."""
@@ -29,7 +30,7 @@ class BlockingNode:
             if address != self._address:
                 self._connect(address)
             reply = self._exchange(command)
-        except (OSError, HiredisError):
+        except (OSError, HiredisError, OMSRuntimeException):  # The last is of the account's key.
             return None
         finally:
             if reply is None:  # also after Ctrl-C, which leaves a reply unread
