@@ -34,6 +34,7 @@ from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, err
 from openmessaging.model.message import Record
 from openmessaging.model.spi import Delivery, SubscriptionDefaults, SubscriptionSpec
 from openmessaging.model.timing import FOREVER, check_nack_delay
+from openmessaging.system.supervisor import detach, supervise
 
 logger = logging.getLogger("openmessaging")
 
@@ -176,7 +177,7 @@ class ForeignSubscription(SubscriptionDefaults):
         self._settlements: list[_Settlement] = []
         self._settling: asyncio.Task[None] | None = None
         self._failure: OMSRuntimeException | None = None
-        self._expiry: asyncio.TimerHandle | None = None
+        self._expiry: asyncio.Task[None] | None = None
         self._closed = False
         self._is_source_closed = False
         self._probed_at: int | None = self._next_lease
@@ -497,10 +498,16 @@ class ForeignSubscription(SubscriptionDefaults):
         """Set the timer for the next expiry of a lease or a buffered message."""
         if self._expiry is None and (self._leases or self._ready) and not self._closed:
             ends = [lease.deadline for lease in self._leases.values()] + [each.until for each in islice(self._ready, 1)]
-            self._expiry = self._loop.call_at(min(ends), self._expire)
+            self._expiry = supervise("lease-expiry", partial(self._expire_at, min(ends)))
+
+    async def _expire_at(self, deadline: float) -> None:
+        await asyncio.sleep(deadline - self._loop.time())
+        self._expire()
+
+        self._expiry = None
+        self._schedule_expiry()
 
     def _expire(self) -> None:
-        self._expiry = None
         now = self._loop.time()
         for lease_id in [number for number, lease in self._leases.items() if lease.deadline <= now]:
             lease = self._leases.pop(lease_id)
@@ -514,7 +521,6 @@ class ForeignSubscription(SubscriptionDefaults):
             stale.append(self._ready.popleft())
         if not self._redelivers:  # their fetch was abandoned, so let another consumer have them
             self._enqueue(_Action.RELEASE, stale)
-        self._schedule_expiry()
 
     async def flush(self) -> None:
         """Return when every settlement made so far is durable; raises the first failure since the last call."""
@@ -533,7 +539,7 @@ class ForeignSubscription(SubscriptionDefaults):
             await self._release_all()
         except asyncio.CancelledError:  # the close timed out: a source left open would keep its place in the group
             self._unstored.stop()
-            self._parting = asyncio.ensure_future(self._close_source())
+            detach("source-close", self._close_source())
             raise
         await self._close_source()
 
@@ -614,7 +620,7 @@ class PushedSource:
         finally:
             self._pulling.clear()
             if not self._closed:
-                self._idle_task = self._loop.create_task(self._on_idle())
+                self._idle_task = supervise("idle-release", self._on_idle)
 
     async def _request(self, maximum: int, within: float = RECONNECT_TIMEOUT, no_wait: bool = False) -> None:
         """Call `_grant`, tolerating an unreachable broker for `RECONNECT_TIMEOUT` seconds."""

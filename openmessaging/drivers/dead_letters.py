@@ -11,6 +11,7 @@ from typing import Generic, TypeVar
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.message import Record
 from openmessaging.system.attempts import Attempts
+from openmessaging.system.supervisor import supervise
 
 logger = logging.getLogger("openmessaging")
 M = TypeVar("M")
@@ -60,7 +61,7 @@ class UnstoredLetters(Generic[M]):
         self._waiting += zip(messages, records, strict=True)
         self._refused(failure)
         if self._retrying is None:
-            self._retrying = asyncio.get_running_loop().create_task(self._retry())
+            self._retrying = supervise("dead-letter-retry", self._retry)
 
     def drop(self, gone: Callable[[M], bool]) -> None:
         """Forget the messages that went to another consumer."""

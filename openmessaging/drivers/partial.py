@@ -31,6 +31,7 @@ from openmessaging.model.spi import (
     missing_capability,
 )
 from openmessaging.system.loops import call_all
+from openmessaging.system.supervisor import detach
 
 Outcome = Placement | OMSRuntimeException
 """The result of storing one batch."""
@@ -64,7 +65,6 @@ class PartialDriver(DriverDefaults):
         """Earlier send tasks that are still waiting for a response."""
         self._slow: asyncio.TimerHandle | None = None
         """Set only while something waits behind a `put`: a timer for each would slow every send."""
-        self._parting: asyncio.Task[None] | None = None
         self._closed = False
 
     def __getattr__(self, name: str) -> Any:
@@ -109,7 +109,7 @@ class PartialDriver(DriverDefaults):
 
     def _begin(self) -> None:
         if self._sending is None:
-            self._sending = self._loop.create_task(self._send_all())
+            self._sending = detach("driver-send", self._send_all())
         elif self._busy and self._slow is None:
             self._slow = self._loop.call_later(LONG, self._detach_slow_put)
 
@@ -183,7 +183,7 @@ class PartialDriver(DriverDefaults):
         except asyncio.CancelledError:
             if not self._closed:
                 self._closed = True
-                self._parting = self._loop.create_task(self.disconnect())
+                detach("driver-disconnect", self.disconnect())
             raise
         if not self._closed:
             self._closed = True
@@ -197,7 +197,7 @@ def closed() -> OMSRuntimeException:
     )
 
 
-def unexpected(failure: Exception) -> OMSRuntimeException:
+def unexpected(failure: BaseException) -> OMSRuntimeException:
     """Wrap any exception of a client library as OMSRuntimeException 1500. OMS errors are returned unchanged."""
     if isinstance(failure, OMSRuntimeException):
         return failure

@@ -8,6 +8,7 @@ from contextlib import suppress
 from typing import Any, TypeVar
 
 from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.system.supervisor import supervise
 
 T = TypeVar("T")
 INTERVAL = 1.0
@@ -35,7 +36,7 @@ class Poller:
         watch = Watch(self, queue, subject)
         self._watches.setdefault(queue, set()).add(watch)
         if self._task is None or self._task.done():
-            self._task = self._loop.create_task(self._run())
+            self._task = supervise("queue-poller", self._run)
         return watch
 
     def wake(self, queue: str) -> None:

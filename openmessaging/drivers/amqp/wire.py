@@ -16,6 +16,7 @@ import proton
 from proton import Delivery, Event
 
 from openmessaging.drivers.amqp.links import LinkEnded, Receiver, SendingLink, close_reason_of, fail
+from openmessaging.system.supervisor import supervise
 
 IDLE_S = 20.0
 """The idle timeout in seconds, after which the peer counts as dead."""
@@ -34,7 +35,7 @@ class Wire(asyncio.Protocol):
         self._opened: asyncio.Future[None] = self._loop.create_future()
         self._ends: dict[str, SendingLink | Receiver] = {}
         self._socket: asyncio.Transport | None = None
-        self._timer: asyncio.TimerHandle | None = None
+        self._timer: asyncio.Task[None] | None = None
         self._flushing = False
         self._events = proton.Collector()
         self._engine = proton.Connection()
@@ -68,7 +69,7 @@ class Wire(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Start heartbeats and the handshake."""
         self._socket = cast("asyncio.Transport", transport)  # those of uvloop are no instances of it
-        self._tick()
+        self._timer = supervise("amqp-keep-alive", self._keep_alive, on_failure=self._on_failure)
         self._flush()
 
     def data_received(self, data: bytes) -> None:
@@ -105,14 +106,17 @@ class Wire(asyncio.Protocol):
         if pending < 0:
             self._socket.close()
 
-    def _tick(self) -> None:
-        """Heartbeats; the engine says when the next one is due."""
-        if self.lost.done():
-            return
-        due = self._transport.tick(self._loop.time())
-        self._flush()
-        pause = due - self._loop.time() if due else IDLE_S / 2
-        self._timer = self._loop.call_later(max(pause, 0.1), self._tick)
+    async def _keep_alive(self) -> None:
+        """Send heartbeats. The engine says when the next one is due."""
+        while not self.lost.done():
+            due = self._transport.tick(self._loop.time())
+            self._flush()
+            pause = due - self._loop.time() if due else IDLE_S / 2
+            await asyncio.sleep(max(pause, 0.1))
+
+    def _on_failure(self, failure: BaseException) -> None:
+        """Drop the connection, because the engine may have handled an event in part."""
+        self._end(LinkEnded(f"the connection failed with {type(failure).__name__}"))
 
     # ---- events ----------------------------------------------------------------------------------------------------
 

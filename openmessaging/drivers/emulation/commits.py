@@ -11,10 +11,10 @@ If a claim lapses, any client takes the commit over, looks for its messages in t
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeVar
+from typing import TypeVar
 
 import msgspec
 
@@ -24,6 +24,7 @@ from openmessaging.drivers.emulation.state import SharedState, logger
 from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, error
 from openmessaging.model.spi import Capability, Driver, Durability, OutgoingBatch, Placement
 from openmessaging.system.attempts import Attempts
+from openmessaging.system.supervisor import detach, supervise
 
 T = TypeVar("T")
 
@@ -82,7 +83,7 @@ class Commits:
         self._table = table
         self._driver = driver
         self._part_bytes = state.record_bytes // 2
-        self._sending: dict[str, asyncio.Task[list[Placement]]] = {}
+        self._sending: dict[str, asyncio.Task[object]] = {}
         self._watcher: asyncio.Task[None] | None = None
 
     async def run(self, decide: Decide, note: Note | None = None) -> list[Placement]:
@@ -110,7 +111,10 @@ class Commits:
                 raise
         if not batches:
             return []
-        return await asyncio.shield(self._start(commit_id, self._send(commit_id, pending, batches, undo, note)))
+
+        sending = asyncio.create_task(self._send(commit_id, pending, batches, undo, note))
+        self._track(commit_id, sending)
+        return await asyncio.shield(sending)
 
     def require_sent(self, view: View, commit_id: str) -> None:
         """If a transaction is still being completed, make the running state update wait for it and start again."""
@@ -134,7 +138,7 @@ class Commits:
             if commit_id in self._sending:
                 await asyncio.wait([self._sending[commit_id]])
             elif pending.until_ms <= now_ms:
-                await asyncio.wait([self._start(commit_id, self._take_over(commit_id))])
+                await asyncio.wait([self._start_take_over(commit_id)])
                 await attempts.pause()  # if the state cannot be written, this loop must not spin
             elif pending.problem is not None and pending.claim:
                 text = f"an earlier commit that this depends on cannot be sent yet: {pending.problem}"
@@ -147,7 +151,7 @@ class Commits:
     def watch(self) -> None:
         """Start a background task that takes over commits whose claims have expired."""
         if self._watcher is None:
-            self._watcher = asyncio.get_running_loop().create_task(self._watch())
+            self._watcher = supervise("commit-watcher", self._watch)
 
     async def close(self) -> None:
         """Stop the background task, and wait up to `_GRACE` seconds for the commits that are being sent."""
@@ -224,16 +228,15 @@ class Commits:
 
     # Sending
 
-    def _start(self, commit_id: str, work: Coroutine[Any, Any, list[Placement]]) -> asyncio.Task[list[Placement]]:
-        def ended(task: asyncio.Task[list[Placement]]) -> None:
+    def _track(self, commit_id: str, task: asyncio.Task[object]) -> None:
+        def ended(task: asyncio.Task[object]) -> None:
             if self._sending.get(commit_id) is task:
                 del self._sending[commit_id]
             if not task.cancelled() and task.exception() is not None:
                 logger.debug("the commit %s ended with: %s", commit_id, task.exception())
 
-        task = self._sending[commit_id] = asyncio.get_running_loop().create_task(work)
+        self._sending[commit_id] = task
         task.add_done_callback(ended)
-        return task
 
     async def _watch(self) -> None:
         while True:
@@ -241,14 +244,23 @@ class Commits:
                 for key, data in (await self.state.scan(self._key(""))).items():
                     commit_id = key.partition("/")[2]
                     if commit_id not in self._sending and _pending(data).until_ms <= self.state.now_ms():
-                        self._start(commit_id, self._take_over(commit_id))
+                        self._start_take_over(commit_id)
             except OMSRuntimeException as failure:
                 logger.debug("%s cannot be read now: %s", self.state.queue, failure)
             await asyncio.sleep(_LOOK_EVERY if self.state.exists else _LOOK_FOR_QUEUE_EVERY)
 
-    async def _take_over(self, commit_id: str) -> list[Placement]:
-        claimed = await self.state.update(partial(self._claim, commit_id))
-        return [] if claimed is None else await self._send(commit_id, *claimed, None, None)
+    def _start_take_over(self, commit_id: str) -> asyncio.Task[None]:
+        task = detach("commit-take-over", self._take_over(commit_id))
+        self._track(commit_id, task)
+        return task
+
+    async def _take_over(self, commit_id: str) -> None:
+        try:
+            claimed = await self.state.update(partial(self._claim, commit_id))
+            if claimed is not None:
+                await self._send(commit_id, *claimed, None, None)
+        except OMSRuntimeException as failure:  # It is taken over again when the claim has lapsed.
+            logger.debug("the commit %s cannot be completed now: %s", commit_id, failure)
 
     async def _send(
         self, commit_id: str, ours: Pending, batches: Sequence[OutgoingBatch], undo: Undo | None, note: Note | None
@@ -338,7 +350,7 @@ class Commits:
         else:
             for index, batch in enumerate(batches):
                 lines.setdefault((batch.destination, batch.partition), []).append([index])
-        keeper = asyncio.get_running_loop().create_task(keep_claim())
+        keeper = supervise("commit-claim", keep_claim)
         try:
             found = await asyncio.gather(*map(in_order, lines.values()))
         finally:

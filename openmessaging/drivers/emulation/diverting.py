@@ -13,6 +13,7 @@ from openmessaging.drivers.emulation.layer import Layer
 from openmessaging.drivers.partial import unexpected
 from openmessaging.model.driver.transaction import Preparation, Settlement
 from openmessaging.model.spi import Capability, Done, Driver, OutgoingBatch, Placement
+from openmessaging.system.supervisor import detach
 
 
 class DivertingLayer(Layer):
@@ -84,7 +85,7 @@ class DivertingLayer(Layer):
             return
         self._submitted.append((batch, done))
         if self._submitting is None:
-            self._submitting = asyncio.get_running_loop().create_task(self._submit_all())
+            self._submitting = detach("diverted-send", self._submit_all())
 
     async def _submit_all(self) -> None:
         try:
@@ -92,10 +93,9 @@ class DivertingLayer(Layer):
                 batch, done = self._submitted.popleft()
                 try:
                     parts = await self.diverted(batch) if self.diverts(batch) else [batch]
+                    self._submit_parts(batch, parts, done)
                 except Exception as failure:
                     done(None, unexpected(failure))
-                else:
-                    self._submit_parts(batch, parts, done)
         finally:
             self._submitting = None
 

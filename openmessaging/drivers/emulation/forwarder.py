@@ -21,6 +21,7 @@ from openmessaging.model.spi import Capability, Driver, OutgoingBatch, Subscript
 from openmessaging.model.timing import Timing
 from openmessaging.routing.steps import Subject, step_of, with_hop
 from openmessaging.system.attempts import Attempts
+from openmessaging.system.supervisor import supervise
 
 _AT_ONCE, _AT_ONCE_BYTES = 200, 512 << 10
 _WAIT = 1.0
@@ -48,7 +49,7 @@ class Forwarder:
         """The error that currently stops the route, if any."""
         self.trouble_changed = False
         self._committing = asyncio.Lock()
-        self._task = asyncio.get_running_loop().create_task(self._run())
+        self._task = supervise("route-forwarder", self._run)
 
     async def stop(self) -> None:
         """Finish the commit in progress, and leave the group."""

@@ -19,12 +19,14 @@ from msgspec.structs import replace
 from openmessaging.drivers.consuming import ForeignSubscription, Received
 from openmessaging.drivers.emulation.layer import Layer, LayerSubscription
 from openmessaging.drivers.emulation.lookup import partitions_of
+from openmessaging.drivers.repeating import repeat
 from openmessaging.model.batch import HOLE, encode_own, with_own
 from openmessaging.model.driver.replay import Delivery, contents
 from openmessaging.model.driver.transaction import Settlement
 from openmessaging.model.errors import Code, OMSRuntimeException, unless_exists
 from openmessaging.model.message import Record
 from openmessaging.model.spi import Driver, GroupConfig, OutgoingBatch, Subscription, SubscriptionSpec
+from openmessaging.system.supervisor import supervise
 
 NEVER_DEAD = 1 << 30
 """The delivery limit of a group whose dead letters an emulation makes: effectively none."""
@@ -94,7 +96,7 @@ class HoldingSource:
         self._invisible_time = invisible_time
         self._loop = asyncio.get_running_loop()
         self._leases: dict[int, _Lease] = {}
-        self._renewal: asyncio.TimerHandle | None = None
+        self._renewal: asyncio.Task[None] | None = None
         self._closed = False
 
     async def pull(self, maximum: int, wait: float) -> Sequence[Received]:
@@ -118,12 +120,15 @@ class HoldingSource:
         soon = self._loop.time() + least
         for lease in [each for each in self._leases.values() if each.until < soon]:
             self._extend(lease, self._invisible_time * LONGER)
-        if self._leases and self._renewal is None and not self._closed:
-            self._renewal = self._loop.call_later(self._invisible_time / 3, self._renew_all)
 
-    def _renew_all(self) -> None:
-        self._renewal = None
+        is_renewing = self._renewal is not None and not self._renewal.done()
+        if self._leases and not is_renewing and not self._closed:
+            self._renewal = supervise("held-lease-renewal", partial(repeat, self._invisible_time / 3, self._renew_all))
+
+    def _renew_all(self) -> bool:
+        """Extend all leases, and return whether any are left."""
         self._renew(self._invisible_time * LONGER)
+        return bool(self._leases)
 
     def _extend(self, lease: _Lease, seconds: float) -> None:
         try:

@@ -16,6 +16,7 @@ from openmessaging.model.driver.transaction import Settlement
 from openmessaging.model.errors import Code, OMSRuntimeException, bad_argument
 from openmessaging.model.headers import DEFAULT_PRIORITY
 from openmessaging.model.spi import Subscription
+from openmessaging.system.supervisor import supervise
 
 logger = logging.getLogger("openmessaging.emulation")
 
@@ -174,23 +175,22 @@ class PrioritySubscription(LayerSubscription):
         """Begin to receive these priorities too."""
         self._wanted.update(each for each in priorities if each not in self.lanes)
         if self._wanted and self._joining is None:
-            self._joining = self._loop.create_task(self._join_all())
+            self._joining = supervise("priority-join", self._join_all)
 
     async def _join_all(self) -> None:
-        try:
-            while self._wanted:
-                priority = max(self._wanted)
-                try:
-                    self.add(await self._join(priority))
-                    self._unjoined = None
-                except OMSRuntimeException as failure:  # the next look tries again
-                    reason = f"messages of priority {priority} are not received: {failure}"
-                    if self._unjoined is None:
-                        logger.warning("%s", reason)
-                    self._unjoined = reason
-                self._wanted.discard(priority)
-        finally:
-            self._joining = None
+        while self._wanted:
+            priority = max(self._wanted)
+            try:
+                self.add(await self._join(priority))
+                self._unjoined = None
+            except OMSRuntimeException as failure:  # the next look tries again
+                reason = f"messages of priority {priority} are not received: {failure}"
+                if self._unjoined is None:
+                    logger.warning("%s", reason)
+                self._unjoined = reason
+            self._wanted.discard(priority)
+
+        self._joining = None
 
     async def fetch(self, max_messages: int, max_bytes: int, wait: float) -> list[Delivery]:
         """Return messages of the highest priority that has any."""

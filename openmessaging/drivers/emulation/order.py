@@ -8,6 +8,7 @@ import logging
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 
 import msgspec
 from msgspec.structs import replace
@@ -19,11 +20,13 @@ from openmessaging.drivers.emulation.replica import View
 from openmessaging.drivers.emulation.state import SharedState, shared_state, state_obstacle
 from openmessaging.drivers.emulation.turns import Place, Progress, Turns
 from openmessaging.drivers.mapping import is_expired
+from openmessaging.drivers.repeating import repeat
 from openmessaging.model import dead_letter
 from openmessaging.model.driver.checking import Problem, Use
 from openmessaging.model.errors import Code, OMSRuntimeException, unless_missing
 from openmessaging.model.message import Record
 from openmessaging.model.spi import Capability, Driver, GroupConfig, GroupInfo, Subscription, SubscriptionSpec
+from openmessaging.system.supervisor import supervise
 
 logger = logging.getLogger("openmessaging.emulation")
 
@@ -188,7 +191,7 @@ class OrderingSource(HoldingSource):
         self._sharing: asyncio.Task[None] | None = None
         self._unshared = False
         self._wake = asyncio.Event()
-        self._idle: asyncio.TimerHandle | None = None
+        self._idle: asyncio.Task[None] | None = None
         self._poll = _FIRST_POLL
         self._floors_at = self._fetched_at = 0.0
 
@@ -200,7 +203,8 @@ class OrderingSource(HoldingSource):
             return await self._pull(maximum, self._loop.time() + wait)
         finally:
             if not self._closed:
-                self._idle = self._loop.call_later(_IDLE, self._on_idle, self._loop.time())
+                release = partial(self._on_idle, self._loop.time())
+                self._idle = supervise("order-idle-release", partial(repeat, _IDLE, release))
 
     async def _pull(self, maximum: int, deadline: float) -> list[Received]:
         asked = False
@@ -316,14 +320,17 @@ class OrderingSource(HoldingSource):
         with suppress(OMSRuntimeException):  # their lease is over, which releases them too
             self.settle(messages, self.inner.release)
 
-    def _on_idle(self, since: float) -> None:
-        """Release the buffered messages to the other consumers. A consumer that is still processing keeps them for one
-        invisible time."""
+    def _on_idle(self, since: float) -> bool:
+        """Release the buffered messages to the other consumers, and return whether more may need releasing.
+
+        A consumer that is still processing keeps them for one invisible time.
+        """
         if not self._turns.is_busy or self._loop.time() > since + self._invisible_time:
             arrived, self._arrived = self._arrived, []
             self._release(self._turns.evict(0) + arrived)
-        if self._turns.waiting or self._arrived or (self._fetching is not None and not self._fetching.done()):
-            self._idle = self._loop.call_later(_IDLE, self._on_idle, since)
+
+        is_fetching = self._fetching is not None and not self._fetching.done()
+        return bool(self._turns.waiting or self._arrived or is_fetching)
 
     # Settling
 
@@ -376,9 +383,10 @@ class OrderingSource(HoldingSource):
     def _share_soon(self) -> None:
         self._unshared = True
         if self._state is not None and not self._closed and (self._sharing is None or self._sharing.done()):
-            self._sharing = self._loop.create_task(self._share_all())
+            self._sharing = supervise("order-progress", self._share_all)
 
     async def _share_all(self) -> None:
+        self._unshared = True  # After a restart, the last attempt may have been lost.
         while self._unshared:
             size_bytes = await self._share()
             await asyncio.sleep(_SHARE_EVERY + size_bytes / 200_000)

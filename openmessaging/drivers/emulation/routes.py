@@ -39,6 +39,7 @@ from openmessaging.model.spi import (
 )
 from openmessaging.routing.validation import check_route
 from openmessaging.system.attempts import Attempts
+from openmessaging.system.supervisor import supervise
 
 _ROUTES = "routes/"
 """The single key that holds all routes, so that two clients cannot create a cycle concurrently."""
@@ -266,7 +267,7 @@ class RoutingLayer(Layer):
 
     def _start(self) -> None:
         if self._watcher is None:
-            self._watcher = asyncio.get_running_loop().create_task(self._watch())
+            self._watcher = supervise("route-watcher", self._watch)
 
     async def _watch(self) -> None:
         while True:

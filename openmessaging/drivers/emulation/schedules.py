@@ -35,6 +35,7 @@ from openmessaging.model.spi import (
     SubscriptionSpec,
     missing_capability,
 )
+from openmessaging.system.supervisor import detach, supervise
 
 _PREFIX = "schedule/"
 _AT_ONCE = 100
@@ -200,7 +201,7 @@ class ScheduleLayer(Layer):
 
     def _start(self) -> None:
         if self._timer is None:
-            self._timer = asyncio.get_running_loop().create_task(self._run())
+            self._timer = supervise("cron-timer", self._run)
             self._commits.watch()
 
     async def _run(self) -> None:
@@ -216,7 +217,7 @@ class ScheduleLayer(Layer):
 
             uses_schedules = bool(known) or not self.adds
             if uses_schedules and self._follower is None:
-                self._follower = asyncio.get_running_loop().create_task(self._state.follow())
+                self._follower = supervise("state-follower", self._state.follow)
 
             pause = _LOOK_EVERY if self._state.exists else _LOOK_FOR_QUEUE_EVERY
             for schedule in known.values():
@@ -227,7 +228,7 @@ class ScheduleLayer(Layer):
                 if left > 0:
                     pause = min(pause, left)
                 else:
-                    self._firing[name] = asyncio.get_running_loop().create_task(self._fire(schedule.spec))
+                    self._firing[name] = detach("cron-send", self._fire(schedule.spec))
             with suppress(TimeoutError):
                 async with asyncio.timeout(pause):
                     await self._wake.wait()

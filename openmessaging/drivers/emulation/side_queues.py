@@ -12,6 +12,7 @@ import re
 import time
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
+from functools import partial
 
 import msgspec
 
@@ -29,6 +30,7 @@ from openmessaging.model.errors import (
 )
 from openmessaging.model.message import Record
 from openmessaging.model.spi import Capability, Driver, GroupInfo, OutgoingBatch, QueueInfo
+from openmessaging.system.supervisor import supervise
 
 logger = logging.getLogger("openmessaging.emulation")
 
@@ -148,7 +150,7 @@ class SideQueues:
         """Poll for a queue's side queues, and call `watcher` with each result."""
         self._watchers.setdefault(queue, []).append(watcher)
         if queue not in self._looking:
-            self._looking[queue] = asyncio.get_running_loop().create_task(self._look(queue))
+            self._looking[queue] = supervise("side-queue-watcher", partial(self._look, queue))
 
     def unwatch(self, queue: str, watcher: Watcher) -> None:
         """Remove a watcher, and stop polling after the last one."""

@@ -23,7 +23,6 @@ from typing import Any, Protocol, TypeVar
 
 from openmessaging.drivers.emulation.layer import outline
 from openmessaging.drivers.emulation.replica import SNAPSHOT_AFTER_BYTES, GapError, Replica, View, decoded, encoded
-from openmessaging.drivers.partial import unexpected
 from openmessaging.model.batch import HOLE, PRODUCER_BITS, encode, encode_shared
 from openmessaging.model.driver.checking import NotChecked, Problem, Use
 from openmessaging.model.driver.replay import Delivery, contents
@@ -32,6 +31,7 @@ from openmessaging.model.message import Record
 from openmessaging.model.spi import Capability, Driver, OutgoingBatch, Placement, QueueInfo
 from openmessaging.system.attempts import Attempts
 from openmessaging.system.clock import SystemClock
+from openmessaging.system.supervisor import supervise
 
 T = TypeVar("T")
 logger = logging.getLogger("openmessaging.emulation")
@@ -193,13 +193,12 @@ class SharedState:
                     async with self._lock:
                         if replica is self._replica and not self._apply(replica, _records_of(deliveries)):
                             await self._load()
-            except Exception as failure:  # Readers ask the system again, and report it.
+            except OMSRuntimeException as failure:  # Readers ask the system again, and report it.
                 logger.debug("%s cannot be followed now: %s", self.queue, failure)
-                code = failure.code if isinstance(failure, OMSRuntimeException) else None
-                if code == Code.FORBIDDEN:
+                if failure.code == Code.FORBIDDEN:
                     return
 
-                if code == Code.DESTINATION_NOT_FOUND:
+                if failure.code == Code.DESTINATION_NOT_FOUND:
                     async with self._lock:
                         self._replica, self._read_at = None, -MAX_AGE
             finally:
@@ -257,8 +256,6 @@ class SharedState:
             if failure.code != Code.DESTINATION_NOT_FOUND:
                 raise
             self._replica = None
-        except Exception as failure:  # Such as that of a user's ACCOUNT_KEY function. Background tasks must go on.
-            raise unexpected(failure) from failure
 
     async def _load(self) -> None:
         """Replay the log from its newest snapshot, to which its last record points."""
@@ -357,7 +354,7 @@ class SharedState:
         self._outcomes[change.id] = outcome
         self._unsent.append((change.id, data))
         if self._writer is None or self._writer.done():
-            self._writer = loop.create_task(self._write_all())
+            self._writer = supervise("state-writer", self._write_all)
         return await outcome
 
     async def _write_all(self) -> None:
@@ -371,6 +368,7 @@ class SharedState:
                     self._fail(list(changes), failure)
                 except Exception as failure:
                     self._fail(list(changes), self._unknown(f"{type(failure).__name__}: {failure}"))
+                    raise
                 if self._replica is not None and self._replica.snapshot_due_by in changes:
                     await self._write_snapshot(self._replica)
 

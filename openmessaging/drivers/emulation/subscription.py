@@ -24,6 +24,7 @@ import msgspec
 from openmessaging.drivers.emulation.expiry import HIDDEN, revealed
 from openmessaging.drivers.emulation.holding import records_of
 from openmessaging.drivers.emulation.layer import Layer, LayerSubscription
+from openmessaging.drivers.repeating import repeat
 from openmessaging.filters import Condition
 from openmessaging.model import dead_letter
 from openmessaging.model.batch import HOLE, with_own
@@ -33,6 +34,7 @@ from openmessaging.model.errors import OMSRuntimeException, bad_argument
 from openmessaging.model.message import Record
 from openmessaging.model.spi import Subscription, SubscriptionSpec
 from openmessaging.model.timing import NEVER, due_ms, expires_ms
+from openmessaging.system.supervisor import detach, supervise
 
 logger = logging.getLogger("openmessaging.emulation")
 _NUMBER = re.compile(r"-?\d+(\.\d+)?", re.ASCII)
@@ -194,7 +196,7 @@ class EmulatingSubscription(LayerSubscription):
         # A random start, so that the receipt of another subscription matches no lease.
         self._numbers = count(_OWN_LEASES.start + secrets.randbelow(len(_OWN_LEASES) // 2))
         self._held: list[_Held] = []
-        self._renewal: asyncio.TimerHandle | None = None
+        self._renewal: asyncio.Task[None] | None = None
         self._copying: set[asyncio.Task[None]] = set()
         self._failure: OMSRuntimeException | None = None
 
@@ -272,18 +274,18 @@ class EmulatingSubscription(LayerSubscription):
                 if self._dead_letters:
                     lease.deliveries.append(delivery)
                 passing.append(msgspec.structs.replace(delivery, first=first, last=last, lease_id=number))
-        if self._held and self._renewal is None:
-            self._renewal = self._loop.call_later(self._spec.config.invisible_time / 3, self._renew_held)
+        if self._held and (self._renewal is None or self._renewal.done()):
+            interval = self._spec.config.invisible_time / 3
+            self._renewal = supervise("delayed-lease-renewal", partial(repeat, interval, self._renew_held))
         return passing
 
-    def _renew_held(self) -> None:
-        """Extend the leases of held messages. Drop those whose lease is lost; they will be redelivered."""
+    def _renew_held(self) -> bool:
+        """Extend the leases of held messages, and return whether any are left. Those with a lost lease come again."""
         lost = {number for number in {each.delivery.lease_id for each in self._held} if not self._extend(number)}
         if lost:
             self._held = [each for each in self._held if each.delivery.lease_id not in lost]
             heapq.heapify(self._held)
-        again = self._spec.config.invisible_time / 3
-        self._renewal = self._loop.call_later(again, self._renew_held) if self._held else None
+        return bool(self._held)
 
     def _extend(self, inner: int) -> bool:
         try:
@@ -431,7 +433,7 @@ class EmulatingSubscription(LayerSubscription):
                     copies[offset] = record
                     record.properties = {**(record.properties or {}), **facts(delivery, known)}
         if copies:
-            task = self._loop.create_task(self._store_and_ack(queue, inner, copies))
+            task = detach("dead-letter-copy", self._store_and_ack(queue, inner, copies))
             self._copying.add(task)
             task.add_done_callback(self._copying.discard)
 

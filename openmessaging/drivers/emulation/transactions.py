@@ -30,6 +30,7 @@ from openmessaging.model.driver.transaction import Settlement
 from openmessaging.model.errors import Code, OMSRuntimeException, bad_argument, error
 from openmessaging.model.jobs.table import HeldJob
 from openmessaging.model.spi import Capability, Driver, OutgoingBatch, Placement, Subscription, SubscriptionSpec
+from openmessaging.system.supervisor import supervise
 
 KEEP_ACKNOWLEDGED = 300.0
 """Seconds for which a receipt is kept after the system confirmed the ack, for consumers that had already fetched the
@@ -340,7 +341,7 @@ class TransactionalSubscription(LayerSubscription):
                 self.ack(lease_id, offsets)
                 self._unconfirmed += [each.key for each in messages if each.lease_id == lease_id]
         if self._unconfirmed and (self._confirming is None or self._confirming.done()):
-            self._confirming = asyncio.get_running_loop().create_task(self._confirm())
+            self._confirming = supervise("receipt-confirmation", self._confirm)
 
     async def _confirm(self) -> None:
         """Flush the acks, then mark their receipts as confirmed and cut their TTL to `KEEP_ACKNOWLEDGED`."""

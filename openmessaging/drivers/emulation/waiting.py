@@ -41,6 +41,7 @@ from openmessaging.model.spi import (
     SubscriptionSpec,
 )
 from openmessaging.model.timing import DelayedInfo, Timing, due_ms, expires_ms, unpack_times
+from openmessaging.system.supervisor import supervise
 
 logger = logging.getLogger("openmessaging.emulation")
 
@@ -180,7 +181,7 @@ class WaitingLayer(SideQueueLayer):
     def _start_movers(self, queue: str, suffixes: frozenset[str]) -> None:
         for suffix in suffixes.intersection(self._suffix_of.values()):
             if (queue, suffix) not in self._movers or self._movers[queue, suffix].done():
-                self._movers[queue, suffix] = asyncio.get_running_loop().create_task(self._move_all(queue, suffix))
+                self._movers[queue, suffix] = supervise("delay-mover", partial(self._move_all, queue, suffix))
 
     async def left(self, queue: str) -> None:
         """Note that a consumer of a queue has closed."""

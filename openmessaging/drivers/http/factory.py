@@ -8,6 +8,7 @@ import logging
 import secrets
 from base64 import b64encode
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from openmessaging.drivers.oms.channel import Channel
@@ -17,6 +18,7 @@ from openmessaging.drivers.oms.factory import CONNECT_TIMEOUT, connect
 from openmessaging.model.access_point import AccessPoint
 from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.model.spi import FactoryDefaults
+from openmessaging.system.supervisor import supervise
 from openmessaging.transport.credentials import bearer, check_cleartext, key_of, tls_source
 from openmessaging.transport.tunnel import Tunnel
 from openmessaging.wire import Hello
@@ -165,7 +167,8 @@ class _Dial:
     async def _opened(
         self, link: Connection, first: Hello, session: aiohttp.ClientSession, carrier: Carrier
     ) -> Connection:
-        task = asyncio.get_running_loop().create_task(_carry(Tunnel(link), session, carrier))
+        carry = partial(_carry, Tunnel(link), session, carrier)
+        task = supervise("http-tunnel", carry, on_failure=lambda _: link.abort())
         self._carrying.add(task)
         task.add_done_callback(self._carrying.discard)
         try:

@@ -17,6 +17,7 @@ from openmessaging.drivers.kafka.reader import Reader
 from openmessaging.drivers.kafka.topics import UNSEEN, Topic, Topics
 from openmessaging.model.errors import Code, OMSRuntimeException
 from openmessaging.model.keys import Partitions
+from openmessaging.system.supervisor import supervise
 
 logger = logging.getLogger("openmessaging.driver.kafka")
 SAY_IT = 'Name its partitioner: KAFKA_SETTINGS={"partitioner": "murmur2"} as Java has it, or "crc32c"'
@@ -75,7 +76,7 @@ class Catalog:
         known = self.known.get(topic.name)
         topic = replace(topic, partitioner=self._stated.of(topic.native) or (known and known.partitioner) or None)
         self.known[topic.name] = self._seen[topic.name] = topic
-        self._watching = self._watching or asyncio.ensure_future(self._watch())
+        self._watching = self._watching or supervise("kafka-topic-watcher", self._watch)
         return topic
 
     def forget(self, name: str) -> None:

@@ -7,10 +7,10 @@ never use the client at the same time.
 
 from __future__ import annotations
 
-import threading
 from collections import deque
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
+from contextlib import suppress
 from itertools import compress, groupby, repeat
 from queue import SimpleQueue
 from typing import Any
@@ -23,6 +23,7 @@ from openmessaging.drivers.kafka.contact import FAILED_CHECKS, is_cut_off, log_r
 from openmessaging.drivers.kafka.failures import IGNORED, is_retriable, translate_error
 from openmessaging.drivers.kafka.offsets import OffsetTracker
 from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.system.supervisor import SupervisedThread
 
 Signal = Callable[[bool, OMSRuntimeException | None], None]
 """A callback from any thread, with whether partitions were revoked and an error, if any."""
@@ -65,11 +66,11 @@ class Feed:
         """Messages polled by the thread."""
         self._listens = False
         """Whether the thread, not the event loop, is using the client."""
-        self._asked: SimpleQueue[bool] = SimpleQueue()
-        """Commands for the thread: True to poll, False to stop."""
+        self._wakeups: SimpleQueue[None] = SimpleQueue()
+        self._has_poll_failed = False
         self._closing = False
         self._gone: Future[None] = promise()
-        threading.Thread(target=self._run, name="oms-kafka-feed", daemon=True).start()
+        SupervisedThread("kafka-feed", self._run).start()
 
     def begin(self, partition: int, offset: int, text: str | None = None) -> None:
         """Assign a partition from an offset or `OFFSET_BEGINNING`. `text`: the commit metadata, if the offset is a
@@ -144,7 +145,7 @@ class Feed:
         """Have the thread wait for the next message and signal it."""
         if not self._listens and not self._polled:
             self._listens = True
-            self._asked.put(True)
+            self._wakeups.put(None)
 
     def check(self) -> None:
         """Have the thread replace the client if that stays cut off."""
@@ -156,33 +157,50 @@ class Feed:
         if self._failed_checks >= FAILED_CHECKS:
             log_replaced(f"fetches from {self._topic}")
             self._failed_checks = 0
-            self._consumer.close()
-            self._consumer = Consumer(self._settings)
-            places = [TopicPartition(self._topic, at, tracker.next_offset) for at, tracker in self._read.items()]
-            self._consumer.incremental_assign(places)
+            self._replace_client()
+
+    def _replace_client(self) -> None:
+        self._consumer.close()
+        self._consumer = Consumer(self._settings)
+        places = [TopicPartition(self._topic, at, tracker.next_offset) for at, tracker in self._read.items()]
+        self._consumer.incremental_assign(places)
 
     def _run(self) -> None:
-        try:
-            while self._asked.get():
-                message: Message | None = None
-                while message is None and not self._changes and not self._closing:
-                    if self._is_check_due:
-                        self._check()
-                    message = self._consumer.poll(_POLL_TIMEOUT if self._read else _SOON)
-                if message is not None:
-                    self._polled.append(message)
+        while not self._closing:
+            if self._listens:
+                self._poll()
                 self._listens = False
                 self._signal(False, None)
+            else:
+                self._wakeups.get()
+
+        with suppress(KafkaException):  # It is in no group, so it has nothing to hand over.
             self._consumer.close()
-        except KafkaException as cause:
-            self._signal(False, translate_error(cause, self._topic))
-        finally:
-            self._gone.set_result(None)
+        self._gone.set_result(None)
+
+    def _poll(self) -> None:
+        """Wait for a message or a change. After a failure, the restarted thread still has the client to itself."""
+        if self._has_poll_failed:  # The client may be unusable, or past a message that was dropped.
+            self._replace_client()
+            self._has_poll_failed = False
+
+        try:
+            while not self._polled and not self._changes and not self._closing:
+                if self._is_check_due:
+                    self._check()
+                message = self._consumer.poll(_POLL_TIMEOUT if self._read else _SOON)
+                if message is not None:
+                    self._polled.append(message)
+        except Exception as cause:
+            self._has_poll_failed = True
+            if isinstance(cause, KafkaException):
+                self._signal(False, translate_error(cause, self._topic))
+            raise
 
     def close(self) -> Future[None]:
         """Close the client; the future resolves when it is closed."""
         self._closing = True
-        self._asked.put(False)
+        self._wakeups.put(None)
         return self._gone
 
 

@@ -26,6 +26,7 @@ from openmessaging.drivers.kafka.offsets import OffsetTracker
 from openmessaging.drivers.partial import unexpected
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.system.attempts import Attempts
+from openmessaging.system.supervisor import SupervisedThread
 
 logger = logging.getLogger("openmessaging.driver.kafka")
 STRATEGY = "partition.assignment.strategy"
@@ -132,7 +133,7 @@ class Membership:
         self._ended = False
         self._gone: Future[None] = promise()
         self._closing = False
-        threading.Thread(target=self._run, name="oms-kafka-group", daemon=True).start()
+        SupervisedThread("kafka-group", self._run, on_failure=self._on_failure).start()
 
     def commit(self) -> Future[KafkaError | None]:
         """Request a commit; the future gives its error or None."""
@@ -256,11 +257,13 @@ class Membership:
                 self._consumer.poll(_SOON)
         except KafkaException as cause:
             self.failure = translate_error(cause, self.topic)
-        except Exception as cause:
-            self.failure = unexpected(cause)
-        finally:
-            self._end()
-            self._signal(False, None)
+
+        self._end()
+
+    def _on_failure(self, failure: BaseException) -> None:
+        """Leave the group, so that others get the partitions. A commit or a rebalance may have been cut short."""
+        self.failure = unexpected(failure)
+        self._end()
 
     def _subscribe(self) -> None:
         callbacks = {"on_assign": self._on_assign, "on_revoke": self._on_revoke, "on_lost": self._on_lost}
@@ -419,6 +422,7 @@ class Membership:
             self._consumer.close()
         self._answer_all(self._final_result())
         self._gone.set_result(None)
+        self._signal(False, None)
 
 
 class Broadcast:

@@ -13,8 +13,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import threading
 from collections.abc import Callable, Iterable
+from functools import partial
 from queue import SimpleQueue
 from typing import TYPE_CHECKING, Any
 
@@ -28,6 +28,7 @@ from openmessaging.model.errors import Code
 from openmessaging.model.kafka.mapping import Native, natives
 from openmessaging.model.spi import Done, Durability, OutgoingBatch, Placement
 from openmessaging.system.attempts import Attempts
+from openmessaging.system.supervisor import SupervisedThread
 from openmessaging.system.threads import in_thread
 
 if TYPE_CHECKING:
@@ -127,7 +128,7 @@ class Sender:
         self._asked: SimpleQueue[Producer | None] = SimpleQueue()
         """The producers for the thread to poll; None stops it."""
         self._thread_listens = False
-        threading.Thread(target=self._wait, name="oms-kafka-reports", daemon=True).start()
+        SupervisedThread("kafka-reports", self._wait).start()
 
     def send(self, topic: Topic, partition: int, outgoing: OutgoingBatch, done: Done) -> None:
         """Hand a batch to Kafka's client; `done` is called in the loop, later."""
@@ -163,6 +164,12 @@ class Sender:
     def _listen(self) -> None:
         """Process delivery reports and schedule the next poll."""
         self._thread_listens = False
+        try:
+            self._collect_reports()
+        finally:  # The event loop logs a failure. Without a next poll, the sends in flight would never end.
+            self._listen_later()
+
+    def _collect_reports(self) -> None:
         for producer in self._producers[:]:
             try:
                 producer.poll(0)
@@ -171,7 +178,6 @@ class Sender:
         pending_batches = self._finished[:]
         del self._finished[: len(pending_batches)]
         self._arrive(pending_batches)
-        self._listen_later()
 
     def _listen_later(self) -> None:
         if self._thread_listens or not self._producers:
@@ -185,13 +191,17 @@ class Sender:
 
     def _wait(self) -> None:
         """Poll for reports, in the thread."""
+        while not self._loop.is_closed() and (producer := self._asked.get()) is not None:
+            try:
+                producer.poll(_WAIT)
+            except KafkaException:
+                self._call_in_loop(partial(self._succeed, producer))
+            finally:
+                self._call_in_loop(self._listen)
+
+    def _call_in_loop(self, callback: Callable[[], None]) -> None:
         with contextlib.suppress(RuntimeError):  # the loop was closed before the sender was
-            while (producer := self._asked.get()) is not None:
-                try:
-                    producer.poll(_WAIT)
-                except KafkaException:
-                    self._loop.call_soon_threadsafe(self._succeed, producer)
-                self._loop.call_soon_threadsafe(self._listen)
+            self._loop.call_soon_threadsafe(callback)
 
     def _arrive(self, pending_batches: list[PendingBatch]) -> None:
         self._flying -= len(pending_batches)
@@ -216,7 +226,7 @@ class Sender:
             return
         at = self._producers.index(ended)
         self._producers[at] = Producer({"linger.ms": _LINGERS_MS[at], **self._settings})
-        threading.Thread(target=_drain, args=(ended,), name="oms-kafka-last-reports", daemon=True).start()
+        SupervisedThread("kafka-last-reports", partial(_drain, ended)).start()
 
     async def close(self) -> None:
         """Wait until all sends have succeeded or failed, and disconnect."""

@@ -138,6 +138,11 @@ class Member:
         if not gone:
             return
         self._feed.used -= {tracker for tracker in gone if tracker.lost}
+
+        # The timer is set first, so that an exception below does not end the hand-over.
+        if self._consumers and not gone.isdisjoint(self._feed.used):
+            self._asking = self._loop.call_later(_ASK_AGAIN, self._give_up)
+
         for tracker in gone & self._key_order.keys():
             tracker.put_aside(self._key_order.pop(tracker).waiting)
         for message in (*self._ready, *[each for _, _, each in self._later]):
@@ -147,8 +152,6 @@ class Member:
         self._later = sorted(each for each in self._later if each[2].receipt not in gone)
         for consumer in self._consumers:
             consumer.give_up(frozenset(tracker.partition for tracker in gone))
-        if self._consumers and not gone.isdisjoint(self._feed.used):
-            self._asking = self._loop.call_later(_ASK_AGAIN, self._give_up)
 
     def _wake(self) -> None:
         for consumer in self._consumers:

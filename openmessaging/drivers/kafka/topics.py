@@ -40,6 +40,7 @@ from openmessaging.model.destination import DEFAULT_NAMESPACE, split_name
 from openmessaging.model.errors import Code, OMSRuntimeException, bad_argument, error, unsupported
 from openmessaging.model.spi import Durability
 from openmessaging.system.attempts import Attempts
+from openmessaging.system.supervisor import detach
 from openmessaging.system.threads import in_thread
 
 logger = logging.getLogger("openmessaging.driver.kafka")
@@ -218,7 +219,7 @@ class Topics:
     def _refresh(self) -> asyncio.Task[None]:
         """Start a refresh of the metadata, or return the one that runs."""
         if self._refreshing is None or self._refreshing.done():
-            self._refreshing = asyncio.ensure_future(in_thread(self._refresh_or_replace))
+            self._refreshing = detach("kafka-metadata-refresh", in_thread(self._refresh_or_replace))
         return self._refreshing
 
     def _refresh_or_replace(self) -> None:

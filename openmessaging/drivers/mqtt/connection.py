@@ -24,6 +24,7 @@ from openmessaging.drivers.mqtt.failures import CODES, TOO_LARGE, refused
 from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.system.attempts import Attempts
 from openmessaging.system.loops import selector_loop
+from openmessaging.system.supervisor import supervise
 
 CONNECT_TIMEOUT = 5.0
 """The timeout per host for connecting and receiving CONNACK, in seconds."""
@@ -85,7 +86,7 @@ class Session:
     async def open(self) -> None:
         """Connect. Raises OSError when no host can be reached; OMSSecurityException if the login fails."""
         await self._connect(first=True)
-        self._keeper = self._loop.create_task(self._keep_alive())
+        self._keeper = supervise("mqtt-keep-alive", self._keep_alive)
 
     async def subscribe(self, topic_filter: str) -> None:
         """Subscribe to a topic filter. Raises TimeoutError, or OMSRuntimeException if the broker refuses."""
@@ -204,6 +205,9 @@ class Session:
                 await self._connect(first=False)
             except (OSError, OMSRuntimeException):
                 self._offline.set()
+            except Exception:
+                self._offline.set()  # The restarted task must not take a half-open connection for a working one.
+                raise
 
     def _connected(self, client: Client, __: Any, flags: Any, reason: ReasonCode, properties: Any) -> None:
         self.largest = getattr(properties, "MaximumPacketSize", None)

@@ -28,6 +28,7 @@ from openmessaging.drivers.nats.trimmer import Trimmer
 from openmessaging.drivers.nats.wire import Incoming
 from openmessaging.model.errors import bad_argument
 from openmessaging.system.attempts import Attempts
+from openmessaging.system.supervisor import detach, supervise
 
 _ACK, _PROGRESS = b"+ACK", b"+WPI"
 _IDLE = 0.25
@@ -56,8 +57,7 @@ class NatsSource:
         self._loop = asyncio.get_running_loop()
         self._extended: dict[str, float] = {}
         """Ack subject -> deadline, for leases extended beyond `ack_wait`."""
-        self._renewal_timer: asyncio.TimerHandle | None = None
-        self._renewals: set[asyncio.Task[None]] = set()
+        self._renewal: asyncio.Task[None] | None = None
         self._idle_timer: asyncio.TimerHandle | None = None
         self._idling: asyncio.Task[None] | None = None
 
@@ -92,7 +92,7 @@ class NatsSource:
         await self._puller.probe()
 
     def _on_idle(self) -> None:
-        self._idling = self._loop.create_task(self._give_back())
+        self._idling = detach("nats-idle-release", self._give_back())
 
     async def _give_back(self) -> None:
         """Withdraw the open request, and release the messages that no pull has returned."""
@@ -180,18 +180,18 @@ class NatsSource:
         return count - len(receipts)
 
     def _schedule_renewal(self) -> None:
-        if self._renewal_timer is None and self._extended:
-            self._renewal_timer = self._loop.call_later(self._ack_wait / 3, self._renew)
+        if self._extended and (self._renewal is None or self._renewal.done()):
+            self._renewal = supervise("nats-lease-renewal", self._renew)
 
-    def _renew(self) -> None:
-        self._renewal_timer = None
-        now = self._loop.time()
-        self._extended = {receipt: until for receipt, until in self._extended.items() if until > now}
-        if self._extended:
-            task = self._loop.create_task(self._try_acks(self._extended, _PROGRESS))
-            self._renewals.add(task)
-            task.add_done_callback(self._renewals.discard)
-        self._schedule_renewal()
+    async def _renew(self) -> None:
+        while True:
+            await asyncio.sleep(self._ack_wait / 3)
+            now = self._loop.time()
+            self._extended = {receipt: until for receipt, until in self._extended.items() if until > now}
+            if not self._extended:
+                return
+
+            await self._try_acks(self._extended, _PROGRESS)
 
     async def _try_acks(self, receipts: Iterable[str], what: bytes) -> None:
         with contextlib.suppress(ConnectionLost):  # `ack_wait` then expires
@@ -199,13 +199,13 @@ class NatsSource:
 
     async def close(self) -> None:
         """Stop pulling and nack buffered messages."""
-        if self._renewal_timer is not None:
-            self._renewal_timer.cancel()
+        if self._renewal is not None:
+            self._renewal.cancel()
         if self._idle_timer is not None:
             self._idle_timer.cancel()
         await self._puller.close()
         if self._idling is not None:
-            await self._idling
+            await asyncio.wait([self._idling])
         await self._give_back()
         if self._on_close is not None:
             await self._on_close()

@@ -17,6 +17,7 @@ from openmessaging.drivers.nats.failures import ApiError, ConnectionLost, NoResp
 from openmessaging.drivers.nats.layout import Stream
 from openmessaging.drivers.nats.puller import Puller, fields_of
 from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.system.supervisor import detach
 
 _KEPT = 5.0
 """Seconds for which an unused consumer is kept."""
@@ -118,7 +119,7 @@ class Tails:
                 subject = f"{self._connection.prefix}CONSUMER.DELETE.{tail.path}"
                 await self._connection.publish(subject, reply=self._connection.new_inbox())
 
-        task = self._loop.create_task(delete())
+        task = detach("nats-consumer-delete", delete())
         self._deleting.add(task)
         task.add_done_callback(self._deleting.discard)
 

@@ -13,6 +13,7 @@ from typing import Any
 from openmessaging.drivers.nats.connection import Connection
 from openmessaging.drivers.nats.layout import Stream
 from openmessaging.model.errors import Code, OMSRuntimeException
+from openmessaging.system.supervisor import detach
 
 logger = logging.getLogger("openmessaging")
 
@@ -37,7 +38,7 @@ class Trimmer:
         """Trim a stream in the background, at most once per `INTERVAL`."""
         if stream.trimmed and self._due.get(stream.native, 0.0) <= self._loop.time():
             self._due[stream.native] = self._loop.time() + INTERVAL
-            task = self._loop.create_task(self._try(stream))
+            task = detach("nats-trim", self._try(stream))
             self._running.add(task)
             task.add_done_callback(self._running.discard)
 

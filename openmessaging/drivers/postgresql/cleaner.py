@@ -8,6 +8,7 @@ from contextlib import suppress
 
 from openmessaging.drivers.postgresql.connection import Pool
 from openmessaging.model.errors import Code, OMSRuntimeException
+from openmessaging.system.supervisor import detach, supervise
 
 logger = logging.getLogger("openmessaging.postgresql")
 BUSY_INTERVAL, IDLE_INTERVAL = 1.0, 60.0
@@ -48,7 +49,7 @@ class Cleaner:
         self._oldest: tuple[str | None, float] = None, 0.0
         """The oldest transaction at the last vacuum, and when to report it."""
         self._vacuuming: asyncio.Task[None] | None = None
-        self._task = self._loop.create_task(self._run())
+        self._task = supervise("postgresql-cleaner", self._run)
 
     def note(self, queue: str) -> None:
         """Have the next round look at a queue."""
@@ -67,7 +68,7 @@ class Cleaner:
                 if failure.code != Code.SERVICE_NOT_AVAILABLE:  # consumers and senders report an outage
                     logger.warning("old messages were not deleted: %s", failure)
             if self._vacuuming is None or self._vacuuming.done():
-                self._vacuuming = self._loop.create_task(self._vacuum())
+                self._vacuuming = detach("postgresql-vacuum", self._vacuum())
 
     async def _clean(self) -> None:
         self._written.clear()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Any
 
 import asyncpg
@@ -15,7 +15,9 @@ from openmessaging.drivers.postgresql.failures import is_refusal, is_temporary, 
 from openmessaging.drivers.postgresql.liveness import Address, is_silent
 from openmessaging.drivers.postgresql.retries import Retries
 from openmessaging.drivers.postgresql.session import Notified, Outcome, Session, Statement
+from openmessaging.drivers.repeating import repeat
 from openmessaging.model.errors import Code, OMSRuntimeException
+from openmessaging.system.supervisor import detach, supervise
 
 IDLE_TIMEOUT = 50.0
 """Seconds after which the last unused connection is closed, before a load balancer can drop it in silence."""
@@ -45,7 +47,7 @@ class Pool:
         self._waiting: dict[str, deque[Statement]] = {}
         """The statements without a connection by their SQL, in the order of their turns."""
         self._answered_at: dict[Address, float] = {}
-        self._timer: asyncio.TimerHandle | None = None
+        self._timer: asyncio.Task[None] | None = None
         self._checking: asyncio.Task[None] | None = None
         self._closed = False
 
@@ -101,11 +103,9 @@ class Pool:
         tasks = [session.task for session in self._sessions]
         self._drop(self._sessions)
 
-        if self._timer is not None:
-            self._timer.cancel()
-        if self._checking is not None:
-            self._checking.cancel()
-            tasks.append(self._checking)
+        for task in filter(None, (self._timer, self._checking)):
+            task.cancel()
+            tasks.append(task)
         await asyncio.gather(*tasks, return_exceptions=True)
 
     # Sharing the connections
@@ -127,8 +127,8 @@ class Pool:
             statement.listen = None
         session.start(statement)
 
-        if self._timer is None:
-            self._timer = self._loop.call_later(_TICK, self._tick)
+        if self._timer is None or self._timer.done():
+            self._timer = supervise("postgresql-timeouts", partial(repeat, _TICK, self._tick))
         return True
 
     def _session_for(self, statement: Statement) -> Session | None:
@@ -187,14 +187,12 @@ class Pool:
 
     # Time limits
 
-    def _tick(self) -> None:
+    def _tick(self) -> bool:
+        """Enforce the time limits, and return whether any connection is left."""
         for session in self._sessions[::-1]:
             self._check_time(session)
         self._start_waiting()
-
-        self._timer = None
-        if self._sessions:
-            self._timer = self._loop.call_later(_TICK, self._tick)
+        return bool(self._sessions)
 
     def _check_time(self, session: Session) -> None:
         elapsed = self._loop.time() - session.since
@@ -206,7 +204,7 @@ class Pool:
         elif elapsed > self.timeout:
             self._drop([session, *self._idle()], unreachable(f"no answer within {self.timeout:g} s"))
         elif elapsed > _SLOW and (self._checking is None or self._checking.done()):
-            self._checking = self._loop.create_task(self._check_server(session.address))
+            self._checking = detach("postgresql-server-check", self._check_server(session.address))
 
     async def _check_server(self, address: Address) -> None:
         """Check whether a slow server still responds. If not, close its connections once new ones can be opened.

@@ -17,6 +17,7 @@ from openmessaging.drivers.postgresql.connection import Pool
 from openmessaging.drivers.postgresql.failures import is_refusal
 from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.model.spi import Durability, OutgoingBatch, Placement
+from openmessaging.system.supervisor import supervise
 
 MAX_BYTES = 128 << 20
 """The most bytes in one transaction. A JSON value holds 256 MiB."""
@@ -67,7 +68,7 @@ class Sender:
         except OMSRuntimeException as failure:
             done.set_exception(failure)
         if self._task is None or self._task.done():
-            self._task = self._loop.create_task(self._run())
+            self._task = supervise("postgresql-sender", self._run)
         return done
 
     async def _run(self) -> None:
@@ -78,7 +79,12 @@ class Sender:
                 self._waiting and len(steps) < _SHARED_STEPS and (size := size + self._waiting[0].size) < _SHARED_BYTES
             ):
                 steps.append(self._waiting.popleft())
-            await self._store([step for step in steps if not step.done.cancelled()])
+
+            try:
+                await self._store([step for step in steps if not step.done.cancelled()])
+            except Exception as cause:
+                _fail(steps, unexpected(cause))
+                raise
 
     async def _store(self, steps: list[_Step]) -> None:
         batches, places = _merged([batch for step in steps for batch in step.batches])
@@ -90,14 +96,11 @@ class Sender:
                 stored = _decode(
                     await self._pool.value("send", self._id, self._number, to_json(batches), to_runs(acks))
                 )
-        except Exception as cause:
-            failure = unexpected(cause)
+        except OMSRuntimeException as failure:
             if len(steps) > 1 and is_refusal(failure):
                 await self._store(steps[: len(steps) // 2])  # only the step that is refused may fail
                 await self._store(steps[len(steps) // 2 :])
-            for step in steps:
-                if not step.done.done():
-                    step.done.set_exception(failure)
+            _fail(steps, failure)
             return
         placements = (self._placement(stored[index], skip) for index, skip in places)
         for step in steps:
@@ -112,6 +115,12 @@ class Sender:
         original = stored.original and (*stored.original[:2], stored.original[2] + skip)
         offset = -1 if stored.base_offset < 0 else stored.base_offset + skip
         return Placement(stored.partition, offset, stored.store_ms, self._durability, original)
+
+
+def _fail(steps: list[_Step], failure: OMSRuntimeException) -> None:
+    for step in steps:
+        if not step.done.done():
+            step.done.set_exception(failure)
 
 
 def _merged(batches: list[Batch]) -> tuple[list[Batch], list[tuple[int, int]]]:

@@ -12,6 +12,7 @@ from openmessaging.drivers.partial import closed, unexpected
 from openmessaging.drivers.postgresql.database import Database
 from openmessaging.drivers.postgresql.failures import FAILURES, translate_error
 from openmessaging.model.errors import Code, OMSRuntimeException, error
+from openmessaging.system.supervisor import supervise
 
 Notified = Callable[[str], None]
 Outcome = list[asyncpg.Record] | OMSRuntimeException
@@ -58,7 +59,7 @@ class Session:
         self.since = self._loop.time()
         """When that began, or when the last one ended."""
         self.is_listener = False
-        self.task = self._loop.create_task(self._serve())
+        self.task = supervise("postgresql-session", self._serve, on_failure=self._on_failure)
 
     @property
     def is_closed(self) -> bool:
@@ -95,6 +96,11 @@ class Session:
             self.close()
             raise
 
+        self._on_lost(self)
+
+    def _on_failure(self, failure: BaseException) -> None:
+        """Give the connection up, because a restart could run its statement twice."""
+        self.close(unexpected(failure))
         self._on_lost(self)
 
     async def _run_next(self) -> bool:

@@ -9,13 +9,16 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any
 
 import msgspec
 import pulsar
 
+from openmessaging.drivers.partial import unexpected
 from openmessaging.drivers.pulsar.offsets import Layout, Position
 from openmessaging.model.errors import Code, OMSRuntimeException, error
+from openmessaging.system.supervisor import supervise
 
 _ACK_GROUPING = 0.11
 """Seconds until the client has sent its grouped acks."""
@@ -101,7 +104,8 @@ class PartitionConsumer:
         """Ack messages; they stay held until that is confirmed or abandoned."""
         if self._gathering is None:
             self._gathering = []
-            task = self._loop.create_task(self._confirm(self._gathering, self._confirming[-1:]))
+            confirm = partial(self._confirm, self._gathering, self._confirming[-1:])
+            task = supervise("pulsar-ack-confirmation", confirm, on_failure=partial(self._on_failure, self._gathering))
             self._confirming.append(task)
             task.add_done_callback(self._confirming.remove)
         self._gathering += receipts
@@ -131,6 +135,13 @@ class PartitionConsumer:
                 self._send_acks(receipts)
         finally:
             self._loop.call_later(wait, self.forget, receipts)
+
+    def _on_failure(self, receipts: list[Receipt], failure: BaseException) -> None:
+        """Have `confirmed` raise, because the brokers may not have these acks."""
+        self._failure = unexpected(failure)
+        if self._gathering is receipts:
+            self._gathering = None
+            self.forget(receipts)
 
     async def _stays_connected(self, work: Any) -> bool:
         """Await work; returns whether the connection was unbroken meanwhile, and the work did not return False."""

@@ -38,9 +38,11 @@ from openmessaging.drivers.pulsar.offsets import position_in
 from openmessaging.drivers.pulsar.partition import CHECK_INTERVAL, PartitionConsumer, Receipt
 from openmessaging.drivers.pulsar.settings import BATCH_INDEX_ACKS, Settings
 from openmessaging.drivers.pulsar.topics import Topic, Topics
+from openmessaging.drivers.repeating import repeat
 from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.model.spi import SubscriptionSpec
 from openmessaging.model.timing import due_ms
+from openmessaging.system.supervisor import supervise
 
 logger = logging.getLogger("openmessaging")
 
@@ -127,7 +129,7 @@ class PulsarSource:
         self._unreadable: OMSRuntimeException | None = None
         """The error for a message that cannot be decrypted. Its partition is not read any further."""
         self._stopped: set[PartitionConsumer] = set()
-        self._checking: asyncio.TimerHandle | None = None
+        self._checking: asyncio.Task[None] | None = None
         self._warned = False
         self._closed = False
 
@@ -138,7 +140,7 @@ class PulsarSource:
         except BaseException:
             await asyncio.shield(self.close())
             raise
-        self._watching = self._loop.create_task(self._watch(topics))
+        self._watching = supervise("pulsar-partition-watcher", partial(self._watch, topics))
 
     async def _join(self, topic: Topic) -> None:
         numbers = [number for number in range(len(topic.names)) if number not in self._partitions]
@@ -276,8 +278,10 @@ class PulsarSource:
         """Check a partition's connection, and keep checking it while messages are held. If it has ended, give up the
         messages that wait for their keys."""
         assert self._key_order is not None
-        if self._checking is None:
-            self._checking = self._loop.call_later(CHECK_INTERVAL, self._check_connections)
+        if not self._closed and (self._checking is None or self._checking.done()):
+            check = partial(repeat, CHECK_INTERVAL, self._check_connections)
+            self._checking = supervise("pulsar-connection-check", check)
+
         if partition.is_connected():
             return True
         if partition.lose():
@@ -285,12 +289,14 @@ class PulsarSource:
                 self._forget(each)
         return False
 
-    def _check_connections(self) -> None:
-        self._checking = None
-        for partition in self._partitions.values():
-            if (partition.held or partition.away) and self._is_connected(partition) and partition.away:
+    def _check_connections(self) -> bool:
+        """Check the partitions that hold messages or were disconnected, and return whether there are any."""
+        watched = [partition for partition in self._partitions.values() if partition.held or partition.away]
+        for partition in watched:
+            if self._is_connected(partition) and partition.away:
                 partition.away -= 1
                 self._woken.set()
+        return bool(watched)
 
     def _take(self, maximum: int) -> list[Received]:
         """Take deliverable messages. Drop those that another consumer may have by now, and unblock their keys."""

@@ -29,6 +29,7 @@ from openmessaging.model.errors import (
     error,
     unless_exists,
 )
+from openmessaging.system.supervisor import detach
 
 logger = logging.getLogger("openmessaging")
 
@@ -118,7 +119,7 @@ class Topics:
         topic = self._known.get(queue)
         if topic is not None and (age := self._loop.time() - topic.seen_at) > _FRESH:
             if queue not in self._refreshing:
-                refreshing = self._refreshing[queue] = self._loop.create_task(self._refresh(topic))
+                refreshing = self._refreshing[queue] = detach("pulsar-topic-refresh", self._refresh(topic))
                 if age > _STALE:
                     await asyncio.wait([refreshing], timeout=_WAIT)
             topic = self._known.get(queue)

@@ -14,6 +14,7 @@ from openmessaging.drivers.partial import closed
 from openmessaging.drivers.rabbitmq.client import Channel, Connection
 from openmessaging.drivers.rabbitmq.failures import LOST, is_login_failure, refused, translate_error
 from openmessaging.model.errors import Code, OMSRuntimeException, error
+from openmessaging.system.supervisor import detach
 
 CONNECT_TIMEOUT = 5.0
 """The connect timeout per host, in seconds."""
@@ -32,7 +33,6 @@ class Link:
         self._connection: Any = None
         self._lock = asyncio.Lock()
         self._closed = False
-        self._ending: set[asyncio.Task[None]] = set()
         self.user = servers.user
         self.is_cluster = len(servers.addresses) > 1
         """Whether the URL names several nodes. AMQP does not tell how many there are."""
@@ -140,10 +140,7 @@ class Link:
             with suppress(Exception):
                 await channel.close()
 
-        task = asyncio.ensure_future(close())
-        self._ending.add(task)
-        task.add_done_callback(self._ending.discard)
-        return task
+        return detach("rabbitmq-channel-close", close())
 
     async def call(self, what: str, act: Callable[[Channel], Coroutine[Any, Any, T]]) -> T:
         """Run `act` on a temporary channel, because a failed declaration closes its channel. Retries if the connection

@@ -34,6 +34,7 @@ from openmessaging.model.driver.rpc import RpcKind, RpcMessage, ServiceInfo
 from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, OMSSecurityException
 from openmessaging.model.message import Record
 from openmessaging.system.attempts import Attempts
+from openmessaging.system.supervisor import supervise
 
 logger = logging.getLogger("openmessaging")
 
@@ -101,7 +102,9 @@ class Mailboxes:
                 raise
             logger.warning("requests to %s cannot be cancelled or streamed: %s", serves[0].name, refused)
             return ""
-        self._open[address] = self._loop.create_task(self._keep(address, channel, declare, serves is None))
+
+        keep = partial(self._keep, address, channel, declare, serves is None)
+        self._open[address] = supervise("rabbitmq-mailbox", keep)
         return address
 
     async def _attach(self, address: str, declare: probes.Act) -> Channel:
@@ -117,7 +120,7 @@ class Mailboxes:
         """Open a mailbox again whenever its connection was lost. `requests`: it is a requester's."""
         try:
             while True:
-                with suppress(Exception):
+                with suppress(ConnectionError):
                     await while_open(channel, asyncio.Event().wait())
                 reopened = self._loop.create_future()
                 if requests:

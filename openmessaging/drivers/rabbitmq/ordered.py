@@ -17,6 +17,7 @@ from openmessaging.drivers.consuming import KeyOrder, Received
 from openmessaging.drivers.rabbitmq.locks import Lock, Locks
 from openmessaging.drivers.rabbitmq.source import RabbitmqSource, Receipt
 from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.system.supervisor import supervise
 
 logger = logging.getLogger("openmessaging")
 
@@ -87,7 +88,7 @@ class OrderedSource(RabbitmqSource):
             logger.warning("%s has other consumers, whose messages are handled out of order", queue)
         if lock.abandoned and (queue not in self._guards or self._guards[queue].done()):
             logger.warning("%s is taken over from a consumer whose node is down", queue)
-            self._guards[queue] = self._loop.create_task(self._guard(lock))
+            self._guards[queue] = supervise("rabbitmq-lock-guard", partial(self._guard, lock))
         return True
 
     async def _has_lock(self, queue: str, is_read: bool) -> bool:

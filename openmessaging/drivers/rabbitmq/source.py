@@ -34,6 +34,7 @@ from openmessaging.drivers.rabbitmq.wire import Message
 from openmessaging.model.driver.rpc import IDEMPOTENT, REPLY_TO
 from openmessaging.model.errors import Code, OMSRuntimeException, OMSSecurityException, error
 from openmessaging.system.attempts import Attempts
+from openmessaging.system.supervisor import detach
 
 SETTLE_WAIT = 0.005
 """How long a settlement waits for the next pull, in seconds."""
@@ -143,10 +144,29 @@ class RabbitmqSource(PushedSource):
         return len(self._postponed)
 
     def _start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        """Start a task whose result the caller takes, unless it gives up first."""
         task = self._loop.create_task(work)
+        task.add_done_callback(lambda _: task.cancelled() or task.exception())
+        return self._track(task)
+
+    def _settle_later(self, settle: Callable[[], Awaitable[None]]) -> asyncio.Task[None]:
+        """Settle messages in the background. If that fails, they come again."""
+
+        async def attempt() -> None:
+            try:
+                with suppress(OMSRuntimeException, *_GONE):
+                    await settle()
+            except Exception:
+                async with self._flow_lock:
+                    await self._drop_channel()  # RabbitMQ holds the messages for as long as it is open.
+                self._wake.set()
+                raise
+
+        return self._track(detach("rabbitmq-settlement", attempt()))
+
+    def _track(self, task: asyncio.Task[None]) -> asyncio.Task[None]:
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
-        task.add_done_callback(lambda _: task.cancelled() or task.exception())  # its messages come again
         return task
 
     # ---- consumers -------------------------------------------------------------------------------------------------
@@ -331,7 +351,7 @@ class RabbitmqSource(PushedSource):
         while not self._steady and (self._consumers or self._ready):
             await asyncio.sleep(pause)
             self._wake.clear()
-            await asyncio.shield(self._start(self._rest(self._loop.time() > overdue)))
+            await asyncio.shield(self._settle_later(partial(self._rest, self._loop.time() > overdue)))
             pause = min(pause * 2, RELEASE_AFTER) if self._ready else PAUSE_AFTER
             if self._consumers and not self._ready:
                 await self._wake.wait()
@@ -369,14 +389,14 @@ class RabbitmqSource(PushedSource):
         if message.redelivered:
             if _fingerprint(message) in self._rescued and ATTEMPTS not in (properties.headers or ()):  # the original
                 self._rescued.remove(_fingerprint(message))
-                self._start(self._settle([received]))
+                self._settle_later(partial(self._settle, [received]))
                 return
             if (known := self._requeued.pop(_fingerprint(message), None)) is not None:
                 received.attempt = known[0] + max(received.attempt - known[1], 1)
             if not self._counts_exactly:
                 received.attempt = min(received.attempt, self._max_delivery)
             if returns_of(properties) >= self.renew_after and self._facts.delivery_limit is None:
-                self._start(self._renew(received))
+                self._settle_later(partial(self._renew, received))
                 return
         self._deliver(received)
 
@@ -396,7 +416,7 @@ class RabbitmqSource(PushedSource):
             self._deliver(received)
 
     def _discard(self, message: Received) -> None:
-        self._start(self._settle([message], rejected=True))  # as RabbitMQ does when it expires one
+        self._settle_later(partial(self._settle, [message], rejected=True))  # as RabbitMQ does when it expires one
 
     # ---- settling --------------------------------------------------------------------------------------------------
 
@@ -481,7 +501,8 @@ class RabbitmqSource(PushedSource):
             await self._requeue(others, counted)
         else:
             for each in filter(self._holds, others):
-                self._postpone(each, delay, lambda due=each: self._start(self.nack([due], 0.0, counted)))  # type: ignore[misc]
+                nack = partial(self.nack, [each], 0.0, counted)
+                self._postpone(each, delay, partial(self._settle_later, nack))
 
     def _postpone(self, message: Received, delay: float, then: Callable[[], object]) -> None:
         def due() -> None:

@@ -16,6 +16,7 @@ from redis.exceptions import NoPermissionError
 from openmessaging.drivers.redis.connection import Connection
 from openmessaging.drivers.redis.node import Command, ConnectionLost, as_dict
 from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.system.supervisor import supervise
 
 _SHORT_BLOCK = 1.0
 """Seconds that a read lasts while some consumer is busy. If that falls idle, it polls on until the next read."""
@@ -58,9 +59,12 @@ class IdleWatcher:
 
     def add(self, idle: Idle) -> None:
         """Watch a wait from the next read on, unless the account may not run XREAD."""
-        if not self._is_refused:
-            self._waits.append(idle)
-            self._task = self._task or self._loop.create_task(self._watch())
+        if self._is_refused:
+            return
+
+        self._waits.append(idle)
+        if self._task is None or self._task.done():
+            self._task = supervise("redis-idle-watcher", self._watch)
 
     def wake(self, stream: str | None = None) -> None:
         """End all waits, or those for one stream."""
@@ -93,7 +97,6 @@ class IdleWatcher:
                     await self._read()
         finally:
             self.wake()
-            self._task = None
             self._answer()
 
     def _drop_ended(self) -> list[Idle]:

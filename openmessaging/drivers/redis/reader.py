@@ -22,6 +22,7 @@ from openmessaging.drivers.redis.node import ConnectionLost, as_dict
 from openmessaging.drivers.scheduling import SchedulingDriver
 from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.model.spi import Delivery
+from openmessaging.system.supervisor import detach
 
 TRIM_INTERVAL = 1.0
 """Seconds between trims of an active stream."""
@@ -67,7 +68,7 @@ class Reader(SchedulingDriver):
 
     def _trim_later(self, queue: Queue, stream: str) -> None:
         del self._trim_timers[stream]
-        task = self._loop.create_task(self._trim(queue, stream))
+        task = detach("redis-trim", self._trim(queue, stream))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 

@@ -16,6 +16,7 @@ from openmessaging.drivers.redis.failures import translate_error
 from openmessaging.drivers.redis.node import Address, ConnectionLost, Dialer, Node, as_dict, shown
 from openmessaging.drivers.redis.slots import SLOTS, slot_of
 from openmessaging.model.errors import OMSRuntimeException, OMSSecurityException, bad_argument
+from openmessaging.system.supervisor import detach
 
 GRACE = 1.0
 """Seconds that the other servers get to answer, once one has."""
@@ -149,7 +150,7 @@ class Sentinels(Topology):
         if age < WATCH_INTERVAL or (self._watching is not None and not self._watching.done()):
             return None
         self._watched += age
-        self._watching = self._loop.create_task(self._look())
+        self._watching = detach("redis-sentinel-poll", self._look())
         return asyncio.wait([self._watching], timeout=2 * GRACE) if age > 2 * WATCH_INTERVAL else None
 
     def candidates(self, replicas: Sequence[Address]) -> Sequence[Address]:

@@ -6,10 +6,13 @@ import asyncio
 import secrets
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from openmessaging.drivers.rocketmq.connection import CALL_TIMEOUT, Proxy
 from openmessaging.drivers.rocketmq.failures import NO_GROUP, ConnectionLost, ProxyError, check
+from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.system.supervisor import supervise
 
 _BAD = 40000
 _HEARTBEAT = 10.0
@@ -74,13 +77,14 @@ class Client:
             raise
         self.disconnect()
         self._telemetry, self._registered_at = telemetry, used
-        self._reader = asyncio.get_running_loop().create_task(self._read_commands(telemetry))
+        read = partial(self._read_commands, telemetry)
+        self._reader = supervise("rocketmq-telemetry", read, on_failure=lambda _: telemetry.cancel())
 
     async def _read_commands(self, telemetry: Any) -> None:
         """Read the proxy's commands and send heartbeats until the stream ends."""
         import grpc
 
-        beating = asyncio.get_running_loop().create_task(self._beat())
+        beating = supervise("rocketmq-heartbeat", self._beat)
         try:
             while (command := await telemetry.read()) is not grpc.aio.EOF:
                 if self._on_command is not None:
@@ -96,7 +100,7 @@ class Client:
         request = self.proxy.calls.HeartbeatRequest(group=group, client_type=self.settings.client_type)
         while True:
             await asyncio.sleep(_HEARTBEAT)
-            with suppress(ConnectionLost, ProxyError):
+            with suppress(ConnectionLost, ProxyError, OMSRuntimeException):  # The last is of the account's key.
                 await self.proxy.call("Heartbeat", self.name, request)
 
     def disconnect(self) -> None:

@@ -5,13 +5,15 @@ from __future__ import annotations
 import asyncio
 import secrets
 import time
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from typing import Any, TypeVar
 
 from openmessaging.drivers.rocketmq.accounts import Account
 from openmessaging.drivers.rocketmq.failures import OK, ConnectionLost, ProxyError
-from openmessaging.model.errors import Code, error
+from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.system.attempts import Attempts
+from openmessaging.system.supervisor import detach
 
 CALL_TIMEOUT = 10.0
 """The call timeout in seconds."""
@@ -136,20 +138,21 @@ class Proxy:
                     step = "Check whether proxy and brokers run, then try again"
                     raise error(Code.SERVICE_NOT_AVAILABLE, f"{about}: {cause}", next_step=step) from cause
 
-    def spawn(self, work: Coroutine[Any, Any, object]) -> None:
-        """Run a background task. Failures are ignored, because brokers repeat the check or the delivery."""
-        task = asyncio.get_running_loop().create_task(work)
+    def spawn(self, request: Callable[[], Awaitable[object]]) -> None:
+        """Make a request in the background. It may fail, because brokers repeat the check or the delivery."""
+
+        async def attempt() -> None:
+            with suppress(ConnectionLost, ProxyError, OMSRuntimeException):
+                await request()
+
+        task = detach("rocketmq-request", attempt())
         self._working.add(task)
-        task.add_done_callback(self._worked)
+        task.add_done_callback(self._working.discard)
 
     async def settle(self, timeout: float | None = None) -> None:
         """Wait for the current background tasks."""
         if self._working:
             await asyncio.wait(list(self._working), timeout=timeout)
-
-    def _worked(self, task: asyncio.Task[object]) -> None:
-        self._working.discard(task)
-        task.cancelled() or task.exception()
 
     async def close(self) -> None:
         """Disconnect."""

@@ -12,6 +12,7 @@ from __future__ import annotations
 import math
 import time
 from collections import OrderedDict
+from functools import partial
 from typing import Any
 from urllib.parse import quote, unquote
 
@@ -171,7 +172,7 @@ class Prepared:
         if half.decision is None and limit.isdecimal() and half.checks > int(limit):
             half.decision = False
         if half.decision is not None:
-            self._proxy.spawn(self._send_decision(half))
+            self._proxy.spawn(partial(self._send_decision, half))
         elif producer:  # otherwise another client prepared it
             self._doubt(transaction_id, half, unquote(producer), record)
 

@@ -11,6 +11,7 @@ import re
 import ssl
 import time
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from functools import partial
 from itertools import count
 from typing import Any, TypeVar
 
@@ -19,6 +20,7 @@ import msgspec
 from openmessaging.drivers.rocketmq.accounts import Account, refusal
 from openmessaging.model.errors import Code, OMSRuntimeException, bad_argument, error
 from openmessaging.system.attempts import Attempts
+from openmessaging.system.supervisor import supervise
 
 DENIED, NO_TOPIC, NOT_FOUND, NO_GROUP = 16, 17, 22, 26
 _INVALID = 29
@@ -247,7 +249,8 @@ class _Connection:
             if self._writer is None:
                 host, _, port = self._address.rpartition(":")
                 reader, self._writer = await asyncio.open_connection(host.strip("[]"), int(port), ssl=self._tls)
-                self._reader = asyncio.get_running_loop().create_task(self._read_responses(reader))
+                read = partial(self._read_responses, reader)
+                self._reader = supervise("rocketmq-responses", read, on_failure=self._on_failure)
         number = next(self._numbers)
         header = msgspec.json.encode(
             {"code": code, "language": "JAVA", "version": 0, "opaque": number, "flag": 0, "extFields": fields}
@@ -275,6 +278,10 @@ class _Connection:
             self.drop(cause)
         except (asyncio.IncompleteReadError, msgspec.MsgspecError):
             self.drop(ConnectionResetError("the connection was closed"))
+
+    def _on_failure(self, failure: BaseException) -> None:
+        """Drop the connection, because a frame may have been read in part."""
+        self.drop(ConnectionAbortedError(f"reading a response failed with {type(failure).__name__}"))
 
     def drop(self, failure: OSError) -> None:
         """Close the connection and fail pending requests."""

@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from openmessaging.drivers.consuming import KeyOrder, Received
+from openmessaging.drivers.partial import unexpected
 from openmessaging.drivers.rocketmq.client import Client
 from openmessaging.drivers.rocketmq.codec import from_native
 from openmessaging.drivers.rocketmq.connection import CALL_TIMEOUT
@@ -33,6 +34,7 @@ from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.model.spi import SubscriptionSpec
 from openmessaging.model.timing import due_ms
 from openmessaging.system.attempts import Attempts
+from openmessaging.system.supervisor import detach, supervise
 
 if TYPE_CHECKING:
     from openmessaging.drivers.rocketmq.member import Member
@@ -116,7 +118,10 @@ class RocketmqSource:
         self._failure: Exception | None = None
         self._wanted = False
         self._idle_timer: asyncio.TimerHandle | None = None
-        self._chores = [self._loop.create_task(self._renew()), self._loop.create_task(self._follow())]
+        self._chores = [
+            supervise("rocketmq-lease-renewal", self._renew),
+            supervise("rocketmq-route-watcher", self._follow),
+        ]
         self._closed = False
 
     async def pull(self, maximum: int, wait: float) -> Sequence[Received]:
@@ -130,7 +135,8 @@ class RocketmqSource:
                     raise failure
                 for broker in self._member.brokers:
                     if broker not in self._polls:
-                        self._polls[broker] = self._loop.create_task(self._poll(broker, maximum))
+                        poll = partial(self._poll, broker, maximum)
+                        self._polls[broker] = supervise("rocketmq-poll", poll, on_failure=self._on_poll_failure)
                         if wait <= 0 and broker in self._backlog:
                             deadline = self._loop.time() + _ANSWER_WAIT
                 self._woken.clear()
@@ -164,7 +170,7 @@ class RocketmqSource:
         """Release buffered messages that were not pulled."""
         if self._key_order is None and self._ready and not self._wanted:
             unwanted, self._ready = list(self._ready), deque()
-            self._proxy.spawn(self.nack(unwanted, 0.0, False))
+            self._proxy.spawn(partial(self.nack, unwanted, 0.0, False))
 
     async def _follow(self) -> None:
         """Poll the brokers that the topic gains, and no longer those that it loses."""
@@ -175,6 +181,10 @@ class RocketmqSource:
             except OMSRuntimeException as failure:  # the polls report what matters
                 logger.debug("%s keeps its brokers: %s", self._about, failure)
             self._woken.set()
+
+    def _on_poll_failure(self, failure: BaseException) -> None:
+        """Have the waiting pull raise. The next one polls again."""
+        self._failure = unexpected(failure)
 
     async def _poll(self, broker: str, maximum: int) -> None:
         """Poll one broker, retrying errors that a restart may cause. One that is down does not stop the others."""
@@ -271,7 +281,7 @@ class RocketmqSource:
         self._held[received] = None
         headers = record.headers or {}
         if self._condition is not None and not self._matches(received):
-            self._proxy.spawn(self._ack([received]))
+            self._proxy.spawn(partial(self._ack, [received]))
             return
         early = due_ms(headers["bornTimestamp"], headers) / 1000 - time.time() if headers.get("delayTime") else 0.0
         if early > 0:  # by up to a tick of the brokers' timer
@@ -372,7 +382,7 @@ class RocketmqSource:
             soon = self._loop.time() + self._lease / 2
             for each in self._held:
                 if each.receipt.until < soon and each.receipt.renewing is None:
-                    each.receipt.renewing = self._loop.create_task(self._renew_one(each.receipt))
+                    each.receipt.renewing = detach("rocketmq-lease-change", self._renew_one(each.receipt))
 
     async def _renew_one(self, handle: Handle) -> None:
         try:
@@ -428,7 +438,7 @@ class RocketmqSource:
                 await asyncio.wait(self._polls.values(), timeout=_CLOSE_WAIT)
             await self._release_all()
         finally:
-            self._proxy.spawn(self._finish_polls())
+            self._proxy.spawn(self._finish_polls)
 
     async def _finish_polls(self) -> None:
         """Release what the last polls bring, and unregister. A broker would still deliver to a cancelled poll."""

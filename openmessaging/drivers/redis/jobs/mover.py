@@ -53,8 +53,9 @@ class Mover:
             except OMSRuntimeException as failure:
                 logger.warning("the side queues of %s are not read, trying again: %s", self._queue, failure)
                 pause = _AFTER_FAILURE
+            finally:
+                self.has_looked.set()  # The first claim waits for it.
 
-            self.has_looked.set()
             await wait_for_event(self.has_news, pause)
 
     async def _look(self) -> float | None:

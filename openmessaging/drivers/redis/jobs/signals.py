@@ -15,6 +15,7 @@ from openmessaging.drivers.redis.connection import Connection, script
 from openmessaging.drivers.redis.jobs import scripts
 from openmessaging.drivers.redis.node import ConnectionLost
 from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.system.supervisor import detach, supervise
 
 POLL_INTERVAL = 0.25
 """Seconds between looks at what clients which emulate write to other slots, where no read can follow them."""
@@ -60,7 +61,7 @@ class Signals:
             self.reconnect()
         elif reading and any(stream not in reading or reading[stream] > at for stream, at in cursors.items()):
             self._reading = None
-            self._keep(asyncio.create_task(self._interrupt()))
+            self._keep(detach("redis-signal-interrupt", self._interrupt()))
 
     async def follow_since(self, listener: Listener, streams: Sequence[str], since_ms: int) -> None:
         """Follow streams from a time on. Those that the server refuses are left out, or they would fail every read."""
@@ -79,7 +80,7 @@ class Signals:
 
         self._reading = None
         if not self._is_closed:
-            self._reader = self._keep(asyncio.create_task(self._read_all()))
+            self._reader = self._keep(supervise("redis-job-signals", self._read_all))
 
     def _keep(self, task: asyncio.Task[None]) -> asyncio.Task[None]:
         self._tasks.add(task)
@@ -93,18 +94,31 @@ class Signals:
         self.reconnect()
 
     async def _read_all(self) -> None:
-        while self._cursors:
-            reply = await self._read()
-            self._reading = None
+        if self._reader is not asyncio.current_task():  # It has failed while it disconnected.
+            return
 
-            if isinstance(reply, Exception):
-                await self._recover()
-                continue
-            for stream, entries in reply or ():
-                self._dispatch(stream.decode(), entries)
+        try:
+            while self._cursors:
+                await self._read_and_dispatch()
+        except Exception:
+            self._wake_all()  # A listener may have missed entries that its cursor has passed.
+            raise
 
         self._reader = None
         await self._connection.close()
+
+    async def _read_and_dispatch(self) -> None:
+        reply = await self._read()
+        self._reading = None
+
+        if isinstance(reply, Exception):
+            self._own_cursor = (0, 0)
+            self._wake_all()
+            await asyncio.sleep(_AFTER_FAILURE)
+            return
+
+        for stream, entries in reply or ():
+            self._dispatch(stream.decode(), entries)
 
     async def _read(self) -> Any:
         earliest = self._reading = {self._own_stream: self._own_cursor}
@@ -129,18 +143,15 @@ class Signals:
                 cursors[stream] = newest
                 listener(stream, entries)
 
-    async def _recover(self) -> None:
-        self._own_cursor = (0, 0)
+    def _wake_all(self) -> None:
+        self._reading = None
         for listener in list(self._cursors):
             listener(None, ())
-        await asyncio.sleep(_AFTER_FAILURE)
 
     async def close(self) -> None:
         """Wake all listeners, and disconnect."""
         self._is_closed = True
-        self._reading = None
-        for listener in list(self._cursors):
-            listener(None, ())
+        self._wake_all()
 
         await stop(*self._tasks)
         await self._connection.close()

@@ -35,6 +35,7 @@ from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.model.jobs.records import Report
 from openmessaging.model.jobs.table import GRACE_SHARE, JobUpdate, JobWrites, LeaseAction, LeasedJob, RecordWrite
 from openmessaging.model.jobs.types import ClaimStatus, JobState
+from openmessaging.system.supervisor import detach, supervise
 
 if TYPE_CHECKING:
     from openmessaging.drivers.redis.driver import Membership
@@ -138,7 +139,7 @@ class RedisJobSource:
         entries, wait_ms, cursors, is_paused, plans = reply
         self._arrivals.expect(await self._runner.layout(self._queue), wait_ms, cursors, bool(is_paused))
         if plans and ("plans" not in self._tasks or self._tasks["plans"].done()):
-            self._tasks["plans"] = asyncio.create_task(self._carry_out(plans))
+            self._tasks["plans"] = detach("redis-job-plans", self._carry_out(plans))
 
         jobs = []
         for partition, entry, attempt, is_cancelled, fields in entries:
@@ -239,8 +240,8 @@ class RedisJobSource:
         streams += [feed.stream for feed in feeds if feed.kind == "cancellation"]
         await self._signals.follow_since(self._on_signal, streams, (await self._runner.status(self._queue)).now_ms)
 
-        self._tasks["mover"] = asyncio.create_task(self._mover.run())
-        self._tasks["tidying"] = asyncio.create_task(self._keep_tidy())
+        self._tasks["mover"] = supervise("redis-job-mover", self._mover.run)
+        self._tasks["tidying"] = supervise("redis-job-cleaner", self._keep_tidy)
         await self._mover.has_looked.wait()
 
     def _on_signal(self, stream: str | None, _entries: Sequence[Any]) -> None:
