@@ -48,6 +48,8 @@ emulation of priorities uses the higher bits."""
 
 _PREFETCH_MIN, _PREFETCH_AFTER = 100, 3
 """Prefetching starts after `_PREFETCH_AFTER` consecutive full pulls of at least `_PREFETCH_MIN` messages each."""
+_REQUEST_AGAIN_AFTER = 1.0
+"""Seconds until a pull tries again to reach a broker that pushes messages."""
 PAUSE_AFTER = 0.02
 """Seconds without a pull after which a `PushedSource` stops the broker from pushing."""
 RELEASE_AFTER = 1.0
@@ -633,6 +635,7 @@ class PushedSource:
             self._down_since = self._down_since or self._loop.time()
             if failure.code != Code.SERVICE_NOT_AVAILABLE or self._loop.time() - self._down_since > RECONNECT_TIMEOUT:
                 raise
+            self._loop.call_later(_REQUEST_AGAIN_AFTER, self._wake.set)  # Nothing else would end a long pull's wait.
 
     def _deliver(self, message: Received) -> None:
         self._ready.append(message)

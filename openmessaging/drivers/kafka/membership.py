@@ -42,6 +42,7 @@ _HAND_OVER = 10.0
 """The longest wait for in-flight messages to be settled when their partition is revoked, in seconds."""
 _REST, _SOON = 0.05, 0.005
 """Seconds between polls for rebalances: normally, and while joining."""
+_REJOINING = KafkaError(KafkaError._WAIT_COORD, "the consumer joins its group again")
 _COMMIT_EVERY = 1.0
 _JOINING = 5.0
 """How long a seek or a close waits for a new consumer's first assignment, in seconds."""
@@ -131,6 +132,7 @@ class Membership:
         self._commit_at = self._identify_at = 0.0
         self._joins_until = time.monotonic() + _JOINING
         self._ended = False
+        self._has_crashed = False
         self._gone: Future[None] = promise()
         self._closing = False
         SupervisedThread("kafka-group", self._run, on_failure=self._on_failure).start()
@@ -171,21 +173,26 @@ class Membership:
                 self._committing.release()
 
     def checked(self) -> Membership:
-        """Return this member, or a new one if this has been cut off for longer than its session.
+        """Return this member, or a new one if this has crashed or been cut off for longer than its session.
 
         The thread cannot decide that, because a commit that was under way never returns.
         """
+        if self._has_crashed and self._gone.done() and not self._in_transaction:
+            return self._replace()
         if self._ended or self._in_transaction:
             return self
         if self._silent_checks * CHECK_EVERY <= self._session:
             self._silent_checks, self._is_check_due = self._silent_checks + 1, True
             return self
         log_replaced(f"is in the group of {self.topic}")
+        return self._replace()
+
+    def _replace(self) -> Membership:
         feed, self._feed = self._feed, _NoFeed()
         self.close()
         feed.end(list(feed.trackers))
         self._signal(True, None)
-        self._answer_all(KafkaError(KafkaError._WAIT_COORD, "the consumer joins its group again"))
+        self._answer_all(_REJOINING)
         return self._successor()
 
     def _check(self) -> None:
@@ -227,6 +234,8 @@ class Membership:
 
     def _final_result(self) -> KafkaError | None:
         """The result of a commit after the thread has stopped. It committed everything on exit, unless it failed."""
+        if self._has_crashed:
+            return _REJOINING
         return None if self.failure is None else KafkaError(KafkaError._STATE, "the consumer has left its group")
 
     def close(self) -> Future[None]:
@@ -261,8 +270,9 @@ class Membership:
         self._end()
 
     def _on_failure(self, failure: BaseException) -> None:
-        """Leave the group, so that others get the partitions. A commit or a rebalance may have been cut short."""
-        self.failure = unexpected(failure)
+        """Leave the group, because a commit or a rebalance may have been cut short. `checked` joins it again."""
+        self._has_crashed = True
+        self._signal(False, unexpected(failure))
         self._end()
 
     def _subscribe(self) -> None:

@@ -410,9 +410,9 @@ class PulsarSource:
             return
         self._closed = True
         self._woken.set()
-        if self._watching is not None:
-            self._watching.cancel()
-        for handle in filter(None, (*self._sleeping, self._checking)):
+        for task in filter(None, (self._watching, self._checking)):
+            task.cancel()
+        for handle in self._sleeping:
             handle.cancel()
         partitions = self._partitions.values()
         if not (self._acks_within_entries or self._spec.broadcast) and any(p.is_within_entry() for p in partitions):

@@ -235,10 +235,7 @@ class RabbitmqSource(PushedSource):
                 await self._drop_channel()
                 return False
             except AMQPChannelError as failure:
-                translated = translate_error(failure, f"queue {self.queues[0]}")
-                if translated.code == Code.SERVICE_NOT_AVAILABLE:
-                    self._loop.call_later(RELEASE_AFTER, self._wake.set)
-                raise translated from failure
+                raise translate_error(failure, f"queue {self.queues[0]}") from failure
         return True
 
     async def _window(self, queue: str, maximum: int) -> int:
