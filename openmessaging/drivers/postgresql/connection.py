@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from functools import lru_cache, partial
+from functools import lru_cache
 from typing import Any
 
 import asyncpg
@@ -15,7 +15,6 @@ from openmessaging.drivers.postgresql.failures import is_refusal, is_temporary, 
 from openmessaging.drivers.postgresql.liveness import Address, is_silent
 from openmessaging.drivers.postgresql.retries import Retries
 from openmessaging.drivers.postgresql.session import Notified, Outcome, Session, Statement
-from openmessaging.drivers.repeating import repeat
 from openmessaging.model.errors import Code, OMSRuntimeException
 from openmessaging.system.supervisor import detach, supervise
 
@@ -128,7 +127,7 @@ class Pool:
         session.start(statement)
 
         if self._timer is None or self._timer.done():
-            self._timer = supervise("postgresql-timeouts", partial(repeat, _TICK, self._tick))
+            self._timer = supervise("postgresql-timeouts", self._enforce_time_limits)
         return True
 
     def _session_for(self, statement: Statement) -> Session | None:
@@ -187,12 +186,12 @@ class Pool:
 
     # Time limits
 
-    def _tick(self) -> bool:
-        """Enforce the time limits, and return whether any connection is left."""
-        for session in self._sessions[::-1]:
-            self._check_time(session)
-        self._start_waiting()
-        return bool(self._sessions)
+    async def _enforce_time_limits(self) -> None:
+        while self._sessions:
+            await asyncio.sleep(_TICK)
+            for session in self._sessions[::-1]:
+                self._check_time(session)
+            self._start_waiting()
 
     def _check_time(self, session: Session) -> None:
         elapsed = self._loop.time() - session.since
