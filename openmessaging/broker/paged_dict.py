@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, MutableMapping
+from collections.abc import Callable, Iterable, Iterator, MutableMapping
 from dataclasses import dataclass
-from itertools import chain
+from itertools import chain, islice, takewhile
 from operator import attrgetter
 from typing import Any, Generic, TypeVar
 
@@ -23,7 +23,7 @@ class _Page(Generic[K, V]):
 class PagedDict(MutableMapping[K, V]):
     """A mapping in order of insertion, kept in pages that are copied on write. Replace values instead of changing them.
 
-    Unlike a plain dict, it finds its first key without scanning past all deleted ones. `popitem` removes that one.
+    Unlike a plain dict, it finds its first key without scanning past all deleted ones.
     """
 
     def __init__(self, items: Iterable[tuple[K, V]] = ()) -> None:
@@ -68,6 +68,27 @@ class PagedDict(MutableMapping[K, V]):
         """Remove all items."""
         self._pages.clear()
         self._page_of.clear()
+
+    def evict(self, max_items: int, is_old: Callable[[V], bool]) -> list[V]:
+        """Remove the first items while there are more than `max_items` or they are old, and return their values."""
+        evicted: list[V] = []
+        while len(self._page_of) > max_items:
+            evicted.append(self.popitem()[1])
+
+        # After a pause all may be old, so whole pages go without a call for each key.
+        while self._pages:
+            items = self._pages[0].items
+            old = list(takewhile(is_old, items.values()))
+            evicted += old
+            if len(old) < len(items):
+                for key in list(islice(items, len(old))):
+                    del self[key]
+                break
+
+            for key in items:
+                del self._page_of[key]
+            del self._pages[0]
+        return evicted
 
     def capture(self) -> Iterator[tuple[K, V]]:
         """Return the present items in order. Later changes do not affect the iterator, so it needs no lock."""

@@ -38,7 +38,7 @@ from openmessaging.broker.maintenance.pins import BackupPins, Views
 from openmessaging.broker.queue import Partition
 from openmessaging.broker.reindex import rebuild_indexes
 from openmessaging.broker.stored import UNREADABLE_MS
-from openmessaging.broker.timers import schedules
+from openmessaging.broker.timers.rewind import Rewind
 from openmessaging.broker.wakeups import Place, ReceiverWakeups, Wake, Wakeups, do_nothing
 from openmessaging.model.batch import Batch, BatchContinuation
 from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, bad_argument, error
@@ -55,8 +55,6 @@ STALL_MS = 5_000
 """A store with a maintenance thread ticks every second. After this time without a tick, it counts as down."""
 SET_BACK_MS = 500
 """A smaller backward step of the wall clock counts as a drift correction and is ignored."""
-_REWOUND_AT_ONCE = 50
-"""Schedules per entry; each has its message in it."""
 COMMIT_DELAY = 0.01
 """Seconds that acknowledgements and leases may wait for a sync to share before they get one of their own."""
 
@@ -124,6 +122,7 @@ class Runner:
         """Whether that thread polls every `COMMIT_DELAY` instead of being woken. It does under traffic, where the GIL
         contention of a wake-up would cost the caller more than staging its entry."""
         self.alarm = Alarm(engine)
+        self._rewind: Rewind | None = None
         self._clock_offset_ms = -inf
         """Wall clock minus monotonic clock at the last tick."""
         self._stalled_ms = clock.now_ms() + STALL_MS
@@ -569,9 +568,11 @@ class Runner:
         back_ms, self._clock_offset_ms = self._clock_offset_ms - offset_ms, offset_ms
         if back_ms > SET_BACK_MS:  # leases and back-offs must not last longer because the clock was set back
             self._set_back_locked(round(back_ms))
-            self._rewind_schedules(now_ms, round(back_ms))
+            self._rewind = Rewind(self.engine, round(back_ms))
         elif back_ms == -inf:  # the first tick: it may have been set back before, or be behind the last leader's
-            self._rewind_schedules(now_ms, 0)
+            self._rewind = Rewind(self.engine, 0)
+        if self._rewind is not None:
+            self._rewind_schedules(self._rewind, now_ms)
 
         stalled_ms = self._stalled_ms
         self._stalled_ms = now_ms + STALL_MS
@@ -601,24 +602,22 @@ class Runner:
     def next_due_ms(self) -> int | None:
         """The time of the next deadline or timer; may be in the past."""
         with self.lock:
+            if self._rewind is not None:
+                return self.clock.now_ms()
             times = self.engine.next_deadline(), self.alarm.next_ms()
         return min((each for each in times if each is not None), default=None)
 
     def _set_back_locked(self, by_ms: int) -> None:
         self.alarm.set_back(by_ms)
 
-    def _rewind_schedules(self, now_ms: int, by_ms: int) -> None:
-        moved = schedules.decide_rewind(self.engine, now_ms, by_ms)
+    def _rewind_schedules(self, rewind: Rewind, now_ms: int) -> None:
         try:
-            for at in range(0, len(moved), _REWOUND_AT_ONCE):
-                self.stage_locked(Entry(now_ms, moved[at : at + _REWOUND_AT_ONCE]))
-        except OMSRuntimeException:  # a full disk: the next tick tries again, unless nothing can be stored any more
+            if rewind.step(now_ms, self.stage_locked):
+                self._rewind = None
+        except OMSRuntimeException:  # a full disk: the next tick begins again, unless nothing can be stored any more
+            self._rewind = None
             if self.failure is None:
                 self._clock_offset_ms = -inf
-            return
-        if moved:
-            names = ", ".join(each.schedule.spec.name for each in moved[:10]) + (", …" if moved[10:] else "")
-            _LOG.warning("the clock was set back: these schedules go on from the time that it shows now: %s", names)
 
     def _fire(self, now_ms: int) -> None:
         """Send due delayed and scheduled messages; retry later if they cannot be stored."""

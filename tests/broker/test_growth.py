@@ -124,6 +124,14 @@ def due_schedules(client, count):
     specs = [ScheduleSpec(f"s{number}", QUEUE, Record(b"x"), every_ms=60_000) for number in range(count)]
     apply(client, *[ops.PutSchedule(schedules.begun(spec, client.runner.clock.now_ms(), 0.5)) for spec in specs])
     yield client.admin.list_schedules
+
+    client.runner.clock.jump(-DAY)
+    tick(client)  # This one also copies the list of schedules.
+    yield lambda: tick(client)
+    while client.runner.next_due_ms() <= client.runner.clock.now_ms():
+        tick(client)
+    assert {each.next_ms for each in client.admin.list_schedules()} == {client.runner.clock.now_ms() + 60_000}
+
     client.runner.clock.advance(60)
     yield lambda: tick(client)
 

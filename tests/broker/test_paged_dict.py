@@ -33,3 +33,12 @@ def test_it_is_a_dictionary_whose_captures_do_not_change(steps):
 
     for captured, items in captures:
         assert list(captured) == items
+
+
+def test_eviction_stops_at_the_first_item_that_may_stay():
+    paged = PagedDict((number, number) for number in range(1_000))
+    captured = paged.capture()
+
+    assert paged.evict(990, lambda number: number not in (5, 700)) == list(range(700))
+    assert (len(paged), list(paged)) == (300, list(range(700, 1_000)))
+    assert len(list(captured)) == 1_000

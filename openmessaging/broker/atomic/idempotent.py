@@ -177,23 +177,13 @@ class Deduplication:
                 keys = self.keys[o.queue] = PagedDict()
             keys.pop(o.key, None)
             keys[o.key] = place
-            for key in _outdated(keys, now_ms - o.window_ms):
-                del keys[key]
+            keys.evict(MAX_KEYS, lambda each: each.store_ms < now_ms - o.window_ms)
 
     def forget_queue(self, queue: str) -> None:
         """Drop the state of a deleted queue."""
         self.keys.pop(queue, None)
         for named in self.producers.values():
             named.queues.pop(queue, None)
-
-
-def _outdated(keys: PagedDict[str, Place], oldest_ms: int) -> list[str]:
-    found: list[str] = []
-    for key, place in keys.items():
-        if place.store_ms >= oldest_ms and len(keys) - len(found) <= MAX_KEYS:
-            break
-        found.append(key)
-    return found
 
 
 def _within(place: Place, ahead: int) -> Place:

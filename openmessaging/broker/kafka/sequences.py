@@ -66,5 +66,4 @@ class Sequences:
         before = producers.pop(key, None)
         kept = before.batches[1 - IN_FLIGHT :] if before is not None and before.epoch == batch.epoch else []
         producers[key] = Producer(*key, batch.epoch, now_ms, [*kept, (batch.first, batch.last, batch.offset)])
-        while len(producers) > MAX_PRODUCERS or next(iter(producers.values())).last_ms < now_ms - EXPIRY_MS:
-            producers.popitem()
+        producers.evict(MAX_PRODUCERS, lambda each: each.last_ms < now_ms - EXPIRY_MS)

@@ -90,8 +90,8 @@ class TransactionalIds:
         if (before := idle.pop(new.id, None)) is not None:
             new.queues = self.by_producer.pop(before.producer_id).queues
         self.load((new,))
-        while len(idle) > MAX_IDLE or next(iter(idle.values())).started_ms < now_ms - EXPIRY_MS:
-            del self.by_producer[idle.popitem()[1].producer_id]
+        for evicted in idle.evict(MAX_IDLE, lambda each: each.started_ms < now_ms - EXPIRY_MS):
+            del self.by_producer[evicted.producer_id]
 
     def add(self, operation: AddToTransaction, now_ms: int, partitions: Mapping[int, Partition]) -> None:
         """Add partitions and offsets to a transaction, which this may begin."""

@@ -59,11 +59,10 @@ class StoredRoute:
                 digest = digests[at : at + DIGEST_BYTES]
                 known.pop(digest, None)
                 known[digest] = store_ms
-            while known:
-                oldest = next(iter(known))
-                if len(known) <= MAX_SEEN and known[oldest] > store_ms - self.window_ms:
-                    break
-                del known[oldest]
+            self._forget_until(store_ms - self.window_ms)
+
+    def _forget_until(self, until_ms: int) -> None:
+        self.seen.evict(MAX_SEEN, lambda seen_ms: seen_ms <= until_ms)
 
 
 class StoredRoutes:

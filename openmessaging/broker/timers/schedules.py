@@ -6,7 +6,6 @@ entry lost in a crash is decided again, late.
 
 from __future__ import annotations
 
-from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -111,16 +110,17 @@ def decide_delete(engine: Engine, now_ms: int, name: str) -> Entry:
     return Entry(now_ms, (DropSchedule(name),))
 
 
-def decide_rewind(engine: Engine, now_ms: int, by_ms: int) -> list[PutSchedule]:
-    """Move the schedules that a clock which was set back would leave standing; see `timetable.rewound`."""
-    moved: list[PutSchedule] = []
-    for found in engine.timetable.by_name.values():
-        with suppress(OMSRuntimeException):  # its rule cannot be read here, which `fire` reports
-            next_ms = timetable.rewound(found, now_ms, by_ms)
-            if next_ms != found.next_ms:
-                first_ms = found.first_ms and found.first_ms + next_ms - found.next_ms
-                moved.append(PutSchedule(msgspec.structs.replace(found, next_ms=next_ms, first_ms=first_ms)))
-    return moved
+def decide_rewind(found: Schedule, now_ms: int, by_ms: int) -> list[PutSchedule]:
+    """Move a schedule if a clock that was set back would leave it standing; see `timetable.rewound`."""
+    try:
+        next_ms = timetable.rewound(found, now_ms, by_ms)
+    except OMSRuntimeException:  # its rule cannot be read here, which `fire` reports
+        return []
+    if next_ms == found.next_ms:
+        return []
+
+    first_ms = found.first_ms and found.first_ms + next_ms - found.next_ms
+    return [PutSchedule(msgspec.structs.replace(found, next_ms=next_ms, first_ms=first_ms))]
 
 
 def named(engine: Engine, name: str) -> Schedule:
