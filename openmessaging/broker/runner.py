@@ -483,29 +483,46 @@ class Runner:
             if self.assigned:
                 self.check_unassigned(group.queue.name, group.name)
             now_ms = self.tick_locked()
+            if self._is_drained(group):
+                self._register_receiver(group, wake, place, now_ms)
+                return []
+
             budget = self.contents.budget(max_bytes, remote=remote)
             entry = self.engine.decide_receive(now_ms, group, max_messages, budget, remote, numbers, holder)
-            if entry.operations:
-                leases[:] = entry.leases()
-                self.stage_locked(entry)
-                if group.id in self.receivers.waiting and group.may_have_more():
-                    self._call_receiver(group, now_ms)
-            if leases:
-                if place is not None:
-                    place.lease_id = leases[0].lease_id
-                return self.contents.found(leases, self.engine, budget)
-            if entry.operations:
+            if not entry.operations:
+                self._register_receiver(group, wake, place, now_ms)
+                return []
+
+            leases[:] = entry.leases()
+            self.stage_locked(entry)
+            if group.id in self.receivers.waiting and group.may_have_more():
+                self._call_receiver(group, now_ms)
+            if not leases:
                 return None
-            if wake is not None:
-                if place is None or group.throttle is None:
-                    self.receivers.add(group.id, wake)
-                else:
-                    self.receivers.add_at(group.id, wake, place)
-                self._is_held_back(group, now_ms)  # sets the alarm for its turn
+
+            if place is not None:
+                place.lease_id = leases[0].lease_id
+            return self.contents.found(leases, self.engine, budget)
         except BaseException as cause:
             self._recover(cause)
             raise
-        return []
+
+    def _is_drained(self, group: Group) -> bool:
+        """Return whether a receive would find and change nothing, so that it needs no plan."""
+        is_current = self.engine.groups.get(group.id) is group
+        if not is_current or group.throttle is not None or group.config.order == "key":
+            return False
+        return not group.may_have_more()
+
+    def _register_receiver(self, group: Group, wake: Wake | None, place: Place | None, now_ms: int) -> None:
+        if wake is None:
+            return
+
+        if place is None or group.throttle is None:
+            self.receivers.add(group.id, wake)
+        else:
+            self.receivers.add_at(group.id, wake, place)
+        self._is_held_back(group, now_ms)  # sets the alarm for its turn
 
     def check_unassigned(self, queue: str, group: str) -> None:
         """Raises OMSRuntimeException 1418 while a group has Kafka consumers, which keep their positions themselves."""
@@ -693,17 +710,17 @@ class Runner:
         return due > self.clock.monotonic()
 
     def drop_needless_commit(self) -> bool:
-        """Return whether no commit is pending, after calling off one whose entries a caller's sync has covered."""
+        """Call off or postpone a commit whose entries the callers' syncs cover. Returns False if it is still due."""
         if self.commit_at == inf:
             return True
 
         with self.lock:
-            if self._acks or self.engine.durable < self.storage.max_index():
-                return False
-            self.commit_at = inf
-            self._dirty = False
-            self._acks_buffered = False
-        return True
+            if not self._acks and self.engine.durable >= self.storage.max_index():
+                self.commit_at = inf
+                self._dirty = False
+                self._acks_buffered = False
+                return True
+        return self.postpone_commit()
 
     def commit_dirty(self) -> None:
         """Flush entries that no caller waits for. Called by maintenance at `commit_at`."""

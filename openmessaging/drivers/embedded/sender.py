@@ -107,7 +107,25 @@ class Sender:
                 self._alone, self._crowded = max(self._alone - _LONE_ITERATIONS, 0), False
             elif self._alone < _MAX_ALONE:
                 self._alone += 1
-            self._commit(queued)
+            if not self._deliver_directly(queued):
+                self._commit(queued)
+
+    def _deliver_directly(self, queued: list[_Queued]) -> bool:
+        """Store an iteration's only message with the leases of waiting fetches. Returns False if nothing was done."""
+        batches, _, done, _ = queued[0]
+        if done is None or not self._runner.receivers.waiting or not _is_one_message(queued):
+            return False
+
+        try:
+            placement = direct.send(self._runner, batches[0], self._loop)
+        except Exception as failure:
+            done(None, failure)
+            return True
+
+        if placement is None:
+            return False
+        done(placement, None)
+        return True
 
     def _commit(self, queued: list[_Queued]) -> None:
         runner = self._runner

@@ -79,6 +79,20 @@ def test_acks_get_no_sync_of_their_own_while_sends_cover_them_in_time(fast):
     client.close()
 
 
+def test_a_commit_that_can_be_postponed_needs_no_round_of_work():
+    clock = SimulatedClock()
+    client = open_client("/store", disk=simulated(), clock=clock)
+    group = client.join()
+    clock.advance(COMMIT_DELAY)
+    client.send("a")
+    client.fetch(group)
+    assert client.runner.drop_needless_commit()
+
+    clock.advance(COMMIT_DELAY)
+    assert not client.runner.drop_needless_commit()
+    client.close()
+
+
 def test_a_send_does_not_postpone_the_sync_of_an_ack_that_it_did_not_cover():
     clock = SimulatedClock()
     client = open_client("/store", disk=simulated(), clock=clock)

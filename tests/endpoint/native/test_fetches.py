@@ -2,10 +2,12 @@
 
 import asyncio
 from collections.abc import Iterator
+from contextlib import contextmanager
 from unittest import mock
 
 import pytest
 
+from openmessaging.broker.engine import Engine
 from openmessaging.drivers.embedded.aio import EmbeddedDriver
 from openmessaging.model.batch import encode, encode_shared
 from openmessaging.model.errors import Code, error
@@ -18,9 +20,6 @@ from tests.endpoint.native.test_signing_in import refresh
 from tests.endpoint.security.helpers import add_user
 from tests.servers import Serving, serving
 from tests.waiting import ENDLESS, calls_of, until
-
-UNTIL_DIRECT = 10
-"""After so many single sends, the server delivers the next one directly."""
 
 
 def fetch_frame(request: int, wait: float = ENDLESS) -> bytes:
@@ -63,8 +62,8 @@ class Consumer(Raw):
         assert (frame.kind, frame.request) == (Kind.DELIVERED, request)
         return decode_body(frame.kind, frame.body).deliveries
 
-    def send(self, body: bytes = b"x") -> None:
-        batch = encode([Record(body)], shared=encode_shared({}), born_ms=1, producer_id=1, first_sequence=0)
+    def send(self, body: bytes = b"x", count: int = 1) -> None:
+        batch = encode([Record(body)] * count, shared=encode_shared({}), born_ms=1, producer_id=1, first_sequence=0)
         self.send_frame(Kind.SEND, 4, Send([SendItem(QUEUE, None, batch.head + batch.payload)]))
         assert self.next().kind == Kind.STORED
 
@@ -74,6 +73,15 @@ def pass_messages(sender: Consumer, receiver: Consumer, count: int) -> None:
         receiver.start_waiting(request)
         sender.send()
         assert len(receiver.delivered(request)) == 1
+
+
+@contextmanager
+def without_background_commits(server: Serving) -> Iterator[None]:
+    """Keep maintenance from writing, since a send that finds another writer is not delivered directly."""
+    runner = server.server.state.driver.runner
+    with mock.patch.object(runner, "commit_dirty"):
+        until(lambda: runner.current_flush is None)
+        yield
 
 
 @pytest.fixture
@@ -115,6 +123,16 @@ def test_a_delivery_needs_no_task_and_no_timer(server, clients):
     assert len(alice.fetches._deadlines) < 100, "answered fetches leave nothing that grows"
 
 
+def test_a_lone_message_is_one_log_entry_and_needs_no_plan_from_the_first_on(server, clients):
+    alice, _, sender = clients
+    storage = server.server.state.driver.runner.storage
+    with calls_of(Engine, "decide_receive") as plans, without_background_commits(server):
+        before = storage.max_index()
+        pass_messages(sender, alice, 5)
+
+    assert (storage.max_index() - before, plans.call_count) == (5, 0)
+
+
 def test_each_fetch_expires_at_its_own_time(clients):
     alice, _, sender = clients
     alice.start_waiting(10)
@@ -136,11 +154,10 @@ def test_a_reused_number_replaces_the_fetch_and_its_deadline(clients):
     assert alice.delivered(10)
 
 
-@pytest.mark.parametrize("earlier", [0, UNTIL_DIRECT], ids=["woken", "direct"])
+@pytest.mark.parametrize("count", [1, 2], ids=["direct", "woken"])
 @pytest.mark.parametrize("ending", ["cancel", "disconnect", "revoke"])
-def test_the_next_consumer_gets_the_message_when_a_fetch_has_ended(server, clients, tmp_path, ending, earlier):
+def test_the_next_consumer_gets_the_message_when_a_fetch_has_ended(server, clients, tmp_path, ending, count):
     alice, bob, sender = clients
-    pass_messages(sender, bob, earlier)
     alice.start_waiting(10)
     bob.start_waiting(10)
 
@@ -154,9 +171,9 @@ def test_the_next_consumer_gets_the_message_when_a_fetch_has_ended(server, clien
         add_user(tmp_path / "users.json", "alice", "look *")
         refresh(server)
 
-    sender.send()
+    sender.send(count=count)
     [delivery] = bob.delivered(10)
-    assert (delivery.base_offset, delivery.attempt) == (earlier, 1)
+    assert (delivery.base_offset, delivery.attempt) == (0, 1)
     if ending == "revoke":
         assert alice.refused().code == Code.FORBIDDEN
 
