@@ -186,6 +186,7 @@ nav:
               - design/streaming.md
           - The project:
               - design/dependencies.md
+              - design/supervision.md
               - design/testing.md
               - design/benchmark.md
       - Formats:

@@ -14,6 +14,7 @@ from hypothesis import HealthCheck, settings
 
 from openmessaging.connectors import secrets
 from openmessaging.drivers.embedded import driver as embedded
+from openmessaging.system import supervisor
 from openmessaging.testing.servers import free_port
 
 pytest_plugins = ["openmessaging.testing.servers.plugin", "tests.systems", "tests.tiers"]
@@ -132,3 +133,10 @@ def pytest_configure(config: pytest.Config) -> None:
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--pgbouncer", action="store_true", help="run tests/drivers/postgresql through PgBouncer")
     parser.addoption("--rewrite-scenarios", action="store_true", help="write what the engine does into the scenarios")
+
+
+@pytest.fixture(autouse=True)
+def _forget_background_failures() -> None:
+    """Keep the failures of earlier tests, which are recorded for the whole process, out of health and metrics."""
+    supervisor._failing.clear()
+    supervisor._failure_counts.clear()

@@ -301,33 +301,44 @@ class App(Declared, Declarations):
         """Start, run until SIGTERM or SIGINT, then stop.
 
         A second signal ends the process at once, and so does an event loop that is still blocked after `grace`.
+        If the app can no longer work, as after the deletion of its queue, it stops and raises OMSRuntimeException 1503.
+        If the directory of its store is deleted or replaced, the process exits at once with code 1.
 
         Args:
             once: also stop when no message is due. Messages that wait for a retry or in a paused group stay queued.
             only: as for `start`.
             exclude: as for `start`.
         """
+        from openmessaging.app.run.restarting import RestartCheck
         from openmessaging.system.signals import StopSignals
 
         with StopSignals(self.grace) as signals:
             await self.start(only=only, exclude=exclude)
             async with self:
-                running = self.running
-                queues = {each.name for each in running.consumers if each.has_tasks}
-                tasks = sum(not queues.isdisjoint(each.queues) for each in self.tasks.by_name.values())
-                parts = f"{tasks} task(s) in {len(queues)} queue(s), " if queues else ""
-                parts += f"{len(running.consumers) - len(queues)} listener(s), {len(running.endpoints)} service(s)"
-                parts += f", {len(running.windows)} window(s)" if running.windows else ""
-                logger.info("%s runs on %s: %s", self.title, hide_account_passwords(self.url), parts)
-                if once:
-                    await self.running.drain(signals.came)
-                else:
-                    await signals.came.wait()
+                self._log_start()
+                restart = RestartCheck(self, signals.came)
+                with restart.watching():
+                    if once:
+                        await self.running.drain(signals.came)
+                    else:
+                        await signals.came.wait()
+
                 what = "jobs" if self.tasks.by_name else "listeners"
                 logger.info("%s stops; running %s have %g s", self.title, what, self.grace)
                 await self.running.rest()
                 signals.relax()
+
+        restart.raise_if_needed()
         logger.info("%s has stopped", self.title)
+
+    def _log_start(self) -> None:
+        running = self.running
+        queues = {each.name for each in running.consumers if each.has_tasks}
+        tasks = sum(not queues.isdisjoint(each.queues) for each in self.tasks.by_name.values())
+        parts = f"{tasks} task(s) in {len(queues)} queue(s), " if queues else ""
+        parts += f"{len(running.consumers) - len(queues)} listener(s), {len(running.endpoints)} service(s)"
+        parts += f", {len(running.windows)} window(s)" if running.windows else ""
+        logger.info("%s runs on %s: %s", self.title, hide_account_passwords(self.url), parts)
 
     def run_sync(self, *, once: bool = False, only: Names = None, exclude: Names = None) -> None:
         """`run` for a script. It blocks, and raises OMSRuntimeException 1418 where an event loop runs."""

@@ -18,11 +18,12 @@ import msgspec
 
 from openmessaging.app.describe.asyncapi import document
 from openmessaging.app.describe.page import page
-from openmessaging.endpoint.exposition import CONTENT_TYPE, text
+from openmessaging.endpoint.exposition import CONTENT_TYPE, background_failures, text
 from openmessaging.endpoint.window_metrics import LAG, WindowStatus, families, status_of
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.runtime.positions import SPARSE_OFFSETS
 from openmessaging.system.loops import keep_accepting
+from openmessaging.system.supervisor import failure_counts
 from openmessaging.system.threads import in_thread
 
 if TYPE_CHECKING:
@@ -48,6 +49,10 @@ class Endpoints:
 
     async def get(self, path: str) -> Answer:
         """The response to a GET request."""
+        return with_process_metrics(await self.get_of_app(path))
+
+    async def get_of_app(self, path: str) -> Answer:
+        """Respond without the metrics of this process, which the supervisor of `oms run` adds for all workers."""
         if path.rstrip("/") == "/metrics":
             return 200, CONTENT_TYPE, (await self._metrics()).encode()
         return answer(self._app, path)
@@ -69,6 +74,14 @@ class Endpoints:
         counts = running.access_point.system not in SPARSE_OFFSETS
         made = families([each for each in found.values() if each], unreachable=unreachable)
         return "".join(text(each) for each in made if counts or each.name != LAG)
+
+
+def with_process_metrics(response: Answer) -> Answer:
+    """Add the failures of background tasks to a response, if it is one with metrics."""
+    status, content_type, body = response
+    if content_type != CONTENT_TYPE:
+        return response
+    return status, content_type, body + text(background_failures(failure_counts())).encode()
 
 
 def _status(name: str, job: Job) -> WindowStatus | None:

@@ -27,6 +27,7 @@ from openmessaging.runtime.result import SendResult
 from openmessaging.runtime.state import ServiceState, not_started
 from openmessaging.system.greenlets import is_patched
 from openmessaging.system.loops import block_on, runs_here
+from openmessaging.system.supervisor import detach
 from openmessaging.tasks.client import JobClient
 
 if TYPE_CHECKING:
@@ -123,15 +124,9 @@ class Connection:
 
     def in_background(self, call: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Make a call that nobody can wait for, and log its failure."""
-
-        def ended(task: asyncio.Task[T]) -> None:
-            self.unawaited.discard(task)
-            if not task.cancelled() and (failure := task.exception()) is not None:
-                logger.error("a send of a plain function in the event loop has failed", exc_info=failure)
-
-        task = asyncio.create_task(call)
+        task = detach("unawaited-send", call)
         self.unawaited.add(task)
-        task.add_done_callback(ended)
+        task.add_done_callback(self.unawaited.discard)
         return task
 
 

@@ -16,6 +16,7 @@ import time
 import traceback
 from collections.abc import Callable
 from contextlib import redirect_stderr
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -24,6 +25,7 @@ import click
 from openmessaging.cli.failure import report
 from openmessaging.cli.options import address, app_url_option, load_app
 from openmessaging.system.logs import EscapingFormatter, escape_for_terminal
+from openmessaging.system.supervisor import detach_thread
 
 LINGER = 2.0
 """Seconds that threads and coroutines of an app have to end after the app has."""
@@ -187,7 +189,7 @@ def _work(
             async with line.serving(app):
                 await app.run(once=once, only=choice.only, exclude=choice.exclude)
         finally:
-            threading.Thread(target=_end_soon, args=(sys.exception(), asyncio.get_running_loop()), daemon=True).start()
+            detach_thread("forced-exit", partial(_end_soon, sys.exception(), asyncio.get_running_loop()))
 
     asyncio.run(main())
     return 0

@@ -50,6 +50,14 @@ def single(name: str, kind: Literal["gauge", "counter"], help: str, value: float
     return Family(name, kind, help, [("", "", value)])
 
 
+def background_failures(counts: Mapping[str, int]) -> Family:
+    """Return the metric of the supervisor's failure counts."""
+    family = Family("oms_background_failures_total", "counter", "Unexpected exceptions in background work")
+    for task, count in sorted(counts.items()):
+        family.add(count, {"task": task})
+    return family
+
+
 class Histogram:
     """A histogram. `observe` allows one thread at a time; readers may run concurrently."""
 

@@ -41,6 +41,7 @@ from openmessaging.system.clock import waitable
 from openmessaging.system.fork import at_fork
 from openmessaging.system.greenlets import run_forever
 from openmessaging.system.loops import loop_for_thread
+from openmessaging.system.supervisor import SupervisedThread
 
 logger = logging.getLogger("openmessaging.driver")
 LAST = 3.0
@@ -57,7 +58,7 @@ def bridge_loop() -> asyncio.AbstractEventLoop:
             return _loop
         loop = _loop = loop_for_thread()
     # Outside the lock: under gevent this lets others run, and a lock made before its patches would stop them all.
-    threading.Thread(target=run_forever, args=(loop,), name="openmessaging-bridge", daemon=True).start()
+    SupervisedThread("bridge", partial(run_forever, loop)).start()
     return loop
 
 

@@ -25,6 +25,8 @@ class Intervals(msgspec.Struct, frozen=True):
     """Between checks for new queues that match a pattern."""
     routes: float = 1.0
     """Between checks for new and deleted routes."""
+    schedules: float = 30.0
+    """Between checks that the store still has a running app's schedules."""
     log_summary: float = 10.0
     """Between summaries of the failures that were not logged one by one."""
 

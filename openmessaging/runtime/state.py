@@ -6,6 +6,11 @@ from enum import StrEnum
 
 from openmessaging.model.errors import OMSRuntimeException, closed_error
 
+STOPPED_RECEIVING = "it has stopped receiving"
+"""The problem of a started consumer or service whose fetching has ended."""
+NEEDS_RESTART = " (if this lasts, it needs a restart)"
+"""The suffix of a problem that waiting is unlikely to cure, such as a subscription whose queue has been deleted."""
+
 
 class ServiceState(StrEnum):
     """State of a producer, consumer or access point. One that is STOPPED can be started again."""

@@ -14,7 +14,7 @@ import msgspec
 
 from openmessaging.broker.maintenance.figures import StoreFigures
 from openmessaging.drivers import embedded
-from openmessaging.endpoint.exposition import Family, single
+from openmessaging.endpoint.exposition import Family, background_failures, single
 from openmessaging.endpoint.listener import Listener
 from openmessaging.endpoint.metrics import Metrics
 from openmessaging.endpoint.native.connection import Connection
@@ -260,10 +260,7 @@ class Node:
         yield single("oms_ready", "gauge", "1 when the node is ready, as in /readyz", self.health().ready)
         yield single("oms_start_time_seconds", "gauge", "Start time of the node", self.started_ms / 1000)
         yield single("oms_loop_lag_seconds", "gauge", "Maximum event-loop lag in the last 10 s", self.lag_monitor.lag)
-        failures = Family("oms_background_failures_total", "counter", "Unexpected exceptions in background work")
-        for task, count in sorted(failure_counts().items()):
-            failures.add(count, {"task": task})
-        yield failures
+        yield background_failures(failure_counts())
         connections = Family("oms_connections", "gauge", "Clients")
         for listener in self.listeners:
             connections.add(listener.connections, {"protocol": listener.protocol})

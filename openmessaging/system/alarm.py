@@ -6,16 +6,18 @@ import asyncio
 import math
 from collections.abc import Callable
 
+from openmessaging.system.supervisor import SupervisedCallback
+
 
 class Alarm:
     """One timer of the running event loop, which calls `check` at the earliest time that it was set to.
 
     A request that is answered leaves it running, which is cheaper than a timer for each. So `check` must find out
-    whether anything is overdue, and set the alarm again for what is still waiting.
+    whether anything is overdue, and set the alarm again for what is still waiting. If it raises, it is called again.
     """
 
     def __init__(self, check: Callable[[], object]) -> None:
-        self._check = check
+        self._check = SupervisedCallback("request-timeouts", check)
         self._when = math.inf
         self._timer: asyncio.TimerHandle | None = None
 
@@ -33,4 +35,6 @@ class Alarm:
 
     def _ring(self) -> None:
         self._when, self._timer = math.inf, None
-        self._check()
+        pause = self._check()
+        if pause is not None:
+            self.set(asyncio.get_running_loop().time() + pause)

@@ -16,6 +16,7 @@ from types import FrameType
 
 from openmessaging.system.fork import at_fork
 from openmessaging.system.stacks import current_frames
+from openmessaging.system.supervisor import SupervisedThread
 
 logger = logging.getLogger("openmessaging")
 OVERDUE = 1.5
@@ -65,7 +66,7 @@ class _Watch:
         with self._mutex:
             self._beats[beat] = None
             if self._thread is None:
-                self._thread = threading.Thread(target=self._run, name="openmessaging-watch", daemon=True)
+                self._thread = SupervisedThread("loop-watchdog", self._run)
                 self._thread.start()
         self._changed.set()
 

@@ -9,11 +9,13 @@ import os
 import signal
 import threading
 from collections.abc import Callable, Iterator
+from functools import partial
 from time import monotonic
 from types import FrameType
 from typing import Any, NoReturn, Self
 
 from openmessaging.system.fork import at_fork
+from openmessaging.system.supervisor import detach_thread
 
 logger = logging.getLogger("openmessaging.app")
 SIGNALS = tuple(getattr(signal, name) for name in ("SIGTERM", "SIGINT", "SIGBREAK") if hasattr(signal, name))
@@ -145,7 +147,7 @@ class StopSignals(Signals):
     def _begin(self, number: int) -> None:
         self._loop.call_soon_threadsafe(self.came.set)
         if self._grace is not None:
-            threading.Thread(target=self._guard, args=(number, self._grace), daemon=True).start()
+            detach_thread("shutdown-guard", partial(self._guard, number, self._grace))
 
     def _guard(self, number: int, grace: float) -> None:
         """End the process if its event loop is blocked and so cannot shut down."""

@@ -63,6 +63,13 @@ def detach(name: str, work: Coroutine[Any, Any, T], *, context: Context | None =
     return task
 
 
+def detach_thread(name: str, work: Callable[[], object]) -> SupervisedThread:
+    """Run `work` once in a new daemon thread. A failure is logged and counted, but not retried."""
+    thread = SupervisedThread(name, work, on_failure=lambda _: None)
+    thread.start()
+    return thread
+
+
 class SupervisedThread(threading.Thread):
     """A daemon thread that runs `work` until it returns. The arguments are those of `supervise`."""
 
@@ -89,7 +96,7 @@ class SupervisedThread(threading.Thread):
     def _run_once(self) -> float | None:
         try:
             self._work()
-        except (Exception, SystemExit, asyncio.CancelledError) as failure:
+        except (Exception, SystemExit, KeyboardInterrupt, asyncio.CancelledError) as failure:
             return self._supervision.fail(failure)
         return None
 
@@ -100,6 +107,28 @@ def report_failure(name: str, failure: BaseException) -> None:
     _LOG.error("the background task %s failed", name, exc_info=failure)
 
 
+class SupervisedCallback:
+    """A function that a timer calls again and again. Its failures are reported like those of a task."""
+
+    def __init__(self, name: str, function: Callable[[], object]) -> None:
+        self._supervision = _Supervision(name, None)
+        self._function = function
+
+    def __call__(self) -> float | None:
+        """Call the function. If it fails, return the seconds after which it should be called again."""
+        try:
+            self._function()
+        except Exception as failure:
+            return self._supervision.fail(failure)
+
+        self._supervision.succeed()
+        return None
+
+    def end(self) -> None:
+        """Stop reporting its failures as a problem, because its timer has been stopped."""
+        self._supervision.end()
+
+
 def problems() -> list[str]:
     """Describe the background work of this process that keeps failing. The list is empty if all is well."""
     return sorted({each.problem for each in _failing.copy() if each.is_unhealthy()})
@@ -108,6 +137,11 @@ def problems() -> list[str]:
 def failure_counts() -> dict[str, int]:
     """Return how often background work has failed in this process, by name."""
     return dict(_failure_counts)
+
+
+def count_failures(name: str, count: int = 1) -> None:
+    """Add failures to `failure_counts` that were logged and handled elsewhere, such as in a child process."""
+    _failure_counts[name] += count
 
 
 class _Supervision:
@@ -142,6 +176,12 @@ class _Supervision:
         self._pause = min(2 * pause, LONGEST_PAUSE)
         _LOG.error("the background task %s failed, and is restarted in %g s", self._name, pause, exc_info=failure)
         return pause
+
+    def succeed(self) -> None:
+        if self._failures_in_a_row:
+            self._failures_in_a_row = 0
+            self._pause = FIRST_PAUSE
+            self.end()
 
     def is_unhealthy(self) -> bool:
         if self._is_abandoned:
@@ -195,7 +235,11 @@ def _is_being_cancelled() -> bool:
 
 def _on_detached_done(task: asyncio.Task[Any]) -> None:
     _detached.discard(task)
-    if not task.cancelled() and (failure := task.exception()) is not None:
+    if task.cancelled():
+        return
+
+    failure = task.exception()
+    if failure is not None and not isinstance(failure, KeyboardInterrupt):  # Ctrl-C has ended the loop as well.
         report_failure(task.get_name(), failure)
 
 

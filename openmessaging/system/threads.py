@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import queue  # not its classes, which gevent may yet replace
-import threading
 from collections.abc import Callable
 from contextvars import copy_context
 from functools import partial
@@ -15,6 +14,7 @@ from typing import Any, TypeVar
 
 from openmessaging.system.fork import at_fork
 from openmessaging.system.loops import settle
+from openmessaging.system.supervisor import detach_thread
 
 T = TypeVar("T")
 Job = Callable[[], None]
@@ -56,7 +56,7 @@ class _Worker:
     def __init__(self, idle_timeout: float = IDLE_TIMEOUT) -> None:
         self._idle_timeout = idle_timeout
         self.jobs: queue.SimpleQueue[Job] = queue.SimpleQueue()
-        threading.Thread(target=self._work, name="openmessaging-call", daemon=True).start()
+        detach_thread("call", self._work)
 
     def _work(self) -> None:
         while True:

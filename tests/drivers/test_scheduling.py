@@ -283,12 +283,15 @@ async def test_a_worker_drains_a_full_redis_and_its_schedules_wait_for_room(serv
         await app.start(only=only)
         async with app:
             await until_async(lambda: "backlog" in runs)
-            assert app.health().ready
+            health = app.health()
+            assert (health.live, health.ready) == (True, False)
+            assert all(reason.endswith("will start when the store has room") for reason in health.reasons)
 
             runs.clear()
             client.config_set("maxmemory", 0)
             expected = ["scheduled"] if only else ["scheduled", "tick"]
             await until_async(lambda: all(runs.count(name) >= 3 for name in expected))
+            await until_async(app.health, lambda health: health.ready)
 
 
 @on("redis", "postgresql")

@@ -18,6 +18,7 @@ from openmessaging.tasks.definition import TaskDefinition, TaskRegistry
 
 if TYPE_CHECKING:
     from openmessaging.app.outbox.relay import Relay
+    from openmessaging.app.run.channel import ToSupervisor
     from openmessaging.streaming.windows.definition import Definition as Window
 
 Lifespan = Callable[[Any], AbstractAsyncContextManager[Any]]
@@ -54,6 +55,8 @@ class Declared:
 
     def __init__(self, tasks: TaskRegistry) -> None:
         self._all.add(self)
+        self._tell_supervisor: Callable[[ToSupervisor], object] = lambda _: None
+        """Sends a message to the supervisor of `oms run`, if there is one."""
         self._at_work: Callable[[], AbstractContextManager[object]] = nullcontext
         """Entered inside the lifespan, but not by children. A supervised worker reports with it."""
         self.tasks = tasks

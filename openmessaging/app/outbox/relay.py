@@ -27,6 +27,7 @@ from openmessaging.model.driver.replay import contents
 from openmessaging.model.errors import Code, OMSDestinationException, OMSRuntimeException, bad_argument
 from openmessaging.model.message import Message
 from openmessaging.runtime.failures import LogLimiter
+from openmessaging.system.supervisor import supervise
 
 if TYPE_CHECKING:
     from openmessaging.app.job_methods import JobMethods
@@ -106,6 +107,8 @@ class Relay:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._task: asyncio.Task[None] | None = None
         self._stopping = False
+        self._is_in_doubt = False
+        """Whether the outbox may have rows that were sent, because a send or a deletion has failed."""
         self._producer: Producer | None = None
         """None while on standby."""
         self._waits: tuple[str, float] | None = None
@@ -128,7 +131,7 @@ class Relay:
         self._loop, self._awake = asyncio.get_running_loop(), asyncio.Event()  # an event serves only one loop
         self._stopping = False
         await self._take_over()
-        self._task = asyncio.ensure_future(self._run())
+        self._task = supervise("outbox-relay", self._run)
 
     async def stop(self) -> None:
         """Finish the current batch and stop."""
@@ -218,16 +221,16 @@ class Relay:
             logger.error(text, row.id, "" if row.key is None else ", with the later rows of its key,", failure)
 
     async def _run(self) -> None:
-        certain = True  # whether all sent rows are known to be deleted
         while not self._stopping:
             self._awake.clear()
             try:
-                if not certain:
+                if self._is_in_doubt:
                     await self._recover()
-                    certain = True
+                    self._is_in_doubt = False
                 sent = await self.send_pending()
-            except Exception as failure:
-                sent, certain = 0, False  # it may still have been stored
+            except Exception as failure:  # The application's database may raise anything.
+                sent = 0
+                self._is_in_doubt = True
                 if isinstance(failure, OMSRuntimeException) and failure.code == Code.PRODUCER_ID_ALREADY_EXISTS:
                     logger.info("another relay has taken over %s", self.queue)
                     await self._stand_by()

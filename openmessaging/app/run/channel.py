@@ -77,6 +77,20 @@ class Failed(_Tagged, frozen=True):
     """The app itself has raised."""
 
 
+class Restart(_Tagged, frozen=True):
+    """The worker can no longer work and is stopping. Another should take its place."""
+
+
+class StoreReplaced(_Tagged, frozen=True):
+    """The store's directory has been deleted or replaced. The supervisor must exit without closing the old store."""
+
+
+class BackgroundFailures(_Tagged, frozen=True):
+    """How often each of the worker's background tasks has failed since the last such message."""
+
+    counts: dict[str, int]
+
+
 class Beat(_Tagged, frozen=True, omit_defaults=True):
     """A heartbeat. A thread sends it, so there is none while a call holds the GIL."""
 
@@ -103,7 +117,7 @@ class Keep(_Tagged, frozen=True):
 
 
 ToWorker = Welcome | Stop | Get | Kept | Log
-ToSupervisor = Refused | Loaded | Working | Failed | Beat | Got | Keep
+ToSupervisor = Refused | Loaded | Working | Failed | Restart | StoreReplaced | BackgroundFailures | Beat | Got | Keep
 
 
 def encoded(message: ToWorker | ToSupervisor) -> bytes:

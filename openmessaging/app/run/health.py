@@ -9,9 +9,10 @@ class Health(msgspec.Struct, frozen=True):
     """The result of liveness and readiness checks."""
 
     live: bool
-    """False if a restart may help: a listener, service or route has stopped receiving, or a call cannot be ended.
-    It stays true while only the broker is away."""
+    """False if a restart may help: a listener, service or route has stopped receiving, a call cannot be ended,
+    or a background task keeps failing. It stays true while only the broker is away."""
     ready: bool
-    """Whether all listeners, services and routes are receiving, and can store their results and dead letters."""
+    """Whether all listeners, services and routes are receiving, and can store their results and dead letters,
+    and all schedules have started."""
     reasons: list[str]
     """The current problems; empty when healthy."""

@@ -5,9 +5,11 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
+from functools import partial
 
 from openmessaging.model.errors import Code, OMSRuntimeException
 from openmessaging.system.attempts import Attempts
+from openmessaging.system.supervisor import supervise
 
 logger = logging.getLogger("openmessaging.app")
 Step = Callable[[], Awaitable[None]]
@@ -20,7 +22,7 @@ class PostponedSteps:
     """The steps that are tried again in the background while an app runs."""
 
     def __init__(self) -> None:
-        self._retries: list[asyncio.Task[None]] = []
+        self._retries: dict[asyncio.Task[None], str] = {}
 
     async def run(self, what: str, step: Step) -> None:
         """Run a step now, or as soon as the store has room. Raises any other error of the first attempt."""
@@ -31,11 +33,17 @@ class PostponedSteps:
                 raise
 
             logger.warning("%s will start when the store has room: %s", what, failure)
-            self._retries.append(asyncio.create_task(_retry(what, step)))
+            retry = supervise("postponed-start", partial(_retry, what, step))
+            self._retries[retry] = what
+
+    def problems(self) -> list[str]:
+        """Name the steps that have not succeeded yet."""
+        waiting = [what for retry, what in list(self._retries.items()) if not retry.done()]
+        return [f"{what} will start when the store has room" for what in waiting]
 
     async def cancel(self) -> None:
         """Give up the steps that have not succeeded yet."""
-        retries, self._retries = self._retries, []
+        retries, self._retries = self._retries, {}
         for retry in retries:
             retry.cancel()
 
@@ -47,11 +55,9 @@ async def _retry(what: str, step: Step) -> None:
     while await attempts.pause():
         try:
             await step()
-        except Exception as failure:
-            if isinstance(failure, OMSRuntimeException) and failure.retryable:
-                continue
-
-            logger.exception("%s cannot start. Correct this error, and restart the app", what)
+        except OMSRuntimeException as failure:
+            if not failure.retryable:
+                raise
         else:
             logger.info("%s started, now that the store has room", what)
-        return
+            return

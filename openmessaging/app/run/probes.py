@@ -7,9 +7,10 @@ from collections.abc import Sequence
 
 import msgspec
 
-from openmessaging.app.asgi import JSON, SCRAPE_SECONDS, Answer
+from openmessaging.app.asgi import JSON, SCRAPE_SECONDS, Answer, with_process_metrics
 from openmessaging.app.run.health import Health
 from openmessaging.app.run.supervised import Supervised
+from openmessaging.system import supervisor
 
 PROBE_SECONDS = 2.0
 """Seconds that a health check waits for a worker."""
@@ -24,13 +25,17 @@ async def get(workers: Sequence[Supervised | None], path: str) -> Answer:
             for number, each in enumerate(found, 1)
             for reason in each.reasons
         ]
-        health = Health(all(each.live for each in found), all(each.ready for each in found), reasons)
+        if own := supervisor.problems():  # This process may own the workers' store.
+            health = Health(live=False, ready=False, reasons=reasons + own)
+        else:
+            health = Health(all(each.live for each in found), all(each.ready for each in found), reasons)
+
         is_well = health.live if probe == "/health/live" else health.ready
         return 200 if is_well else 503, JSON, msgspec.json.encode(health)
     # Any worker has the app's documents, and reports the whole of each window job.
     for worker in sorted(filter(None, workers), key=lambda each: not each.is_responsive()):
         if (answer := await worker.get(path, SCRAPE_SECONDS + PROBE_SECONDS)) is not None:
-            return answer
+            return with_process_metrics(answer)
     return 503, JSON, b'{"error":"no worker answers; see /health/ready"}'
 
 

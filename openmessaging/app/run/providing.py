@@ -7,7 +7,6 @@ would delete those of the new one.
 from __future__ import annotations
 
 import logging
-from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -94,11 +93,17 @@ async def _provide_schedules(app: Declared, access_point: AccessPoint) -> None:
                 logger.warning("a schedule that is renamed or removed will not be noticed: %s", refusal)
 
 
+async def schedule_owners(access_point: AccessPoint) -> dict[str, str]:
+    """Return the title of the app that has declared each schedule. Deleting a schedule leaves its entry."""
+    try:
+        return {each.key or "": each.text async for each in access_point.resource_manager().browse(OWNERS)}
+    except OMSDestinationException:
+        return {}
+
+
 async def _compare(title: str, declared: list[str], access_point: AccessPoint) -> None:
     manager = access_point.resource_manager()
-    owners: dict[str, str] = {}
-    with suppress(OMSDestinationException):
-        owners = {each.key or "": each.text async for each in manager.browse(OWNERS)}
+    owners = await schedule_owners(access_point)
     if declared and not owners:
         with unless_exists():
             await manager.create_queue(OWNERS, compact=True)

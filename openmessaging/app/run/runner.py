@@ -28,6 +28,7 @@ from openmessaging.app.run.results import replies_of
 from openmessaging.app.run.routes import routing
 from openmessaging.app.run.services import answering
 from openmessaging.app.run.state import StateKeeper, provide_state
+from openmessaging.app.run.store_directory import StoreDirectory
 from openmessaging.app.run.tasks import task_handler
 from openmessaging.app.run.tracker import Tracker
 from openmessaging.app.run.windows import have_caught_up, open_job
@@ -48,6 +49,7 @@ from openmessaging.runtime.listener import ListenerContext
 from openmessaging.runtime.requirements import require
 from openmessaging.runtime.sending import send_and_ack, send_each
 from openmessaging.runtime.slots import Slots
+from openmessaging.system import supervisor
 from openmessaging.system.threads import in_thread
 from openmessaging.tasks.definition import TaskDefinition
 from openmessaging.tasks.presence import present
@@ -102,6 +104,7 @@ class AppResources(Connection):
                 if any(map(self._uses_children, self.chosen.listeners)):
                     self._children()
             await self._stack.enter_async_context(self.access_point)
+            self.directory = StoreDirectory(self.access_point.url)
             if schemas:
                 from openmessaging.app.run.schemas import register_types  # most apps need none of the registry
 
@@ -431,11 +434,14 @@ def check(running: AppResources | None) -> Health:
         found = [f"{what.name}, {each}" for what, at_work in parts for each in at_work.problems(outages=outages)]
         for job in running.windows:
             found += [f"window {job.definition.name}, {each}" for each in job.problems(outages=outages)]
-        return found if running.router is None else found + running.router.problems(outages=outages)
+        if running.router is not None:
+            found += running.router.problems(outages=outages)
+        return found + running.directory.problems() + supervisor.problems()
 
     reasons = problems(outages=True)
     live = not reasons or not problems(outages=False)
     reasons += [f"{what.name}, {each}" for what, consumer in running.consumers.items() for each in consumer.obstacles()]
     if running._pool is not None:  # it stays live: the cause may be a database that the lifespan needs
         reasons += running._pool.problems()
+    reasons += running._postponed.problems()  # It stays live, because only its work can make room.
     return Health(live=live, ready=not reasons, reasons=reasons)

@@ -21,6 +21,7 @@ from openmessaging.app.run.watchdog import LAST_WORDS, Watchdog, cpu_of_threads
 from openmessaging.drivers.embedded.endpoint import client_name
 from openmessaging.system.processes import OWN_GROUP, SIGKILL, Tether, signal_group, spawn_with_socket
 from openmessaging.system.signals import BLOCKED
+from openmessaging.system.supervisor import count_failures, detach
 from openmessaging.system.threads import in_thread
 
 POLL = 0.3
@@ -181,10 +182,23 @@ class Supervised(asyncio.Protocol):
                     self.watchdog.beat(channel.Beat())
                 case channel.Failed():
                     self.has_started = False
+                case channel.Restart():
+                    self._expect_restart()
+                case channel.StoreReplaced():
+                    os._exit(1)  # The other workers end with this process.
+                case channel.BackgroundFailures(counts):
+                    for name, count in counts.items():
+                        count_failures(name, count)
                 case channel.Got(number, answer) if number in self._requests:
                     self._requests.pop(number).set_result(answer)
                 case channel.Keep():
-                    self._keeping = asyncio.create_task(self._answer(message))
+                    self._keeping = detach("store-request", self._answer(message))
+
+    def _expect_restart(self) -> None:
+        self._stop = self._stop or (signal.SIGTERM, monotonic())
+        if self.loaded is not None and self.loaded.is_replaceable:
+            self._say(f"worker {self.process.pid} can no longer work, and is replaced once its calls have ended")
+            self.is_given_up = True
 
     def connection_lost(self, _: Exception | None) -> None:
         """Expect no more answers."""
@@ -194,4 +208,8 @@ class Supervised(asyncio.Protocol):
             self._requests.popitem()[1].set_result(None)
 
     async def _answer(self, request: channel.Keep) -> None:
-        self.tell(await in_thread(self._keep, request))
+        try:
+            self.tell(await in_thread(self._keep, request))
+        except Exception:
+            self.kill()  # It would wait for the answer for ever.
+            raise

@@ -10,6 +10,7 @@ import signal
 import socket
 import sys
 import threading
+from collections import Counter
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from functools import partial
@@ -27,6 +28,7 @@ from openmessaging.system.fork import keep_private
 from openmessaging.system.processes import inherited_socket
 from openmessaging.system.signals import stop_once
 from openmessaging.system.stacks import current_frames
+from openmessaging.system.supervisor import SupervisedThread, detach, detach_thread, failure_counts
 from openmessaging.system.user_threads import on_thread
 from openmessaging.tasks.definition import TaskDefinition
 from openmessaging.wire import Refusal
@@ -66,8 +68,11 @@ class SupervisorChannel:
         self._has_turned = True
         self._abandoned = ""
         self._ended = threading.Event()
-        threading.Thread(target=self._listen, name="openmessaging-line", daemon=True).start()
-        threading.Thread(target=self._beat, name="openmessaging-heartbeat", daemon=True).start()
+        self._reported_failures: dict[str, int] = {}
+
+        # A failure closes the socket, and a worker that cannot hear its supervisor could not be stopped.
+        SupervisedThread("worker-channel", self._listen, on_failure=lambda _: self._on_closed()).start()
+        SupervisedThread("worker-heartbeat", self._beat).start()
 
     def tell(self, message: channel.ToSupervisor) -> None:
         """Send a message, from any thread."""
@@ -120,9 +125,12 @@ class SupervisorChannel:
                     case channel.Kept():
                         self._answers.put(message)
                     case channel.Log(name, level, text):  # the app's handlers may block, or use the store
-                        threading.Thread(target=logging.getLogger(name).log, args=(level, text), daemon=True).start()
+                        detach_thread("store-log", partial(logging.getLogger(name).log, level, text))
                     case channel.Get():
                         self._in_loop(partial(self._answer, message))
+        self._on_closed()
+
+    def _on_closed(self) -> None:
         self._ended.set()
         self._orphaned()
 
@@ -134,15 +142,17 @@ class SupervisorChannel:
     def _answer(self, request: channel.Get, app: App) -> None:
         from openmessaging.app.asgi import Endpoints  # most workers are never asked
 
-        def send(got: asyncio.Task[tuple[int, str, bytes]]) -> None:
-            if not got.cancelled():
-                self.tell(channel.Got(request.number, got.result()))
+        async def send(endpoints: Endpoints) -> None:
+            self.tell(channel.Got(request.number, await endpoints.get_of_app(request.path)))
 
         self._endpoints = self._endpoints or Endpoints(app)
-        asyncio.create_task(self._endpoints.get(request.path)).add_done_callback(send)
+        detach("probe-answer", send(self._endpoints))
 
     def _beat(self) -> None:
+        self._has_turned = True  # A failure may have come before the event loop was asked.
         while not self._ended.wait(channel.BEAT):
+            self._report_failures()
+
             served, beat = self._served, channel.Beat()
             if served is not None and self._has_turned:
                 self._has_turned = False
@@ -151,6 +161,14 @@ class SupervisorChannel:
             elif served is not None:
                 beat = channel.Beat(True, self._slots.get(asyncio.current_task(served[1])), self._abandoned)
             self.tell(channel.Beat() if (beat.is_blocked or beat.abandoned) and _is_in_debugger() else beat)
+
+    def _report_failures(self) -> None:
+        """Let the supervisor keep the totals, which then cover all workers and survive their replacement."""
+        counts = failure_counts()
+        if counts != self._reported_failures:
+            new = Counter(counts) - Counter(self._reported_failures)
+            self.tell(channel.BackgroundFailures(dict(new)))
+            self._reported_failures = counts
 
     def _turn(self, app: App) -> None:
         self._has_turned = True

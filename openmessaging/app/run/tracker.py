@@ -28,6 +28,7 @@ from openmessaging.runtime.interceptor import ConsumerInterceptor, InterceptCont
 from openmessaging.runtime.listener import ListenerContext, Refusal, Reject, Retry, reason_of
 from openmessaging.runtime.packer import process_name
 from openmessaging.runtime.sending import is_pending, send_and_ack, send_in_order
+from openmessaging.system.supervisor import supervise
 from openmessaging.tasks.arguments.masking import WHOLE_VALUE
 from openmessaging.tasks.context import ATTRIBUTE, PROGRESS_INTERVAL, JobContext
 from openmessaging.tasks.job import encode_value
@@ -120,7 +121,7 @@ class Tracker(ConsumerInterceptor):
         context.attributes[ATTRIBUTE] = JobContext(messages[0], context, partial(self._on_progress, run))
         self._runs.add(run)
         if self._watcher is None or self._watcher.done():
-            self._watcher = self._loop.create_task(self._watch())
+            self._watcher = supervise("listener-job-watcher", self._watch)
         try:
             try:
                 return await self._call(messages if self._listener.takes_batches else messages[0], context)

@@ -38,6 +38,7 @@ def attach(app: App, chosen: Selection, supervisor: SupervisorChannel, started: 
             supervisor.tell(channel.Working(False))
 
     app._watch, app._at_work = supervisor.watch, at_work
+    app._tell_supervisor = supervisor.tell
     limits = [each.max_processing or math.inf for each in chosen.listeners]
     others = chosen.services or chosen.routes or chosen.windows or chosen.relays
     limit = max([*limits, UNTIMED if others else SHORTEST_LIMIT])

@@ -13,6 +13,7 @@ from openmessaging.connectors.pipeline import Pipeline
 from openmessaging.connectors.worker.adapters import in_thread
 from openmessaging.connectors.worker.errors import describe, logger
 from openmessaging.connectors.worker.store import Store
+from openmessaging.system.supervisor import supervise
 
 TIMEOUT = 15.0
 """Seconds after which the last figures no longer count."""
@@ -49,7 +50,8 @@ class Backlogs:
                 del self._watched[name]
                 self.latest.pop(name, None)
         for name in pipelines.keys() - self._watched.keys():
-            self._watched[name] = pipelines[name], asyncio.create_task(self._repeat(pipelines[name]))
+            task = supervise("connector-backlog", partial(self._repeat, pipelines[name]))
+            self._watched[name] = pipelines[name], task
 
     async def close(self) -> None:
         """Stop measuring."""

@@ -124,7 +124,7 @@ class Connect:
         """The running workers, by id."""
         await self._refresh(self._store)
         return [
-            WorkerStatus(name, each.seen_ms, sorted(each.claims))
+            WorkerStatus(name, each.seen_ms, sorted(each.claims), each.problems, each.background_failures)
             for name, each in sorted(self._alive(self._store).items())
             if each.assignable
         ]

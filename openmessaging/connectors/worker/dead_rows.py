@@ -21,6 +21,7 @@ from openmessaging.connectors.worker.store import Store
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.message import Message
 from openmessaging.records.record import Record
+from openmessaging.system.supervisor import supervise
 
 MOST_ROWS = 50_000
 """The rows that are kept for one source or sink. Every worker holds the whole table in memory."""
@@ -132,7 +133,7 @@ class DeadRows:
 
         self._store_id = await self._store.identity()
         await self._table.put({self._lock: uuid4().hex.encode()})
-        renewal = asyncio.create_task(renew())
+        renewal = supervise("connector-replay-lock", renew)
         try:
             yield
         finally:

@@ -21,6 +21,7 @@ from openmessaging.connectors.worker.intervals import Intervals
 from openmessaging.connectors.worker.store import Heartbeat, Report, Store, encode_entry
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.runtime.aio.access_point import AccessPoint
+from openmessaging.system import supervisor
 from openmessaging.system.machine import pid_namespace
 
 if TYPE_CHECKING:
@@ -77,7 +78,16 @@ class Member:
         ]
         claims |= {task.key: task.pipeline.tasks for tasks in new for task in tasks}
         now_ms = time.time_ns() // 1_000_000
-        heartbeat = Heartbeat(now_ms, claims, _MACHINE, os.getpid(), self.assignable, self.backlogs.latest)
+        heartbeat = Heartbeat(
+            now_ms,
+            claims,
+            _MACHINE,
+            os.getpid(),
+            self.assignable,
+            self.backlogs.latest,
+            supervisor.problems(),
+            supervisor.failure_counts(),
+        )
         await self._write({**evictions, f"worker/{self.id}": encode_entry(heartbeat)})
         self.others = {name: other for name, other in self.store.heartbeats().items() if name != self.id}
         if self._has_lapsed():

@@ -21,6 +21,7 @@ from openmessaging.model.spi import Capability
 from openmessaging.runtime.aio.consuming import reader
 from openmessaging.runtime.aio.consuming.message import ReceivedMessage
 from openmessaging.runtime.positions import messages_of
+from openmessaging.system.supervisor import supervise
 
 _DISCOVERY = 5.0
 """Seconds between looks for new partitions and queues."""
@@ -73,7 +74,7 @@ class GroupReader:
                 if info and not info.config.filter and not await manager.get_filter(queue):
                     self._next |= {(queue, partition): floor for partition, floor in enumerate(info.committed_offsets)}
         await self._consumer.start()
-        self._renewal = asyncio.create_task(self._renew())
+        self._renewal = supervise("connector-leases", self._renew)
 
     async def receive(self, count: int, timeout: float) -> Sequence[Message]:
         """See `Reader`."""

@@ -76,6 +76,10 @@ class WorkerStatus(msgspec.Struct):
     """The time of its last heartbeat."""
     tasks: list[str]
     """Each as `PIPELINE/TASK`."""
+    problems: list[str] = []
+    """The background tasks of its process that keep failing; empty when it is healthy."""
+    background_failures: dict[str, int] = {}
+    """How often each background task of its process has failed."""
 
 
 class Offsets(msgspec.Struct, forbid_unknown_fields=True):

@@ -46,6 +46,10 @@ class Heartbeat(msgspec.Struct, frozen=True):
     """Whether it takes tasks of applied pipelines."""
     backlogs: dict[str, Backlog] = {}
     """The backlogs that it has measured, by pipeline."""
+    problems: list[str] = []
+    """The background tasks of its process that keep failing."""
+    background_failures: dict[str, int] = {}
+    """How often each background task of its process has failed."""
 
 
 class Report(msgspec.Struct, frozen=True):

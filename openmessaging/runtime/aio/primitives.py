@@ -21,7 +21,7 @@ from openmessaging.runtime.deadline import Overdue
 from openmessaging.runtime.failures import is_interrupt
 from openmessaging.runtime.interceptor import logger
 from openmessaging.runtime.packer import MAY_BE_STORED
-from openmessaging.system.loop_watchdog import Beat
+from openmessaging.system import supervisor
 from openmessaging.system.loops import is_awaitable
 
 T = TypeVar("T")
@@ -93,10 +93,10 @@ class Event(asyncio.Event):
 
 
 class Task:
-    """A background task."""
+    """A background task that runs once. A failure is logged and counted."""
 
-    def __init__(self, function: Callable[..., Awaitable[None]], *arguments: Any) -> None:
-        self._task = asyncio.ensure_future(function(*arguments))
+    def __init__(self, function: Callable[..., Coroutine[Any, Any, None]], *arguments: Any) -> None:
+        self._task = supervisor.detach("client-work", function(*arguments))
 
     def is_done(self) -> bool:
         """Whether it has ended."""
@@ -120,6 +120,13 @@ class Task:
         return bool(done)
 
 
+class SupervisedTask(Task):
+    """A long-lived background task, which is restarted after a failure. `name` is for logs and metrics."""
+
+    def __init__(self, name: str, work: Callable[[], Awaitable[None]]) -> None:
+        self._task = supervisor.supervise(name, work)
+
+
 def is_failure(raised: BaseException, *, ending: bool) -> bool:
     """Whether an exception is a failure of the user's function, as opposed to one that must propagate.
 
@@ -139,26 +146,29 @@ def is_failure(raised: BaseException, *, ending: bool) -> bool:
 
 
 class Periodic:
-    """Calls a function at an interval until stopped."""
+    """Calls a function that renews leases at an interval until stopped, also after it has failed."""
 
     def __init__(self, interval: float, function: Callable[[], object]) -> None:
         self._interval = interval
-        self._function = function
+        self._function = supervisor.SupervisedCallback("lease-renewal", function)
         self._handle = asyncio.get_running_loop().call_later(interval, self._run)
 
     def _run(self) -> None:
         self._handle = asyncio.get_running_loop().call_later(self._interval, self._run)
-        self._function()  # the loop logs what it raises
+        self._function()
 
     def stop(self) -> None:
         """Stop calling the function."""
         self._handle.cancel()
+        self._function.end()
 
 
 class Heartbeat(Periodic):
     """A `Periodic` with a fallback: while the event loop is blocked, a thread calls `fallback` instead."""
 
     def __init__(self, interval: float, function: Callable[[], object], fallback: Callable[[], object]) -> None:
+        from openmessaging.system.loop_watchdog import Beat  # A process that only sends holds no leases.
+
         super().__init__(interval, function)
         self._beat = Beat(interval, fallback)
 
@@ -192,7 +202,7 @@ class Alarm:
         """Its clock: the loop's, which tests move. That of uvloop stands still while a callback runs."""
         self.at = inf
         """When it rings next."""
-        self._function = function
+        self._function = supervisor.SupervisedCallback("time-limits", function)
         self._context = copy_context()
         self._handle: asyncio.TimerHandle | None = None
 
@@ -211,11 +221,14 @@ class Alarm:
 
     def _ring(self) -> None:
         self.at = inf
-        self._function()
+        pause = self._function()
+        if pause is not None:
+            self.ring_by(self.now() + pause)
 
     def stop(self) -> None:
         """Never ring again."""
         self.at = -inf
+        self._function.end()
         if self._handle is not None:
             self._handle.cancel()
 

@@ -11,6 +11,7 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Generator
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from openmessaging.runtime.aio.primitives import Interruptible
+from openmessaging.system.supervisor import detach, report_failure
 
 T = TypeVar("T")
 _enter: Callable[..., None] | None = getattr(asyncio, "_enter_task", None)
@@ -118,7 +119,7 @@ class Worker:
         self._loop = asyncio.get_running_loop()
         self._context = contextvars.copy_context()
         self._given: asyncio.Future[Any] = self._loop.create_future()
-        self._task = self._loop.create_task(work(self), context=self._context)
+        self._task = detach("client-work", work(self), context=self._context)
         self.waits = Interruptible(self._task)
 
     def rest(self) -> None:
@@ -156,6 +157,9 @@ class Worker:
         try:
             awaited = self._context.run(coroutine.send, None)
         except (StopIteration, asyncio.CancelledError):
+            self._rested(self)
+        except Exception as failure:  # The giver has reserved this worker, and would never free it.
+            report_failure("client-work", failure)
             self._rested(self)
         else:
             self._put(_Suspended(coroutine, awaited))

@@ -11,6 +11,7 @@ import time
 from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import suppress
 from contextvars import ContextVar, copy_context
+from functools import partial
 from math import inf
 from types import MethodType
 from typing import Any, NoReturn, TypeVar
@@ -25,6 +26,7 @@ from openmessaging.runtime.deadline import Overdue, thread_deadline, time_left
 from openmessaging.runtime.failures import is_interrupt
 from openmessaging.system.clock import waitable
 from openmessaging.system.fork import at_fork
+from openmessaging.system.supervisor import SupervisedThread, detach_thread
 
 __all__ = [
     "AWAITS",
@@ -186,11 +188,10 @@ class Event(threading.Event):
 
 
 class Task:
-    """A background task in a daemon thread."""
+    """A background task that runs once, in a daemon thread. A failure is logged and counted."""
 
     def __init__(self, function: Callable[..., object], *arguments: Any) -> None:
-        self._thread = threading.Thread(target=function, args=arguments, name="openmessaging", daemon=True)
-        self._thread.start()
+        self._thread = detach_thread("client-work", partial(function, *arguments))
 
     def is_done(self) -> bool:
         """Whether it has ended."""
@@ -205,7 +206,8 @@ class Task:
         return self._thread is threading.current_thread()
 
     def cancel(self) -> None:
-        """Do nothing: a thread cannot be cancelled."""
+        """Prevent a restart. A thread that runs cannot be cancelled."""
+        self._thread.stop_restarting()
 
     def join(self, timeout: float | None = None) -> bool:
         """Wait up to `timeout` seconds; return whether the thread has ended."""
@@ -215,26 +217,31 @@ class Task:
         return not self._thread.is_alive()
 
 
+class SupervisedTask(Task):
+    """A long-lived background task, which is restarted after a failure. `name` is for logs and metrics."""
+
+    def __init__(self, name: str, work: Callable[[], object]) -> None:
+        self._thread = SupervisedThread(name, work)
+        self._thread.start()
+
+
 def is_failure(raised: BaseException, *, ending: bool) -> bool:  # noqa: ARG001 - threads are not ended from outside
     """Always True: in a worker thread, every exception is a failure of the user's function."""
     return True
 
 
 class Periodic:
-    """Calls a function at an interval until stopped."""
+    """Calls a function that renews leases at an interval until stopped, also after it has failed."""
 
     def __init__(self, interval: float, function: Callable[[], object]) -> None:
         self._interval = min(interval, FOREVER, threading.TIMEOUT_MAX)
         self._function = function
         self._stopped = threading.Event()
-        Task(self._run)
+        SupervisedTask("lease-renewal", self._run)
 
     def _run(self) -> None:
         while not self._stopped.wait(self._interval):
-            try:
-                self._function()
-            except Exception:
-                logger.exception("%r failed; it is called again", self._function)
+            self._function()
 
     def stop(self) -> None:
         """Stop calling the function."""
@@ -279,7 +286,7 @@ class Alarm:
             if at < self.at:
                 self.at = at
                 self._changed.notify()
-                self._thread = self._thread or Task(self._run)
+                self._thread = self._thread or SupervisedTask("time-limits", self._run)
 
     def ring_soon(self) -> None:
         """Ring at once, but not inside this call."""
@@ -290,7 +297,8 @@ class Alarm:
             try:
                 self._function()
             except Exception:
-                logger.exception("%r failed", self._function)
+                self.ring_soon()  # The deadlines that it has not dealt with would be forgotten.
+                raise
 
     def _wait(self) -> bool:
         """Wait until it is time to ring; False if it was stopped."""

@@ -36,6 +36,7 @@ from openmessaging.streaming.windows.shapes import shape_of
 from openmessaging.streaming.windows.source import Source
 from openmessaging.streaming.windows.work import FunctionWork, QueryWork, Work, also_reading
 from openmessaging.streaming.windows.writer import NoLongerActive, Writer
+from openmessaging.system.supervisor import SupervisedThread
 
 logger = logging.getLogger("openmessaging.app")
 POLL = 0.1
@@ -73,7 +74,7 @@ class Job:
         )
         self._stack = ExitStack()
         self._stopping = threading.Event()
-        self._thread: threading.Thread | None = None
+        self._thread: SupervisedThread | None = None
         self._claimed: Checkpoint | None = None
         self._processor: Processor | None = None
         self._busy_since: float | None = None
@@ -108,10 +109,9 @@ class Job:
 
     def start(self) -> None:
         """Work in the background until `close`. A test kit calls `step` instead."""
-        name = f"openmessaging-{self.definition.checkpoint_queue}"
-        self._thread = threading.Thread(target=self._run, name=name, daemon=True)
+        self._thread = SupervisedThread("window-job", self._run)
         self._thread.start()
-        threading.Thread(target=self._beat, name=f"{name}-heartbeat", daemon=True).start()
+        SupervisedThread("window-heartbeat", self._beat).start()
 
     def step(self, now: float) -> bool:
         """Read messages, close the windows that are due, and return whether more is waiting. `now` is monotonic."""
@@ -163,6 +163,7 @@ class Job:
         """Finish the current step within `grace` seconds, and leave the job to a process that stands by."""
         self._stopping.set()
         if self._thread is not None:
+            self._thread.stop_restarting()
             self._thread.join(grace)
         if self._thread is not None and self._thread.is_alive():
             logger.warning("window %s stops in the middle of a step, which will be repeated", self.definition.name)

@@ -92,6 +92,7 @@ class Batcher(Generic[T, R]):
     async def _send(self, batch: dict[asyncio.Future[R], T]) -> None:
         try:
             results = await self._call(list(batch.values()))
+            answers = list(zip(batch, results, strict=True))
         except Exception as failure:
             for future, item in batch.items():
                 if _concerns_all(failure) or len(batch) == 1:
@@ -101,7 +102,7 @@ class Batcher(Generic[T, R]):
             self._fail_queued_in_outage(failure)
             return
 
-        for future, result in zip(batch, results, strict=True):
+        for future, result in answers:
             settle(future, result, None)
 
 

@@ -4,15 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Coroutine
 from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
-from typing import Any
 
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.jobs.types import ClaimStatus, EncodedValue, JobHeartbeat
 from openmessaging.runtime.aio.consuming.reception import is_outage
+from openmessaging.system.supervisor import detach, supervise
 from openmessaging.tasks.context import ATTRIBUTE, PROGRESS_INTERVAL, JobContext
 from openmessaging.tasks.store.interface import LEASE_SECONDS, JobQueue, JobStore, JobSubscription
 from openmessaging.tasks.worker.execution import Execution, Executions
@@ -44,7 +43,8 @@ class Heartbeats:
 
         is_watching = self._watcher is not None and not self._watcher.done()
         if self._queue.retention and not is_watching:
-            self._watcher = self._spawn(self._watch())
+            self._watcher = supervise("job-watcher", self._watch, context=self._context.copy())
+            self._keep(self._watcher)
 
     async def close(self) -> None:
         """Stop sending."""
@@ -67,7 +67,7 @@ class Heartbeats:
                 if has_begun and self._loop.time() >= execution.last_heartbeat + _INTERVAL:
                     self._record(execution)
                 elif may_be_cancelled:
-                    self._spawn(self._send(execution, execution.job.inquiry()))
+                    self._send_soon(execution, execution.job.inquiry())
 
     def _on_progress(self, execution: Execution, encoding: str, data: bytes) -> None:
         """Have a job's newest progress recorded soon. Any thread may call this."""
@@ -83,7 +83,10 @@ class Heartbeats:
     def _record(self, execution: Execution) -> None:
         execution.has_new_progress = False
         execution.last_heartbeat = self._loop.time()
-        self._spawn(self._send(execution, JobHeartbeat(execution.job.claim(), progress=execution.progress)))
+        self._send_soon(execution, JobHeartbeat(execution.job.claim(), progress=execution.progress))
+
+    def _send_soon(self, execution: Execution, heartbeat: JobHeartbeat) -> None:
+        self._keep(detach("job-heartbeat", self._send(execution, heartbeat), context=self._context.copy()))
 
     async def _send(self, execution: Execution, heartbeat: JobHeartbeat) -> None:
         if execution.ended.done() or execution.is_lost:
@@ -100,8 +103,6 @@ class Heartbeats:
         if not has_settled_meanwhile:
             execution.heed(status)
 
-    def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        task = self._loop.create_task(work, context=self._context.copy())
+    def _keep(self, task: asyncio.Task[None]) -> None:
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
-        return task

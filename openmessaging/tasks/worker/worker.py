@@ -23,6 +23,8 @@ from openmessaging.runtime.lease import Lease
 from openmessaging.runtime.membership import Membership
 from openmessaging.runtime.packer import process_name
 from openmessaging.runtime.slots import PATIENCE, Share, Slots
+from openmessaging.runtime.state import STOPPED_RECEIVING
+from openmessaging.system.supervisor import count_failures, supervise
 from openmessaging.tasks.client import JobClient
 from openmessaging.tasks.definition import GROUP_RETRY, TaskDefinition, TaskRegistry
 from openmessaging.tasks.store.interface import LEASE_SECONDS
@@ -145,6 +147,7 @@ class Worker(Consumer):
             await attempt.run(self._interceptors)
         except Exception:
             logger.exception("a job of %s could not be finished, and will be delivered again", self._queue.name)
+            count_failures("job-attempt")
         finally:
             del self._attempts[attempt]
             self._changed.set()
@@ -254,7 +257,7 @@ class Worker(Consumer):
         )
 
         self._renewals = Heartbeat(LEASE_SECONDS / 3, self._renew_leases, self._renew_leases_from_thread)
-        self._main = self._loop.create_task(self._run())
+        self._main = supervise("job-claims", self._run)
         self._access_point.attach(self)
 
     async def _close(self) -> None:
@@ -304,7 +307,7 @@ class Worker(Consumer):
         """List what is wrong. Without `outages`, leave out that the store is away, which no restart cures."""
         found = self._executions.problems()
         if self._main.done() and not self._is_stopping:
-            found.append("it has stopped receiving")
+            found.append(STOPPED_RECEIVING)
         if not self._is_suspended:
             found += self._subscription.problems(outages=outages)
         if outages:

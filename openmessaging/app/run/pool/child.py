@@ -136,6 +136,7 @@ class Child(asyncio.Protocol):
             return None
         self._call, self._answer = call, self._loop.create_future()
         self._status.flags[BEGUN] = 0
+        self._had_begun = True  # Unless `watch` finds otherwise, a second run is a second attempt.
         self.jobs += 1
         self._transport.write(request)
         try:

@@ -7,7 +7,7 @@ import logging
 import sys
 import tempfile
 from collections import deque
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable
 from contextlib import ExitStack
 from contextvars import copy_context
 from pathlib import Path
@@ -32,6 +32,7 @@ from openmessaging.runtime.listener import Reject, Retry
 from openmessaging.system.greenlets import is_patched
 from openmessaging.system.heap import keep_buffers_on_heap
 from openmessaging.system.loops import settle
+from openmessaging.system.supervisor import detach, supervise
 from openmessaging.system.threads import in_thread
 from openmessaging.tasks.definition import TaskDefinition
 from openmessaging.tasks.worker.execution import Execution
@@ -103,7 +104,7 @@ class Pool:
         self._retire_idle()
         for task in filter(None, self._starting):
             task.cancel()
-        self._spawn(self._method.close())
+        self._close_soon(self._method)
         try:
             await asyncio.wait(self._tasks, timeout=2 * EXIT_TIMEOUT)
         finally:
@@ -203,13 +204,22 @@ class Pool:
         size, serving = self._limits.children, self._serving()
         wanted = min(len(self._waiting) or not serving, size - serving, 2 * size - len(self._children))
         while not self._is_closed and len(self._starting) < (min(wanted, 1) if self._failure else wanted):
-            self._starting.add(self._spawn(self._keep_child()))
+            task = supervise("child-process", self._keep_child, on_failure=self._replace, context=self._context.copy())
+            self._starting.add(task)
+            self._track(task)
 
-    def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        task = self._loop.create_task(work, context=self._context.copy())
+    def _replace(self, _failure: BaseException) -> None:
+        """Make up for a child that was killed because the task that looked after it has failed."""
+        self._starting.discard(asyncio.current_task())
+        self._pause = max(self._pause, PAUSES[0])
+        self._grow()
+
+    def _close_soon(self, method: StartMethod) -> None:
+        self._track(detach("child-launcher", method.close(), context=self._context.copy()))
+
+    def _track(self, task: asyncio.Task[None]) -> None:
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
-        return task
 
     async def _keep_child(self) -> None:
         """The life of one child."""
@@ -246,7 +256,7 @@ class Pool:
             old = self._method
             keeps_importing = old.imports and not self._is_outdated
             self._prepare(may_fork=FORKS and not keeps_importing)
-            self._spawn(old.close())
+            self._close_soon(old)
         self._url = self._url or self._url_for_children()
 
         method = self._method

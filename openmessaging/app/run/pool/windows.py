@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import sys
+from functools import partial
+
+from openmessaging.system.supervisor import detach_thread
 
 if sys.platform == "win32":  # pragma: no cover
     import os
@@ -66,7 +69,7 @@ if sys.platform == "win32":  # pragma: no cover
         """In a child, its socket and status."""
         descriptor = os.open(path, os.O_RDWR | os.O_BINARY | os.O_TEMPORARY)
         status = Status(os.fdopen(descriptor, "r+b", buffering=0))
-        threading.Thread(target=_watch, args=(status, threading.get_ident()), daemon=True).start()
+        detach_thread("child-interrupts", partial(_watch, status, threading.get_ident()))
         return socket.fromshare(sys.stdin.buffer.read()), status
 
     def _watch(status: Status, main: int) -> None:

@@ -16,7 +16,7 @@ from openmessaging.model.errors import OMSDestinationException, OMSRuntimeExcept
 from openmessaging.model.spi import Capability, missing_capability
 from openmessaging.runtime.aio.admin.resources import Extension
 from openmessaging.runtime.aio.lifecycle import Service
-from openmessaging.runtime.aio.primitives import Driver, Event, Lock, Subscription, Task, call
+from openmessaging.runtime.aio.primitives import Driver, Event, Lock, Subscription, SupervisedTask, Task, call
 from openmessaging.runtime.aio.requesting.mailboxes import OF_REQUESTER, OF_SERVICE
 from openmessaging.runtime.interceptor import ConsumerInterceptor, for_consumers, logger
 from openmessaging.runtime.membership import Membership
@@ -154,7 +154,7 @@ class PatternBinder:
             await self.refresh()
             if self._watcher is None:
                 self._stopping.clear()
-                self._watcher = Task(self._watch)
+                self._watcher = SupervisedTask("queue-patterns", self._watch)
 
     async def stop(self) -> None:
         """Stop watching."""

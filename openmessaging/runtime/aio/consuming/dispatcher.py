@@ -46,6 +46,7 @@ from openmessaging.runtime.aio.primitives import (
     Heartbeat,
     Interruptible,
     Subscription,
+    SupervisedTask,
     Task,
     call_within,
     is_failure,
@@ -67,6 +68,7 @@ from openmessaging.runtime.interceptor import (
 from openmessaging.runtime.lease import Lease, leased, offsets_of
 from openmessaging.runtime.listener import NOT_RUN, not_run
 from openmessaging.runtime.slots import Share
+from openmessaging.runtime.state import STOPPED_RECEIVING
 from openmessaging.system.fork import exit_if_forked
 from openmessaging.system.user_threads import ThreadCall, left_running, still_running
 
@@ -201,7 +203,7 @@ class Dispatcher:
         self._keeper = Heartbeat(consumer.invisible_time / 3, self._renew, self._renew_from_thread)
         subscription.on_revoke(self._release_partitions)
         with self._mutex:  # workers read `_main`, so they must not start before it is set
-            self._main = Task(self._run)
+            self._main = SupervisedTask("listener-fetcher", self._run)
 
     async def _run(self) -> None:
         while not self._stopping:
@@ -681,7 +683,7 @@ class Dispatcher:
         """Current problems; see `PushConsumer.problems`."""
         found = []
         if self._main.is_done() and not self._stopping:
-            found.append("it has stopped receiving")
+            found.append(STOPPED_RECEIVING)
         if self._consumer.resumed.is_set():
             found += self._reception.problems(outages=outages)
         if outages:

@@ -8,11 +8,13 @@ from __future__ import annotations
 import threading
 from time import monotonic
 
-from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, error
-from openmessaging.runtime.aio.primitives import Event, Subscription, Task, call_by
+from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, OMSSecurityException, error
+from openmessaging.runtime.aio.primitives import Event, Subscription, SupervisedTask, Task, call_by
 from openmessaging.runtime.deadline import Overdue
 from openmessaging.runtime.interceptor import logger
 from openmessaging.runtime.intervals import Intervals
+from openmessaging.runtime.state import NEEDS_RESTART
+from openmessaging.system.supervisor import count_failures
 
 _AWAY = (
     Code.REQUEST_TIMEOUT,
@@ -25,6 +27,13 @@ _AWAY = (
 def is_outage(failure: BaseException) -> bool:
     """Whether an error says that the system cannot be reached or cannot serve, which a restart here does not mend."""
     return isinstance(failure, OMSRuntimeException) and failure.code in _AWAY and failure.kind != ErrorKind.CLOSED
+
+
+def _may_pass(failure: BaseException) -> bool:
+    """Whether the same subscription may work again later, as after an outage or once a right has been granted."""
+    if not isinstance(failure, OMSRuntimeException) or failure.kind == ErrorKind.CLOSED:
+        return False
+    return is_outage(failure) or failure.retryable or isinstance(failure, OMSSecurityException)
 
 
 class Reception:
@@ -41,21 +50,29 @@ class Reception:
         self._logged: set[object] = set()
         """The kinds of failure that were logged since receiving last worked."""
         self._stopped = Event()
-        self._watcher = None if self._probe is None else Task(self._watch)
+        self._watcher = None if self._probe is None else self._start_watching()
 
     def fetch_failed(self, failure: BaseException) -> None:
         """Note that a fetch has raised."""
         with self._mutex:
             self._fetch_failure = monotonic(), failure
-            self._watcher = self._watcher or Task(self._watch)
+            self._watcher = self._watcher or self._start_watching()
+
         self._log(failure)
+        if not isinstance(failure, OMSRuntimeException):
+            count_failures("fetch")
 
     def problems(self, *, outages: bool) -> list[str]:
         """Say why receiving fails, if it does. Without `outages`, leave out that the system is away."""
         failure = self._recent_failure()
         if failure is None or is_outage(failure):
             failure = (self._outage or failure) if outages else None
-        return [] if failure is None else [f"receiving failed: {failure}"]
+
+        if failure is None:
+            return []
+        if _may_pass(failure):
+            return [f"receiving failed: {failure}"]
+        return [f"receiving failed: {failure}{NEEDS_RESTART}"]
 
     def stop(self) -> None:
         """Stop watching."""
@@ -66,6 +83,9 @@ class Reception:
     def _recent_failure(self) -> BaseException | None:
         last = self._fetch_failure
         return last[1] if last is not None and monotonic() - last[0] < self._intervals.recent else None
+
+    def _start_watching(self) -> Task:
+        return SupervisedTask("subscription-probe", self._watch)
 
     async def _watch(self) -> None:
         failure: BaseException | None = None

@@ -23,7 +23,7 @@ from openmessaging.runtime.aio.consuming.message import ReceivedMessage, by_leas
 from openmessaging.runtime.aio.consuming.push import PushConsumer
 from openmessaging.runtime.aio.consuming.results import send_result
 from openmessaging.runtime.aio.lifecycle import Service
-from openmessaging.runtime.aio.primitives import Driver, Event, Task, call, is_failure, isolated
+from openmessaging.runtime.aio.primitives import Driver, Event, SupervisedTask, Task, call, is_failure, isolated
 from openmessaging.runtime.arguments import count_of
 from openmessaging.runtime.interceptor import logger
 from openmessaging.runtime.membership import Membership
@@ -75,7 +75,7 @@ class Router(Service):
         require(self._driver.capabilities, Capability.TRANSACTIONS)
         self._stopping.clear()
         await self._refresh()
-        self._watcher = Task(self._watch)
+        self._watcher = SupervisedTask("route-watcher", self._watch)
         self._access_point.attach(self)
 
     async def _close(self) -> None:

@@ -30,7 +30,7 @@ from openmessaging.model.errors import (
 from openmessaging.model.message import Message, Record
 from openmessaging.model.spi import Delivery
 from openmessaging.runtime.aio.consuming.message import ReceivedMessage, by_lease
-from openmessaging.runtime.aio.primitives import Driver, Event, Task, call, call_within, is_failure
+from openmessaging.runtime.aio.primitives import Driver, Event, SupervisedTask, call, call_within, is_failure
 from openmessaging.runtime.arguments import NO_BODY, messages_of, queue_of
 from openmessaging.runtime.failures import text_of
 from openmessaging.runtime.interceptor import ProducerInterceptor, SendHooks, logger
@@ -257,7 +257,7 @@ class Checker:
         self._check = check
         self._pause = max(min(times.first, times.interval, 2.0) / 2, 0.005)
         self._stopped = Event()
-        self._task = Task(self._run)
+        self._task = SupervisedTask("transaction-checker", self._run)
 
     async def stop(self) -> None:
         """Stop polling, and let a running check finish."""
@@ -272,7 +272,7 @@ class Checker:
                     for each in checks:
                         if not self._stopped.is_set():
                             await self._ask(each)
-            except Exception as failure:
+            except OMSRuntimeException as failure:
                 logger.warning("asking for transaction checks failed, trying again: %s", failure)
             await self._stopped.wait_within(self._pause)
 

@@ -22,6 +22,7 @@ from openmessaging.runtime.aio.primitives import (
     Interrupted,
     Interruptible,
     Subscription,
+    SupervisedTask,
     Task,
     isolated,
     sleep,
@@ -31,6 +32,7 @@ from openmessaging.runtime.calls import MAX_ABANDONED
 from openmessaging.runtime.intervals import INTERVALS, Intervals
 from openmessaging.runtime.lease import DeliveryOrigin
 from openmessaging.runtime.rpc import Arrived
+from openmessaging.runtime.state import STOPPED_RECEIVING
 from openmessaging.system.user_threads import ThreadCall, left_running
 
 MAX_BYTES = 8 << 20
@@ -74,7 +76,7 @@ class WorkerPool:
         """Start the fetcher and one worker. The names are for the log."""
         self._reception = Reception(self._subscription, queue, group, self._intervals)
         with self._mutex:  # workers read `_fetcher`, so they must not start before it is set
-            self._fetcher = Task(self._receive)
+            self._fetcher = SupervisedTask("service-fetcher", self._receive)
         self._spawn()
 
     def is_ending(self) -> bool:
@@ -95,7 +97,7 @@ class WorkerPool:
         """Current problems with fetching and with threads."""
         found = []
         if self._fetcher.is_done() and not self._stopping:
-            found.append("it has stopped receiving")
+            found.append(STOPPED_RECEIVING)
         found += self._reception.problems(outages=outages)
         if self._is_clogged():
             found.append(f"{MAX_ABANDONED} or more threads are still busy with cancelled requests")
@@ -137,7 +139,12 @@ class WorkerPool:
         finally:
             with self._mutex:
                 self._workers.remove(worker)
+                if worker in self._idle:
+                    self._idle.remove(worker)
+
             self._room.set()
+            if self.ready and not self.is_ending():  # It has failed, and may have been the only one.
+                self._spawn()
 
     async def _take_jobs(self, worker: Worker) -> None:
         running = True

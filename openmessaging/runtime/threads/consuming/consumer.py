@@ -21,7 +21,7 @@ from openmessaging.runtime.requirements import require
 from openmessaging.runtime.rpc import answers_of
 from openmessaging.runtime.threads.admin.resources import Extension
 from openmessaging.runtime.threads.lifecycle import Service
-from openmessaging.runtime.threads.primitives import Driver, Event, Lock, Subscription, Task, call
+from openmessaging.runtime.threads.primitives import Driver, Event, Lock, Subscription, SupervisedTask, Task, call
 from openmessaging.runtime.threads.requesting.mailboxes import OF_REQUESTER, OF_SERVICE
 
 if TYPE_CHECKING:
@@ -155,7 +155,7 @@ class PatternBinder:
             self.refresh()
             if self._watcher is None:
                 self._stopping.clear()
-                self._watcher = Task(self._watch)
+                self._watcher = SupervisedTask("queue-patterns", self._watch)
 
     def stop(self) -> None:
         """Stop watching."""

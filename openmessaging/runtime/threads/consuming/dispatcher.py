@@ -43,6 +43,7 @@ from openmessaging.runtime.interceptor import (
 from openmessaging.runtime.lease import Lease, leased, offsets_of
 from openmessaging.runtime.listener import NOT_RUN, not_run
 from openmessaging.runtime.slots import Share
+from openmessaging.runtime.state import STOPPED_RECEIVING
 from openmessaging.runtime.threads.consuming.failure_handler import LOOKUP_TIMEOUT, FailureHandler
 from openmessaging.runtime.threads.consuming.message import (
     ReceivedMessage,
@@ -62,6 +63,7 @@ from openmessaging.runtime.threads.primitives import (
     Heartbeat,
     Interruptible,
     Subscription,
+    SupervisedTask,
     Task,
     call_within,
     is_failure,
@@ -202,7 +204,7 @@ class Dispatcher:
         self._keeper = Heartbeat(consumer.invisible_time / 3, self._renew, self._renew_from_thread)
         subscription.on_revoke(self._release_partitions)
         with self._mutex:  # workers read `_main`, so they must not start before it is set
-            self._main = Task(self._run)
+            self._main = SupervisedTask("listener-fetcher", self._run)
 
     def _run(self) -> None:
         while not self._stopping:
@@ -680,7 +682,7 @@ class Dispatcher:
         """Current problems; see `PushConsumer.problems`."""
         found = []
         if self._main.is_done() and not self._stopping:
-            found.append("it has stopped receiving")
+            found.append(STOPPED_RECEIVING)
         if self._consumer.resumed.is_set():
             found += self._reception.problems(outages=outages)
         if outages:

@@ -29,7 +29,7 @@ from openmessaging.runtime.threads.consuming.message import ReceivedMessage, by_
 from openmessaging.runtime.threads.consuming.push import PushConsumer
 from openmessaging.runtime.threads.consuming.results import send_result
 from openmessaging.runtime.threads.lifecycle import Service
-from openmessaging.runtime.threads.primitives import Driver, Event, Task, call, is_failure, isolated
+from openmessaging.runtime.threads.primitives import Driver, Event, SupervisedTask, Task, call, is_failure, isolated
 
 if TYPE_CHECKING:
     from openmessaging.runtime.threads.access_point import AccessPoint
@@ -76,7 +76,7 @@ class Router(Service):
         require(self._driver.capabilities, Capability.TRANSACTIONS)
         self._stopping.clear()
         self._refresh()
-        self._watcher = Task(self._watch)
+        self._watcher = SupervisedTask("route-watcher", self._watch)
         self._access_point.attach(self)
 
     def _close(self) -> None:

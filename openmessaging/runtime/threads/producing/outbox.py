@@ -39,7 +39,7 @@ from openmessaging.runtime.packer import (
     is_directed,
 )
 from openmessaging.runtime.result import SendResult, SendResults, SentOrigin
-from openmessaging.runtime.threads.primitives import Future, Task, in_callback
+from openmessaging.runtime.threads.primitives import Future, SupervisedTask, Task, in_callback
 from openmessaging.runtime.threads.producing.atomic_send import send_whole
 from openmessaging.runtime.timing import is_timed
 from openmessaging.system.fork import at_fork
@@ -266,7 +266,7 @@ class Outbox:
             if batch.size >= self._batch_bytes:
                 self._full.set()
             if self._collector is None:
-                self._collector = Task(self._collect)
+                self._collector = SupervisedTask("producer-batches", self._collect)
             self._changed.notify_all()
         return future
 

@@ -38,7 +38,7 @@ from openmessaging.runtime.packer import ANYWHERE, Packer, checked_record, is_di
 from openmessaging.runtime.result import SendResult
 from openmessaging.runtime.state import TransactionState
 from openmessaging.runtime.threads.consuming.message import ReceivedMessage, by_lease
-from openmessaging.runtime.threads.primitives import Driver, Event, Task, call, call_within, is_failure
+from openmessaging.runtime.threads.primitives import Driver, Event, SupervisedTask, call, call_within, is_failure
 from openmessaging.runtime.timing import is_timed
 from openmessaging.runtime.transaction_check import CheckFunction, TransactionStateCheckContext
 
@@ -258,7 +258,7 @@ class Checker:
         self._check = check
         self._pause = max(min(times.first, times.interval, 2.0) / 2, 0.005)
         self._stopped = Event()
-        self._task = Task(self._run)
+        self._task = SupervisedTask("transaction-checker", self._run)
 
     def stop(self) -> None:
         """Stop polling, and let a running check finish."""
@@ -273,7 +273,7 @@ class Checker:
                     for each in checks:
                         if not self._stopped.is_set():
                             self._ask(each)
-            except Exception as failure:
+            except OMSRuntimeException as failure:
                 logger.warning("asking for transaction checks failed, trying again: %s", failure)
             self._stopped.wait_within(self._pause)
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Callable, Collection
+from contextlib import suppress
 from functools import partial
 from time import monotonic
 from typing import Any, NamedTuple, TypeVar
@@ -18,11 +19,11 @@ from openmessaging.model.destination import DEFAULT_NAMESPACE, split_name
 from openmessaging.model.driver.rpc import RpcMessage, ServiceInfo, no_responders
 from openmessaging.model.errors import Code, OMSDestinationException, OMSRuntimeException, error
 from openmessaging.model.message import Record
-from openmessaging.model.spi import Capability, Delivery, Done, OutgoingBatch
+from openmessaging.model.spi import Capability, Done, OutgoingBatch
 from openmessaging.runtime.interceptor import logger
 from openmessaging.runtime.lease import DeliveryOrigin
 from openmessaging.runtime.packer import Packer
-from openmessaging.runtime.threads.primitives import IDLE_WAIT, Driver, Lock, Task, sleep
+from openmessaging.runtime.threads.primitives import IDLE_WAIT, Driver, Lock, SupervisedTask, Task, sleep
 
 T = TypeVar("T")
 OF_REQUESTER = "rpc.mailbox."
@@ -48,6 +49,12 @@ class _Listed(NamedTuple):
 
 
 _NEVER = _Listed(-1.0, -1.0, ())
+
+
+class _Cursor:
+    """The next offset to read from a mailbox. It outlives a failure of the reader, so that nothing is taken twice."""
+
+    offset = 0
 
 
 class QueueMailboxes:
@@ -76,7 +83,7 @@ class QueueMailboxes:
                 raise
             raise error(failure.code, failure.reason, next_step=f"{failure.next_step}. {RIGHTS}") from failure
         self._open.add(address)
-        self._readers[address] = Task(self._read, address, take)
+        self._readers[address] = SupervisedTask("mailbox-reader", partial(self._read, address, take, _Cursor()))
         return address
 
     def close_mailbox(self, address: str) -> None:
@@ -144,26 +151,36 @@ class QueueMailboxes:
         took = monotonic() - began
         return _Listed(began, began + max(_MIN_CACHE, _CACHE_FACTOR * took), dict.fromkeys(names))
 
-    def _read(self, address: str, take: Callable[[RpcMessage], object]) -> None:
-        offset = 0
+    def _read(self, address: str, take: Callable[[RpcMessage], object], cursor: _Cursor) -> None:
         while address in self._open:
             try:
-                deliveries: list[Delivery] = self._driver.read(address, 0, offset, 500, min(IDLE_WAIT, 30.0))
+                deliveries = self._driver.read(address, 0, cursor.offset, 500, min(IDLE_WAIT, 30.0))
             except OMSRuntimeException as failure:
-                # A new queue may not be visible on every node yet, or the system may be restarting.
-                if address not in self._open or (
-                    failure.code == Code.DESTINATION_NOT_FOUND and not self.has_mailbox(address)
-                ):
+                if address not in self._open:
                     return
+
                 logger.warning("reading the mailbox %s failed, trying again: %s", address, failure)
                 sleep(self._pause)
+                if failure.code == Code.DESTINATION_NOT_FOUND:
+                    self._restore(address, cursor)
                 continue
+
             for delivery in deliveries:
+                cursor.offset = delivery.base_offset + delivery.last
                 for record in DeliveryOrigin(delivery).members:
                     rpc_message = from_record(record)
                     if rpc_message is not None:
                         take(rpc_message)
-                offset = delivery.base_offset + delivery.last
+
+    def _restore(self, address: str, cursor: _Cursor) -> None:
+        """Create a mailbox again that somebody has deleted. Without it, a service cannot be found."""
+        # A new queue may not be visible on every node yet, or the system may be restarting.
+        if self.has_mailbox(address) or address not in self._open:
+            return
+
+        cursor.offset = 0
+        with suppress(OMSRuntimeException):  # The next read fails too, and reports it.
+            self._driver.create_queue(address, 1, dict(SETTINGS))
 
 
 def address_of(number: str, serves: tuple[str, str] | None = None) -> str:

@@ -19,6 +19,7 @@ from openmessaging.runtime.calls import MAX_ABANDONED
 from openmessaging.runtime.intervals import INTERVALS, Intervals
 from openmessaging.runtime.lease import DeliveryOrigin
 from openmessaging.runtime.rpc import Arrived
+from openmessaging.runtime.state import STOPPED_RECEIVING
 from openmessaging.runtime.threads.consuming.reception import Reception
 from openmessaging.runtime.threads.lifecycle import end
 from openmessaging.runtime.threads.primitives import (
@@ -27,6 +28,7 @@ from openmessaging.runtime.threads.primitives import (
     Interrupted,
     Interruptible,
     Subscription,
+    SupervisedTask,
     Task,
     isolated,
     sleep,
@@ -75,7 +77,7 @@ class WorkerPool:
         """Start the fetcher and one worker. The names are for the log."""
         self._reception = Reception(self._subscription, queue, group, self._intervals)
         with self._mutex:  # workers read `_fetcher`, so they must not start before it is set
-            self._fetcher = Task(self._receive)
+            self._fetcher = SupervisedTask("service-fetcher", self._receive)
         self._spawn()
 
     def is_ending(self) -> bool:
@@ -96,7 +98,7 @@ class WorkerPool:
         """Current problems with fetching and with threads."""
         found = []
         if self._fetcher.is_done() and not self._stopping:
-            found.append("it has stopped receiving")
+            found.append(STOPPED_RECEIVING)
         found += self._reception.problems(outages=outages)
         if self._is_clogged():
             found.append(f"{MAX_ABANDONED} or more threads are still busy with cancelled requests")
@@ -138,7 +140,12 @@ class WorkerPool:
         finally:
             with self._mutex:
                 self._workers.remove(worker)
+                if worker in self._idle:
+                    self._idle.remove(worker)
+
             self._room.set()
+            if self.ready and not self.is_ending():  # It has failed, and may have been the only one.
+                self._spawn()
 
     def _take_jobs(self, worker: Worker) -> None:
         running = True

@@ -45,17 +45,22 @@ class ConnectCluster:
         return self._client
 
     async def ready(self) -> bool:
-        """Whether the status can be read and no task has failed. Anyone may ask, so concurrent calls share one read."""
+        """Whether the status can be read and no task or worker is failing.
+
+        Anyone may ask, so concurrent calls share one read.
+        """
         if self._probe is None or self._probe.done():
             self._probe = asyncio.create_task(self._none_failed())
         return await asyncio.shield(self._probe)
 
     async def _none_failed(self) -> bool:
         try:
-            pipelines = await (await self.client()).pipelines()
+            client = await self.client()
+            pipelines = await client.pipelines()
+            workers = await client.workers()
         except OMSRuntimeException:
             return False
-        return all(each.state != "FAILED" for each in pipelines)
+        return all(each.state != "FAILED" for each in pipelines) and not any(each.problems for each in workers)
 
     async def close(self) -> None:
         """Disconnect from other systems."""

@@ -6,8 +6,9 @@ from typing import get_args
 
 import msgspec
 
-from openmessaging.endpoint.exposition import CONTENT_TYPE, Family, single, text
-from openmessaging.server.http.connect.pipelines import list_pipelines, list_workers
+from openmessaging.endpoint.exposition import CONTENT_TYPE, Family, background_failures, single, text
+from openmessaging.server.http.connect.cluster import as_viewer
+from openmessaging.server.http.connect.pipelines import list_pipelines
 from openmessaging.server.http.connect.views import PipelineView, StateName
 from openmessaging.server.http.protocol.request import Request, Response, respond
 from openmessaging.server.http.protocol.router import Route, tagged
@@ -36,8 +37,16 @@ async def ready(request: Request) -> Response:
 
 async def metrics(request: Request) -> Response:
     """GET /v1/connect/metrics"""
-    workers = single("oms_connect_workers", "gauge", "Running workers", len((await list_workers(request)).workers))
-    families = [workers, *_families((await list_pipelines(request)).pipelines)]
+    client = await as_viewer(request)
+    workers = await client.workers()
+    running = single("oms_connect_workers", "gauge", "Running workers", len(workers))
+
+    failures = background_failures({})
+    for worker in workers:
+        for task, count in sorted(worker.background_failures.items()):
+            failures.add(count, {"task": task, "worker": worker.id})
+
+    families = [running, failures, *_families((await list_pipelines(request)).pipelines)]
     return Response(200, [("content-type", CONTENT_TYPE), _NO_STORE], "".join(map(text, families)).encode())
 
 

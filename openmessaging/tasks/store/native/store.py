@@ -40,6 +40,7 @@ from openmessaging.model.spi import Capability, Driver, SubscriptionSpec
 from openmessaging.runtime.direct import runs_in_another_thread
 from openmessaging.runtime.interceptor import SendHooks
 from openmessaging.system.loops import block_on
+from openmessaging.system.supervisor import supervise
 from openmessaging.tasks.store.base import dead_letter_traceback, job_message, requeued_copy, wait_for_end
 from openmessaging.tasks.store.batching import Batcher
 from openmessaging.tasks.store.changes import Changes, CompletedGroup
@@ -191,7 +192,7 @@ class NativeJobStore:
         await self._emulation.prepare(queue, update=True)
 
         subscription = cast("QueueSubscription", await self._emulation.subscribe(queue, spec))
-        subscription.companion = asyncio.create_task(self._keep_releasing_delayed(queue))
+        subscription.companion = supervise("delayed-jobs", partial(self._keep_releasing_delayed, queue))
         return subscription
 
     async def _obstacle_to_claiming(self, queue: JobQueue) -> str | None:

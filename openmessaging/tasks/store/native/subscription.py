@@ -10,6 +10,7 @@ from typing import Any, TypeVar, cast
 
 from openmessaging.drivers.mapping import is_expired
 from openmessaging.model import dead_letter
+from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.jobs.table import JobSource, JobUpdate, LeasedJob
 from openmessaging.model.jobs.types import ClaimStatus
 from openmessaging.model.spi import SubscriptionSpec
@@ -19,6 +20,7 @@ from openmessaging.runtime.aio.primitives import Interrupted, Interruptible, Sub
 from openmessaging.runtime.clock import now_ms
 from openmessaging.runtime.intervals import Intervals
 from openmessaging.runtime.packer import process_name
+from openmessaging.system.supervisor import report_failure
 from openmessaging.tasks.store.batching import Batcher
 from openmessaging.tasks.store.interface import JobQueue
 from openmessaging.tasks.store.native.lease import JobLease
@@ -106,12 +108,12 @@ class TableSubscription:
             self._unstarted_timer = self._loop.call_at(oldest + _START_WITHIN, self._take_back_attempts, oldest)
 
     def _take_back_attempts(self, claimed_by: float) -> None:
+        self._unstarted_timer = None
         for lease, claimed_at in list(self._unstarted.items()):
             if claimed_at <= claimed_by:
                 del self._unstarted[lease]
                 self.in_background(lease.take_back_attempt())
 
-        self._unstarted_timer = None
         self._watch_unstarted()
 
     def interrupt(self) -> None:
@@ -166,5 +168,10 @@ class TableSubscription:
 
     def _end_of_background(self, task: asyncio.Task[Any]) -> None:
         self._background.discard(task)
-        if not task.cancelled() and (failure := task.exception()) is not None:
+        if task.cancelled() or (failure := task.exception()) is None:
+            return
+
+        if isinstance(failure, OMSRuntimeException):
             logger.warning("the lease of a job of %s could not be changed: %s", self.spec.destination, failure)
+        else:
+            report_failure("job-lease", failure)

@@ -68,7 +68,8 @@ async def test_a_failed_fetch_tells_whether_a_restart_helps(failure: Exception, 
     reception = Reception(Probed(), "q", "g", replace(QUICK, recent=PATIENCE))
     reception.fetch_failed(failure)
     reception.stop()
-    assert reception.problems(outages=True) == [f"receiving failed: {failure}"]
+    advice = " (if this lasts, it needs a restart)" if restart_helps else ""
+    assert reception.problems(outages=True) == [f"receiving failed: {failure}{advice}"]
     assert bool(reception.problems(outages=False)) == restart_helps
 
 
