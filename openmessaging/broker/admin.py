@@ -3,19 +3,24 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from itertools import islice
 from typing import Any
 
 import msgspec
 
+from openmessaging.broker import holes
 from openmessaging.broker.engine import Engine
-from openmessaging.broker.entry import Entry, Throttle, Trim
+from openmessaging.broker.entry import DeleteGroup, DeleteQueue, Entry, Retry, Seek, Throttle, Trim
 from openmessaging.broker.group import Cursor, Group
 from openmessaging.broker.jobs.queues import purge_tables
+from openmessaging.broker.maintenance.gil_yield import GilYield
 from openmessaging.broker.maintenance.statistics import QueueTotals, totals
 from openmessaging.broker.queue import Queue
+from openmessaging.broker.receiving import deadlines
 from openmessaging.broker.replay.history import checked
 from openmessaging.broker.routes.admin import RouteAdmin
+from openmessaging.broker.runner import Runner
 from openmessaging.broker.state import Contents
 from openmessaging.broker.timers import delays, schedules
 from openmessaging.filters import compile_condition
@@ -67,11 +72,11 @@ class Admin(RouteAdmin):
 
         def decide(engine: Engine, now_ms: int) -> Entry:
             queue = engine.queue(name)
-            partitions.extend(partition.id for partition in (*queue.partitions, *queue.delayed_partitions.values()))
-            trims.extend(purge_tables(engine, name))
+            partitions[:] = [partition.id for partition in (*queue.partitions, *queue.delayed_partitions.values())]
+            trims[:] = purge_tables(engine, name)
             return Entry(now_ms, (*trims, *engine.decide_delete_queue(now_ms, name).operations))
 
-        runner.change(decide)
+        self._change_ending_leases(decide)
         self._after_purge(trims)
         with runner.lock:
             runner.readers.fire(partitions)  # so that they see the deletion
@@ -80,7 +85,6 @@ class Admin(RouteAdmin):
 
     def purge_queue(self, name: str) -> int:
         """Drop all messages, with the notes and cancellations of their jobs; returns how many. Raises 1404."""
-        runner = self.runner
         trims: list[Trim] = []
         starts: dict[int, int] = {}
 
@@ -89,13 +93,34 @@ class Admin(RouteAdmin):
             starts.update((each.id, each.start + each.holes) for each in queue.partitions)
             starts.update((each.id, each.end - each.pending) for each in queue.delayed_partitions.values())
             entry = engine.decide_purge(now_ms, name)
-            trims.extend(operation for operation in entry.operations if isinstance(operation, Trim))
+            trims[:] = [operation for operation in entry.operations if isinstance(operation, Trim)]
             trims.extend(purge_tables(engine, name))
             return Entry(now_ms, trims)
 
-        runner.change(decide)
+        self._change_ending_leases(decide)
         self._after_purge(trims)
         return sum(trim.start - starts[trim.partition_id] for trim in trims if trim.partition_id in starts)
+
+    def _change_ending_leases(self, decide: Callable[[Engine, int], Entry]) -> None:
+        """Apply a purge, a seek or a deletion. If it would end many leases, they are first ended in batches.
+
+        Their messages stay invisible until the deadline, so a crash in between loses none and counts no attempt.
+        """
+        is_done = False
+
+        def decide_step(engine: Engine, now_ms: int) -> Entry:
+            nonlocal is_done
+            entry = decide(engine, now_ms)
+            leases = (lease for cursor in _emptied_cursors(engine, entry) for lease in cursor.leases.values())
+            batch = list(islice(leases, deadlines.AT_ONCE))
+
+            is_done = len(batch) < deadlines.AT_ONCE
+            if is_done:
+                return entry
+            return Entry(now_ms, [Retry(lease.id, None, lease.deadline_ms, counted=False) for lease in batch])
+
+        while not is_done:
+            self.runner.change(decide_step)
 
     def _after_purge(self, trims: list[Trim]) -> None:
         for trim in trims:
@@ -268,6 +293,7 @@ class Admin(RouteAdmin):
 
         found: list[GroupInfo] = []
         for group in sorted(self.runner.read(look), key=lambda group: (group.queue.name, group.name)):
+            read_holes(self.runner, group)
             with self.runner.lock:  # one group at a time, to keep other callers running
                 if group.id in self.runner.engine.groups:
                     found.append(describe_group(group, self.runner.contents))
@@ -276,6 +302,9 @@ class Admin(RouteAdmin):
 
     def describe_group(self, queue: str, group: str) -> GroupInfo:
         """Describe a group. Raises 1404 if it is missing."""
+        found = self.runner.engine.queues.get(queue)
+        if found is not None and (described := found.groups.get(group)) is not None:
+            read_holes(self.runner, described)
         return self.runner.read(lambda engine: describe_group(engine.group(queue, group), self.runner.contents))
 
     def seek_group(self, queue: str, group: str, to: str | Sequence[int | None]) -> None:
@@ -286,7 +315,9 @@ class Admin(RouteAdmin):
             self._commit_read(queue, group, int(read[1]), int(read[2]), read[3])
             return
         offsets = self._offsets(queue, to) if isinstance(to, str) else to
-        self.runner.change(lambda engine, now_ms: engine.decide_seek(now_ms, engine.group(queue, group), offsets))
+        self._change_ending_leases(
+            lambda engine, now_ms: engine.decide_seek(now_ms, engine.group(queue, group), offsets)
+        )
 
     def _commit_read(self, queue: str, group: str, partition: int, offset: int, history: str) -> None:
         """Move a group to a reader's offset, if its history holds: the call may be repeated on a restored store."""
@@ -328,7 +359,22 @@ class Admin(RouteAdmin):
     def delete_group(self, queue: str, group: str) -> None:
         """Delete a group. Raises 1404 if it is missing."""
         self.runner.check_unassigned(queue, group)
-        self.runner.change(lambda engine, now_ms: engine.decide_delete_group(now_ms, queue, group))
+        self._change_ending_leases(lambda engine, now_ms: engine.decide_delete_group(now_ms, queue, group))
+
+
+def _emptied_cursors(engine: Engine, entry: Entry) -> Iterator[Cursor]:
+    """Yield the cursors whose leases a purge, a seek or a deletion ends."""
+    for operation in entry.operations:
+        if isinstance(operation, Seek):
+            yield engine.groups[operation.group_id].by_partition[operation.partition_id]
+        elif isinstance(operation, DeleteGroup):
+            yield from engine.groups[operation.group_id].cursors
+        elif isinstance(operation, DeleteQueue):
+            for group in engine.queues_by_id[operation.queue_id].groups.values():
+                yield from group.cursors
+        elif isinstance(operation, Trim):
+            for group in engine.partitions[operation.partition_id].queue.groups.values():
+                yield group.by_partition[operation.partition_id]
 
 
 def describe_queue(queue: Queue) -> QueueInfo:
@@ -356,26 +402,19 @@ def describe_queue(queue: Queue) -> QueueInfo:
     )
 
 
-def _gone(cursor: Cursor, contents: Contents) -> int:
-    """Count a cursor's unsettled offsets that compaction removed.
+def read_holes(runner: Runner, group: Group) -> None:
+    """Read the batches that a group's lag depends on, in short holds of the lock, so that `lag_of` need not."""
+    if not any(cursor.partition.compacted for cursor in group.cursors):
+        return
 
-    A cursor inside the compacted range costs a read per remaining batch, a few microseconds each.
-    """
-    partition = cursor.partition
-    floor = cursor.floor()
-    if floor >= partition.compacted:
-        return 0
-    if floor <= partition.start and cursor.next <= partition.start:
-        return partition.holes
-    found = 0
-    # Thinning removes nothing that was delivered and is not settled.
-    undelivered = [(span.start, span.end) for span in cursor.waiting if not span.attempt]
-    spans = cursor.unsettled() if partition.queue.compact else undelivered
-    for start, end in [*spans, (cursor.next, partition.compacted)]:
-        if start < min(end, partition.compacted):
-            _, holes = contents.live(partition.id, start, min(end, partition.compacted), end - start)
-            found += sum(last - first for first, last in holes)
-    return found
+    pause = GilYield(runner.clock)
+    pause.begin()
+    while True:
+        with runner.lock:
+            is_gone = runner.closed or runner.engine.groups.get(group.id) is not group
+            if is_gone or not holes.read_more(group, runner.contents):
+                return
+        pause()  # or this thread would take the lock again before a waiting one wakes
 
 
 def _hidden(cursor: Cursor, contents: Contents) -> int:
@@ -389,7 +428,7 @@ def _hidden(cursor: Cursor, contents: Contents) -> int:
 
 def lag_of(group: Group, cursor: Cursor, contents: Contents) -> int:
     """A group's lag in one partition, without the offsets that are known to have no message."""
-    return group.lag_in(cursor) - _gone(cursor, contents) - _hidden(cursor, contents)
+    return group.lag_in(cursor) - holes.count(cursor, contents) - _hidden(cursor, contents)
 
 
 def describe_group(group: Group, contents: Contents) -> GroupInfo:

@@ -28,7 +28,7 @@ from openmessaging.broker.group import Cursor, Group, HeldLease, held_ranges
 from openmessaging.broker.kafka.transactions import time_out
 from openmessaging.broker.queue import Queue
 from openmessaging.broker.queue import check_config as check_queue_config
-from openmessaging.broker.receiving import dead_letter, filter_scan, reserved, throttle
+from openmessaging.broker.receiving import dead_letter, filter_scan, key_order, reserved, throttle
 from openmessaging.broker.receiving.filter_scan import FilterScan
 from openmessaging.broker.receiving.key_order import InFlight, KeyOrder
 from openmessaging.broker.state import Contents, State, merged
@@ -219,7 +219,11 @@ class Engine(State):
         condition = group.condition()
         if condition is not None:
             plan.scan = FilterScan(self.contents, condition)
-        if group.queue.priority_partitions:
+
+        if group.config.order == "key" and not self._rebuild_keys(group):
+            # An entry without leases makes the consumer call again at once, as after a filter that found nothing.
+            plan.operations.append(Skip(group.id, group.cursors[0].partition.id, []))
+        elif group.queue.priority_partitions:
             group.priorities.receive(
                 group.queue.levels,
                 max_messages,
@@ -327,8 +331,19 @@ class Engine(State):
         due = sum(span.end - span.start for span in cursor.waiting.due(plan.now_ms, wanted))
         return min(due + max(cursor.partition.visible - cursor.next, 0), wanted)
 
+    def _rebuild_keys(self, group: Group) -> bool:
+        """Go on with building a group's key order, and return whether it is complete."""
+        budget = key_order.REBUILT_AT_ONCE
+        for cursor in group.cursors:
+            keys = cursor.keys or self._keys(group, cursor)
+            if not keys.is_complete:
+                budget = keys.rebuild(budget)
+            if not keys.is_complete:
+                return False
+        return True
+
     def _keys(self, group: Group, cursor: Cursor) -> KeyOrder:
-        """A cursor's key order, built together for a partition and its priority partitions if missing."""
+        """A cursor's key order, created together for a partition and its priority partitions if missing."""
         if cursor.keys is None:
             family = group.family(cursor.partition.base)
             shared = InFlight() if len(family) > 1 else None

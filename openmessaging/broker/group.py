@@ -15,7 +15,6 @@ from openmessaging.broker import ranges
 from openmessaging.broker.entry import CommitOffset, Throttle
 from openmessaging.broker.offset_set import OffsetSet
 from openmessaging.broker.queue import Partition
-from openmessaging.broker.receiving import reserved
 from openmessaging.broker.receiving.key_order import KeyOrder
 from openmessaging.broker.receiving.priority import PriorityScheduler
 from openmessaging.broker.receiving.waiting import Waiting
@@ -262,7 +261,9 @@ class Group:
     def _for_others(self, cursor: Cursor) -> int:
         """Count a cursor's unsettled messages that are reserved for other groups."""
         partition = cursor.partition
-        if not partition.reserved:
-            return 0
-        others = reserved.for_others(partition.reserved, self.name, cursor.floor(), partition.visible)
-        return sum(cursor.pending.count(start, end) + max(end - max(start, cursor.next), 0) for start, end in others)
+        found = 0
+        for name, offsets in partition.reserved.items():
+            if name != self.name:
+                found += cursor.pending.size - cursor.pending.count_not_in(offsets, cursor.next)
+                found += offsets.count(cursor.next, partition.visible)
+        return found

@@ -24,6 +24,7 @@ from openmessaging.model.spi import OutgoingBatch, QueueConfig
 if TYPE_CHECKING:
     from openmessaging.broker.entry import PutTopic
     from openmessaging.broker.group import Group
+    from openmessaging.broker.holes import Survivors
     from openmessaging.broker.timers.delayed_partition import DelayedPartition
 
 
@@ -59,6 +60,7 @@ class Partition:
         "queue",
         "reserved",
         "start",
+        "survivors",
         "transactions",
         "unstable_end",
         "visible",
@@ -78,7 +80,7 @@ class Partition:
         self.id = partition_id
         self.expiring = 0
         """The offset after the last message with an expiry time."""
-        self.reserved: reserved.Reserved = []
+        self.reserved: reserved.Reserved = {}
         """The messages that are for one group only."""
         self.base = number if base is None else base
         self.priority = priority
@@ -102,6 +104,8 @@ class Partition:
         """The generation that the index shows: behind `generation` only while that index could not be written."""
         self.measured: tuple[object, int] = None, 0
         """The cache of `LiveBytes`."""
+        self.survivors: Survivors | None = None
+        """The cache of `holes.py`."""
 
     @property
     def clean_end(self) -> int:
@@ -141,6 +145,7 @@ class Partition:
         self.transactions.forget_before(start)
         if start >= self.compacted:
             self.holes = 0
+            self.survivors = None
 
 
 def check_config(config: dict[str, Any]) -> None:

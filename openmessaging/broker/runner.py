@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import logging
 import threading
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import suppress
 from math import inf
 from typing import TypeVar
@@ -129,6 +129,8 @@ class Runner:
         """When the store has stalled, unless it ticks before."""
         self.on_stall: Callable[[int, int], object] | None = None
         """Called by the first tick after a stall, before any lease expires, with the stall's start and end in ms."""
+        self.before_expiry: Iterator[bool] | None = None
+        """Work of which each tick does a step, and that must end before a lease may expire."""
         self._dirty = False
         self._acks_buffered = False
         """Whether acks have waited in `_acks` since the last `commit_dirty`, so that a sync may have missed them."""
@@ -595,6 +597,9 @@ class Runner:
         self._stalled_ms = now_ms + STALL_MS
         if now_ms > stalled_ms and self.on_stall is not None:
             self.on_stall(stalled_ms, now_ms)
+        if self.before_expiry is not None and next(self.before_expiry, False):
+            return now_ms
+        self.before_expiry = None
 
         deadline = self.engine.next_deadline()
         if deadline is not None and deadline <= now_ms:
@@ -619,7 +624,7 @@ class Runner:
     def next_due_ms(self) -> int | None:
         """The time of the next deadline or timer; may be in the past."""
         with self.lock:
-            if self._rewind is not None:
+            if self._rewind is not None or self.before_expiry is not None:
                 return self.clock.now_ms()
             times = self.engine.next_deadline(), self.alarm.next_ms()
         return min((each for each in times if each is not None), default=None)

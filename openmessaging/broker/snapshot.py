@@ -23,7 +23,8 @@ from openmessaging.broker.kafka.transaction_index import TransactionIndex
 from openmessaging.broker.kafka.transactional_ids import Transaction
 from openmessaging.broker.paged_dict import PagedDict
 from openmessaging.broker.queue import Partition, Queue
-from openmessaging.broker.receiving.reserved import Reserved
+from openmessaging.broker.receiving import reserved
+from openmessaging.broker.receiving.reserved import Reservation
 from openmessaging.broker.receiving.waiting import Row, Waiting
 from openmessaging.broker.replay.copy_state import Copy
 from openmessaging.broker.routes import state as route
@@ -143,7 +144,7 @@ class _State(msgspec.Struct, array_like=True, gc=False):
     compactions: list[_Compaction] = []
     copies: list[Copy] = []
     routes: list[route.Dumped] = []
-    reserved: list[tuple[int, Reserved]] = []
+    reserved: list[tuple[int, list[Reservation]]] = []
     """By partition id. Releases up to 0.2 pass over it, as they do over `Skip.reserved`."""
     throttles: list[Throttle] = []
     kafka: _Kafka | None = None
@@ -220,7 +221,7 @@ def _dump(state: State, original_leases: dict[int, HeldLease]) -> _State:
 
 
 def _dump_reserved(partition: Partition) -> Any:
-    return later(tuple[int, int, str], partition.reserved.copy())
+    return later(Reservation, reserved.capture(partition.reserved))
 
 
 def _dump_leases(leases: list[HeldLease], originals: dict[int, HeldLease]) -> Iterator[Any]:
@@ -385,8 +386,9 @@ def _load(state: State, stored: _State) -> None:
         _load_kafka(state, stored.kafka)
     state.copies = {copy.name: copy for copy in stored.copies}
     route.load(state, stored.routes)
-    for partition_id, reserved in stored.reserved:
-        state.partitions[partition_id].reserved = reserved
+    for partition_id, reservations in stored.reserved:
+        for reservation in reservations:
+            reserved.add(state.partitions[partition_id].reserved, *reservation)
     for throttle in stored.throttles:
         state.groups[throttle.group_id].throttle = throttle
     for compaction in stored.compactions:

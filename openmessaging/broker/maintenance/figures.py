@@ -6,7 +6,7 @@ import sys
 from collections.abc import Callable, Iterator
 from typing import NamedTuple, TypeVar
 
-from openmessaging.broker.admin import describe_group, lag_of
+from openmessaging.broker.admin import describe_group, lag_of, read_holes
 from openmessaging.broker.group import Cursor, Group
 from openmessaging.broker.maintenance.counters import Count, GroupCounters
 from openmessaging.broker.maintenance.live import Holder
@@ -150,6 +150,7 @@ class StoreFigures:
             groups = list(runner.engine.groups.values())
         now_ms, resting = runner.clock.now_ms(), _Resting(runner.contents)
         for group in groups:
+            read_holes(runner, group)
             with runner.lock:
                 if group.id not in runner.engine.groups:
                     continue

@@ -8,8 +8,8 @@ from heapq import heapify, heappop, heappush
 from openmessaging.broker.group import HeldLease
 from openmessaging.broker.offset_set import lowest_bit
 
-AT_ONCE = 1_000
-"""The most entries of a heap that one call takes out. The rest remain due."""
+AT_ONCE = 250
+"""The most leases or wake-ups that are handled in one hold of the store's lock."""
 _SLACK = 1_000
 """Stale lease deadlines that are tolerated before they are swept out."""
 _SWEPT_PER_PUSH = 16
@@ -49,7 +49,7 @@ class LeaseDeadlines:
 
             deadline_ms, lease_id = heap[0]
             lease = self._leases.get(lease_id)
-            is_current = lease is not None and (lease.deadline_ms == deadline_ms or self._lease_of(heap[0]))
+            is_current = lease is not None and (lease.deadline_ms == deadline_ms or self.lease_of(heap[0]))
             if is_current or dropped == AT_ONCE:
                 return deadline_ms
 
@@ -65,7 +65,7 @@ class LeaseDeadlines:
             if deadline_ms is None or deadline_ms > now_ms:
                 return
 
-            lease = self._lease_of(heappop(self._heap))
+            lease = self.lease_of(heappop(self._heap))
             if lease is not None and lease.grace_until_ms > now_ms:
                 heappush(self._heap, (lease.grace_until_ms, lease.id))
             elif lease is not None:
@@ -74,21 +74,17 @@ class LeaseDeadlines:
             if len(self) <= last_size:  # stale entries count as well
                 return
 
-    def batches(self) -> Iterator[list[HeldLease]]:
-        """Yield the present leases in batches, without those that end or are extended before their batch's turn."""
-        entries = self._heap + self._unswept
-        while entries:
-            leases = filter(None, map(self._lease_of, entries[-AT_ONCE:]))
-            del entries[-AT_ONCE:]
-            yield list(leases)
+    def entries(self) -> list[tuple[int, int]]:
+        """Return the deadline and the lease id of each entry, stale or not."""
+        return self._heap + self._unswept
 
     def _sweep(self) -> None:
         for entry in self._unswept[-_SWEPT_PER_PUSH:]:
-            if entry[1] in self._leases and self._lease_of(entry):
+            if entry[1] in self._leases and self.lease_of(entry):
                 heappush(self._heap, entry)
         del self._unswept[-_SWEPT_PER_PUSH:]  # a heap without its last entries is still a heap
 
-    def _lease_of(self, entry: tuple[int, int]) -> HeldLease | None:
+    def lease_of(self, entry: tuple[int, int]) -> HeldLease | None:
         """Return the lease of an entry, unless the entry is stale."""
         deadline_ms, lease_id = entry
         lease = self._leases.get(lease_id)

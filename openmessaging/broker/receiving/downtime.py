@@ -6,10 +6,13 @@ restarted again and again.
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterator
 from contextlib import suppress
+from itertools import chain
 
 from openmessaging.broker.entry import HEAD, SHARES_DIRECTORY, Entry, Extend
 from openmessaging.broker.group import HeldLease
+from openmessaging.broker.receiving import deadlines
 from openmessaging.broker.runner import Runner
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.storage.interface import EntryKind, Storage
@@ -21,8 +24,7 @@ RESUME_GRACE_MS = 5_000
 def extend_leases(runner: Runner, opening_ms: int) -> None:
     """Move deadlines by the downtime. Call it before the first tick; `opening_ms` is when recovery began."""
     with runner.lock:
-        leases = _resumable_leases(runner)
-        if not leases:
+        if not _has_resumable_leases(runner):
             return
 
         now_ms = runner.clock.now_ms()
@@ -30,16 +32,21 @@ def extend_leases(runner: Runner, opening_ms: int) -> None:
         with suppress(OMSRuntimeException):  # damage in one entry must not keep the store from opening
             stopped_ms = last_entry_ms(runner.local_log, runner.local_log.max_index())
 
-        time_left_ms = {lease.id: _time_left_ms(lease, stopped_ms, opening_ms) for lease in leases}
-        # The entry's time does not go back: from it, a later leader tells how far its own clock is behind.
-        _extend_locked(runner, time_left_ms, now_ms, entry_ms=max(now_ms, stopped_ms))
+    # The entry's time does not go back: from it, a later leader tells how far its own clock is behind.
+    steps = _extend(runner, lambda lease: _time_left_ms(lease, stopped_ms, opening_ms), now_ms, stopped_ms)
+    has_more = True
+    while has_more:
+        with runner.lock:
+            has_more = next(steps, False)
 
 
 def extend_after_stall_locked(runner: Runner, stalled_ms: int, now_ms: int) -> None:
-    """Move deadlines by the time for which a store stood still, as in a paused container or a sleeping machine."""
-    time_left_ms = {lease.id: lease.deadline_ms - stalled_ms for lease in _resumable_leases(runner)}
-    if time_left_ms:
-        _extend_locked(runner, time_left_ms, now_ms, entry_ms=now_ms)
+    """Move deadlines by the time for which a store stood still, as in a paused container or a sleeping machine.
+
+    Each tick moves a batch of them, and no lease expires until all are moved.
+    """
+    steps = _extend(runner, lambda lease: lease.deadline_ms - stalled_ms, now_ms, now_ms)
+    runner.before_expiry = chain(runner.before_expiry or (), steps)
 
 
 def record_stop(runner: Runner) -> None:
@@ -48,7 +55,7 @@ def record_stop(runner: Runner) -> None:
         return
 
     with runner.lock, suppress(OMSRuntimeException):  # without the entry, leases only last longer
-        if _resumable_leases(runner):
+        if _has_resumable_leases(runner):
             runner.stage_locked(Entry(runner.clock.now_ms()))
 
 
@@ -61,8 +68,24 @@ def last_entry_ms(log: Storage, last_index: int) -> int:
     return 0
 
 
-def _extend_locked(runner: Runner, time_left_ms: dict[int, int], now_ms: int, *, entry_ms: int) -> None:
-    """Give each lease the time that it had left, which is by its id."""
+def _extend(runner: Runner, time_left_ms: Callable[[HeldLease], int], now_ms: int, entry_ms: int) -> Iterator[bool]:
+    """Give each lease the time that it had left, from `now_ms` on. Yields True between batches; each needs the lock.
+
+    No entry gets an earlier time than `entry_ms`.
+    """
+    entries = runner.engine.deadlines.entries()
+    while entries:
+        # A lease that has ended or was renewed meanwhile no longer matches its entry.
+        leases = filter(None, map(runner.engine.deadlines.lease_of, entries[-deadlines.AT_ONCE :]))
+        del entries[-deadlines.AT_ONCE :]
+
+        if times := {lease.id: time_left_ms(lease) for lease in leases if lease.remote and lease.holder}:
+            _extend_locked(runner, times, now_ms, entry_ms)
+        if entries:
+            yield True
+
+
+def _extend_locked(runner: Runner, time_left_ms: dict[int, int], now_ms: int, entry_ms: int) -> None:
     extensions = []
     for lease_id, left_ms in time_left_ms.items():
         if left_ms > 0:
@@ -70,14 +93,14 @@ def _extend_locked(runner: Runner, time_left_ms: dict[int, int], now_ms: int, *,
             extensions.append(Extend(lease_id, max(deadline_ms, now_ms + left_ms)))
 
     with suppress(OMSRuntimeException):  # on a full disk, the holders still get the grace period
-        runner.stage_locked(Entry(entry_ms, extensions))
+        runner.stage_locked(Entry(max(entry_ms, runner.clock.now_ms()), extensions))
 
     for extension in extensions:
         runner.engine.leases[extension.lease_id].grace_until_ms = now_ms + RESUME_GRACE_MS
 
 
-def _resumable_leases(runner: Runner) -> list[HeldLease]:
-    return [lease for lease in runner.engine.leases.values() if lease.remote and lease.holder]
+def _has_resumable_leases(runner: Runner) -> bool:
+    return any(lease.remote and lease.holder for lease in runner.engine.leases.values())
 
 
 def _time_left_ms(lease: HeldLease, stopped_ms: int, opening_ms: int) -> int:

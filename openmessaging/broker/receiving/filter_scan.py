@@ -74,7 +74,8 @@ def serve_new(plan: FetchPlan, cursor: Cursor, scan: FilterScan) -> None:
     if not scan.open or cursor.next >= partition.visible:
         return
 
-    if cursor.next < partition.expiring or (partition.reserved and cursor.next < partition.reserved[-1][1]):
+    others = reserved.for_others(partition.reserved, plan.group.name, cursor.next, partition.visible)
+    if cursor.next < partition.expiring or any(others):
         # Matches may have expired, or be another group's: lease them run by run.
         lease_matching(plan, cursor, scan, cursor.next, partition.visible, 0)
     else:

@@ -5,7 +5,7 @@ never blocked. Producers keep a key in one partition; there is no order across p
 with the same key and another priority, but not while that one is in flight (`InFlight`).
 
 This is soft state, read from stored messages. Scanning pauses at `LOOK_AHEAD` blocked messages. `Engine.apply` updates
-it where it exists; it is rebuilt after a seek, trim or restart.
+it where it exists; it is rebuilt after a seek, trim or restart, over several receives if many messages are unsettled.
 """
 
 from __future__ import annotations
@@ -23,6 +23,10 @@ LOOK_AHEAD = 20_000
 """Maximum blocked messages tracked per cursor."""
 MAX_MISSED = 4_000
 """A pick stops scanning after this many messages that do not match the filter."""
+REBUILT_AT_ONCE = 4_000
+"""The unsettled messages whose keys one receive reads again."""
+_READ_COST = 15
+"""Each range counts as so many messages more, since it may lie in a batch of its own."""
 _CHUNK = 512
 
 Misses = Callable[["Partition", int, int], set[int]]
@@ -65,7 +69,7 @@ class KeyOrder:
 
     __slots__ = (
         "_cursor", "_keys", "_later", "_lines", "_misses", "_offered", "_parked", "_read", "_ready", "_scanned",
-        "_shared", "missed",
+        "_shared", "is_complete", "missed",
     )  # fmt: skip
 
     def __init__(
@@ -75,7 +79,8 @@ class KeyOrder:
         self._read = read
         self._shared = shared
         self._misses = misses
-        self._lines: dict[str, deque[int]] = {}
+        self._lines: dict[str, deque[int] | tuple[int]] = {}
+        """A head with nothing behind it is a tuple: a deque takes over 600 bytes."""
         self._keys: dict[int, str] = {}
         self._ready: list[int] = []
         self._later: list[tuple[int, int]] = []  # (visible_ms, offset) of heads that wait
@@ -84,9 +89,22 @@ class KeyOrder:
         self._parked = 0
         self.missed: set[int] = set()
         """Offsets that do not match and are not settled yet."""
-        for start, end in cursor.unsettled():
+        self._scanned = 0
+        self.is_complete = False
+        """Whether `rebuild` has read all unsettled messages. Nothing may be picked before."""
+
+    def rebuild(self, budget: int) -> int:
+        """Read the keys of about `budget` more unsettled messages, and return what is left of the budget."""
+        for start, end in self._cursor.pending.ranges(self._scanned):
+            if budget <= 0:
+                return 0
             self._scan(start, end)
-        self._scanned = cursor.next
+            self._scanned = end
+            budget -= end - start + _READ_COST
+
+        self._scanned = self._cursor.next
+        self.is_complete = True
+        return budget
 
     def has_due(self, now_ms: int) -> bool:
         """Whether any head that was returned is due."""
@@ -172,8 +190,8 @@ class KeyOrder:
             if self._shared is not None:
                 self._shared.free(key)
             line = self._lines[key]
-            line.popleft()
-            if line:
+            if isinstance(line, deque) and len(line) > 1:
+                line.popleft()
                 self._parked -= 1
                 heappush(self._ready, line[0])
             else:
@@ -187,6 +205,9 @@ class KeyOrder:
 
     def returned(self, start: int, end: int, visible_ms: int) -> bool:
         """Schedule heads for a retry; return whether that unblocked heads of other priorities."""
+        if not self.is_complete:  # `rebuild` will find the others
+            end = min(end, self._scanned)
+
         freed = False
         for offset in range(start, end):
             heappush(self._later, (visible_ms, offset))
@@ -204,11 +225,13 @@ class KeyOrder:
             if key is not None:
                 self._keys[offset] = key
                 line = self._lines.get(key)
+                if isinstance(line, tuple):
+                    line = self._lines[key] = deque(line)
                 if line is not None:
                     line.append(offset)
                     self._parked += 1
                     continue
-                self._lines[key] = deque((offset,))
+                self._lines[key] = (offset,)
             if offset >= self._cursor.next:
                 heappush(self._ready, offset)
             elif (span := waiting.at(offset)) is not None:

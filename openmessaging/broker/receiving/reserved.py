@@ -2,32 +2,41 @@
 
 from __future__ import annotations
 
-from bisect import bisect_right
 from collections.abc import Iterator
-from operator import itemgetter
+from heapq import merge
 
-Reserved = list[tuple[int, int, str]]
-"""The (start, end, group name) of a partition's reserved ranges, in order. By name, so that a group which is deleted
-and created again still gets them."""
+from openmessaging.broker.offset_set import OffsetSet
+
+Reserved = dict[str, OffsetSet]
+"""A partition's reserved offsets. By the group's name, so that one which is deleted and created again gets them."""
+Reservation = tuple[int, int, str]
+"""The start and the end of a range, and its group's name."""
 
 
 def add(reserved: Reserved, start: int, end: int, group: str) -> None:
-    """Reserve a range that follows all others."""
-    if reserved and reserved[-1][1:] == (start, group):
-        start = reserved.pop()[0]
-    reserved.append((start, end, group))
+    """Reserve a range."""
+    reserved.setdefault(group, OffsetSet()).add(start, end)
 
 
 def trim(reserved: Reserved, start: int) -> None:
     """Forget the ranges that end at or before an offset."""
-    del reserved[: bisect_right(reserved, start, key=itemgetter(1))]
+    for group, offsets in list(reserved.items()):
+        offsets.trim(offsets.run_start(start + 1))
+        if not offsets.size:
+            del reserved[group]
 
 
 def for_others(reserved: Reserved, group: str, start: int, end: int) -> Iterator[tuple[int, int]]:
-    """The parts of `[start, end)` that a group must skip, in order."""
-    for at in range(bisect_right(reserved, start, key=itemgetter(1)), len(reserved)):
-        first, last, name = reserved[at]
-        if max(first, start) >= end:
-            return
-        if name != group:
-            yield max(first, start), min(last, end)
+    """Yield the parts of `[start, end)` that a group must skip, in order."""
+    return iter(merge(*[offsets.ranges(start, end) for name, offsets in reserved.items() if name != group]))
+
+
+def capture(reserved: Reserved) -> Iterator[Reservation]:
+    """Return the present ranges in order. Later changes do not affect the iterator, so it needs no lock."""
+    return iter(merge(*[_whole_ranges(offsets.copy(), group) for group, offsets in reserved.items()]))
+
+
+def _whole_ranges(offsets: OffsetSet, group: str) -> Iterator[Reservation]:
+    for _, end in offsets.ranges():
+        if end not in offsets:  # otherwise only its page ends here
+            yield offsets.run_start(end), end, group

@@ -117,7 +117,7 @@ def test_a_purge_forgets_it(client):
     fail(client)
     redrive(client)
     client.admin.purge_queue(QUEUE)
-    assert client.runner.engine.queue(QUEUE).partitions[0].reserved == []
+    assert client.runner.engine.queue(QUEUE).partitions[0].reserved == {}
 
 
 def test_a_group_that_is_gone_keeps_its_dead_letters_until_it_is_back(client):
