@@ -31,6 +31,7 @@ BY_HAND = [
     "neighbour",
     "pipelines",
     "proofs",
+    "retries",
     "routing",
     "rpc",
     "startup",
