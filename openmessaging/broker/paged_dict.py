@@ -62,7 +62,7 @@ class PagedDict(MutableMapping[K, V]):
     def get(self, key: K, default: Any = None) -> V | None:  # type: ignore[override]
         """Return a key's value or the default. The inherited method pays for an exception at each miss."""
         page = self._page_of.get(key)
-        return default if page is None else page.items[key]  # type: ignore[no-any-return]
+        return default if page is None else page.items[key]
 
     def clear(self) -> None:
         """Remove all items."""

@@ -6,9 +6,10 @@ As with entries, a snapshot has the lowest version that can express it. Whatever
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Callable, Iterator
 from functools import partial
-from itertools import chain, islice
+from itertools import chain
 from typing import Any
 
 import msgspec
@@ -28,7 +29,7 @@ from openmessaging.broker.receiving.reserved import Reservation
 from openmessaging.broker.receiving.waiting import Row, Waiting
 from openmessaging.broker.replay.copy_state import Copy
 from openmessaging.broker.routes import state as route
-from openmessaging.broker.snapshot_pieces import LongList, Outline, encode_items, later
+from openmessaging.broker.snapshot_pieces import LongList, Outline, encode_items, later, lists_later
 from openmessaging.broker.state import State
 from openmessaging.broker.timers.delayed_partition import DelayedPartition
 from openmessaging.broker.timers.timetable import Schedule
@@ -260,9 +261,10 @@ def _dump_kafka(state: State, queues: list[Queue]) -> _Kafka | None:
 
 def _dump_index(index: TransactionIndex) -> Any:
     """The fields of a `TransactionIndex`."""
-    # The lists only grow, so their present length captures them.
-    aborted = {producer_id: later(int, islice(bounds, len(bounds))) for producer_id, bounds in index.aborted.items()}
-    return index.open, aborted, index.end
+    # The lists are only appended to, with transactions that end after the present end.
+    end, lists = index.end, index.aborted.copy()
+    aborted = ((producer_id, bounds[: bisect_right(bounds, end) & ~1]) for producer_id, bounds in lists.items())
+    return index.open, lists_later(aborted), end
 
 
 def _load_kafka(state: State, kafka: _Kafka) -> None:

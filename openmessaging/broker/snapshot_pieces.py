@@ -9,18 +9,38 @@ import hashlib
 from collections.abc import Callable, Iterable, Iterator
 from functools import cache
 from itertools import islice
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 
 PIECE_ITEMS = 256
 
 
+class _Header(NamedTuple):
+    """MessagePack's first bytes for a collection whose length has 4, 16 and 32 bits."""
+
+    fixed: int
+    short: bytes
+    long: bytes
+
+    def encode(self, length: int) -> bytes:
+        if length < 16:
+            return bytes((self.fixed | length,))
+        if length < 1 << 16:
+            return self.short + length.to_bytes(2)
+        return self.long + length.to_bytes(4)
+
+
+_ARRAY = _Header(0x90, b"\xdc", b"\xdd")
+_MAP = _Header(0x80, b"\xde", b"\xdf")
+
+
 class LongList:
     """Stands for a list that is encoded later. `pieces` yields a number of items and their bytes, and needs no lock."""
 
-    def __init__(self, pieces: Iterable[tuple[int, bytes]]) -> None:
+    def __init__(self, pieces: Iterable[tuple[int, bytes]], header: _Header = _ARRAY) -> None:
         self.pieces = pieces
+        self.header = header
 
 
 def later(kind: Any, items: Iterable[object], per_piece: int = PIECE_ITEMS) -> Any:
@@ -28,11 +48,23 @@ def later(kind: Any, items: Iterable[object], per_piece: int = PIECE_ITEMS) -> A
     return LongList(_pieces(kind, iter(items), per_piece))
 
 
+def lists_later(lists: Iterable[tuple[int, list[int]]]) -> LongList:
+    """Return a `LongList` that is stored as a map from numbers to lists of numbers, each of which may be long."""
+
+    def pieces() -> Iterator[tuple[int, bytes]]:
+        for key, values in lists:
+            yield 1, encode_items(int, [key]) + _ARRAY.encode(len(values))
+            for _, data in _pieces(int, iter(values), PIECE_ITEMS):
+                yield 0, data
+
+    return LongList(pieces(), _MAP)
+
+
 def encode_items(kind: Any, items: list[Any]) -> bytes:
     """Encode the items of a list without its header. Raises msgspec.DecodeError if they do not read back as `kind`."""
     data = msgspec.msgpack.encode(items)
     _decoder(kind).decode(data)
-    return data[len(_list_header(len(items))) :]
+    return data[len(_ARRAY.encode(len(items))) :]
 
 
 class Outline:
@@ -59,14 +91,14 @@ class Outline:
                 total += count
                 pieces.append(data)
                 pause()
-            parts += [_list_header(total), *pieces, following]
+            parts += [long_list.header.encode(total), *pieces, following]
         return parts
 
-    def _leave_out(self, value: object) -> list[object]:
+    def _leave_out(self, value: object) -> msgspec.Raw:
         if not isinstance(value, LongList):
             raise TypeError(f"a value of type {type(value).__name__} cannot be encoded")
         self._lists.append(value)
-        return []
+        return msgspec.Raw(value.header.encode(0))
 
 
 def _pieces(kind: Any, items: Iterator[object], per_piece: int) -> Iterator[tuple[int, bytes]]:
@@ -77,12 +109,3 @@ def _pieces(kind: Any, items: Iterator[object], per_piece: int) -> Iterator[tupl
 @cache
 def _decoder(kind: Any) -> msgspec.msgpack.Decoder[Any]:
     return msgspec.msgpack.Decoder(list[kind])
-
-
-def _list_header(count: int) -> bytes:
-    """Return the shortest of MessagePack's headers: fixarray, array 16 or array 32."""
-    if count < 16:
-        return bytes((0x90 | count,))
-    if count < 1 << 16:
-        return b"\xdc" + count.to_bytes(2)
-    return b"\xdd" + count.to_bytes(4)

@@ -4,21 +4,38 @@ from __future__ import annotations
 
 import random
 from contextlib import closing
+from dataclasses import replace
 from functools import cache, partial
 
 import pytest
 
-from openmessaging.broker.entry import Entry, Lease, Retry, Settle, Skip
+from openmessaging.broker import snapshot
+from openmessaging.broker.entry import (
+    AddToTransaction,
+    Entry,
+    Extend,
+    InitTransactions,
+    Lease,
+    OpenProducer,
+    RecordDeduplication,
+    RecordSequence,
+    Retry,
+    SetBack,
+    Settle,
+    Skip,
+    Trim,
+)
 from openmessaging.broker.maintenance.backups import BackupAdmin
 from openmessaging.broker.maintenance.figures import StoreFigures
 from openmessaging.broker.receiving import downtime
+from openmessaging.broker.runner import STALL_MS
 from openmessaging.model.message import Record
 from openmessaging.model.spi import OutgoingBatch
 from openmessaging.simulation.clock import SimulatedClock
 from tests.broker.lock_work import Work, assert_bounded, lock_work
-from tests.broker.stores import QUEUE, Client, open_client, simulated
+from tests.broker.stores import QUEUE, Client, code_of, open_client, simulated
 
-SIZES = 600, 2_400
+SIZES = SMALL, LARGE = 600, 2_400
 HOUR_MS = 3_600_000
 OPTIONS = {"flush": "never", "segment_bytes": 4 << 20}
 """Only reclaiming fills a segment. Beginning the next one would look like growth."""
@@ -30,6 +47,7 @@ def small_batches(monkeypatch):
     """Make the bounded steps small, so that small piles take several."""
     for name, value in [
         ("holes.READ_AT_ONCE", 50),
+        ("maintenance.rewrite._COPY_BATCHES", 4),
         ("offset_set.PAGE", 512),
         ("receiving.deadlines.AT_ONCE", 20),
         ("receiving.deadlines._SLACK", 0),
@@ -38,6 +56,7 @@ def small_batches(monkeypatch):
         ("receiving.key_order.REBUILT_AT_ONCE", 100),
     ]:
         monkeypatch.setattr(f"openmessaging.broker.{name}", value)
+    monkeypatch.setattr("openmessaging.storage.log.BLOCK_BYTES", 4_096)
 
 
 def group_of(client: Client):
@@ -188,6 +207,10 @@ def fall_due(client: Client) -> None:
     consume(client)
 
 
+def retention(client: Client) -> None:
+    apply(client, [Trim(group_of(client).cursors[-1].partition.id, 100)])
+
+
 STEPS = {
     "describe": describe,
     "metrics": scrape,
@@ -196,6 +219,7 @@ STEPS = {
     "peek": lambda client: client.admin.peek(QUEUE, "g", 1, 1 << 20),
     "consume": consume,
     "reclaim": reclaim,
+    "retention": retention,
     "stall": stall,
     "restart": lambda client: downtime.extend_leases(client.runner, client.runner.clock.now_ms()),
     "fall due": fall_due,
@@ -204,6 +228,9 @@ STEPS = {
     "delete group": lambda client: client.admin.delete_group(QUEUE, "g"),
     "delete queue": lambda client: client.admin.delete_queue(QUEUE),
 }
+
+LINEAR_BYTES = {"leases": 20, "last attempts": 20, "holes between acks": 20, "retries with keys": 100}
+"""What one call in C may still allocate for each item: a list of pointers to the leases, or a growing dict of keys."""
 
 
 @cache
@@ -226,4 +253,87 @@ def work_with(pile: str, step: str, count: int) -> Work:
     "pile", [each if each == "scattered retries" else pytest.param(each, marks=pytest.mark.slow) for each in PILES]
 )
 def test_the_work_under_the_lock_is_bounded(pile, step):
-    assert_bounded(*[work_with(pile, step, count) for count in SIZES])
+    small, large = (work_with(pile, step, count) for count in SIZES)
+    linear_bytes = LINEAR_BYTES.get(pile, 0) * (LARGE - SMALL)
+    assert_bounded(small, replace(large, allocated_bytes=large.allocated_bytes - linear_bytes))
+
+
+# ---- snapshots of the other state ------------------------------------------------------------------------------------
+
+
+def remember(client: Client, numbers: range) -> None:
+    """Add deduplication keys, and Kafka's producers, transactional ids and aborted transactions."""
+    partition = group_of(client).cursors[0].partition
+    operations = []
+    for n in numbers:
+        operations.append(RecordDeduplication(QUEUE, 0, n, 1, (1, 1, n), "named", n, f"key {n}", HOUR_MS))
+        operations.append(RecordSequence(partition.id, n, 0, 0, 0, n))
+        operations.append(InitTransactions(f"id {n}", n, 0, HOUR_MS, "", None))
+        partition.transactions.open[n % 3] = 2 * n
+        partition.transactions.close(n % 3, 2 * n + 1, committed=False)
+    apply(client, operations)
+
+
+def test_a_snapshot_does_not_walk_what_is_remembered_of_producers(client):
+    unread(client, 100)
+    found = []
+    for numbers in (range(SMALL), range(SMALL, 2 * LARGE)):
+        remember(client, numbers)
+        found.append(lock_work(client.runner, client.store.maintenance.snapshot))
+    assert_bounded(*found)
+
+
+def test_a_snapshot_has_the_state_of_its_capture(client):
+    engine, due_ms = client.runner.engine, client.runner.clock.now_ms() + HOUR_MS
+    leases(client, SMALL)
+    apply(client, [OpenProducer("named", 1, 0), *(Retry(n, None, due_ms + n) for n in range(10, SMALL))])
+    remember(client, range(10))
+    partition_id = group_of(client).cursors[0].partition.id
+    apply(client, [AddToTransaction("id 1", [], [])])
+
+    capture = snapshot.Capture(engine)
+    expected = engine.snapshot()
+    apply(client, [Trim(partition_id, 1), Settle(2, None), Retry(3, None, 0), Extend(4, due_ms + 1), SetBack(1_000)])
+    apply(client, [AddToTransaction(name, [partition_id], []) for name in ("id 1", "id 2")])
+    remember(client, range(10, 20))
+    client.admin.purge_queue(QUEUE)
+
+    assert capture.encode() == expected
+    assert not engine.captured_leases
+
+
+# ---- work in batches has the result of one step ----------------------------------------------------------------------
+
+
+def test_no_lease_expires_before_its_batch_is_extended(client, clock):
+    leases(client, 100)
+    client.runner.on_stall = partial(downtime.extend_after_stall_locked, client.runner)
+    clock.advance(7_200)
+    tick_until_idle(client)
+
+    left_ms = [lease.deadline_ms - clock.now_ms() for lease in client.runner.engine.leases.values()]
+    assert left_ms == [HOUR_MS - STALL_MS] * 100
+
+
+def test_a_refused_seek_ends_no_lease(client):
+    leases(client, 100)
+    assert code_of(client.admin.seek_group, QUEUE, "g", [0, 0]) == 1418
+    assert group_of(client).in_flight() == 100
+    assert client.admin.purge_queue(QUEUE) == 100
+
+
+def test_a_message_that_returns_while_key_order_is_rebuilt_comes_once(client):
+    leases(client, 1_200, order="key")
+    group = group_of(client)
+    assert client.runner.receive(group, 10, 1 << 20, None) is None
+
+    apply(client, [Retry(1, None, 0), Retry(1_200, None, 0)])
+    assert [each.base_offset + each.first for each in client.fetch(group)] == [0, 1_199]
+
+
+def test_the_lag_in_a_table_stays_exact(client):
+    behind_in_a_table(client, 200)
+    group, lag = group_of(client), 198
+    while lag:
+        assert client.admin.describe_group(QUEUE, "g").lag == lag
+        lag -= len(client.receive(group, 70))

@@ -27,10 +27,10 @@ def extend_leases(runner: Runner, opening_ms: int) -> None:
         if not _has_resumable_leases(runner):
             return
 
-        now_ms = runner.clock.now_ms()
-        stopped_ms = 0
-        with suppress(OMSRuntimeException):  # damage in one entry must not keep the store from opening
-            stopped_ms = last_entry_ms(runner.local_log, runner.local_log.max_index())
+    now_ms = runner.clock.now_ms()
+    stopped_ms = 0
+    with suppress(OMSRuntimeException):  # damage in one entry must not keep the store from opening
+        stopped_ms = last_entry_ms(runner.local_log, runner.local_log.max_index())
 
     # The entry's time does not go back: from it, a later leader tells how far its own clock is behind.
     steps = _extend(runner, lambda lease: _time_left_ms(lease, stopped_ms, opening_ms), now_ms, stopped_ms)
