@@ -210,7 +210,11 @@ def abort_transactions(client, count):
 
 
 def aborted_transactions(client, count):
-    partition = abort_transactions(client, count)
+    abort_transactions(client, count)
+    engine = client.runner.engine
+    engine.restore(engine.snapshot())  # The index that a trim uses is not stored.
+    partition = engine.queue(QUEUE).partitions[0]
+
     yield lambda: client.browse(offset=count * 3 // 4, count=1)
     client.admin.begin_copy("copy", QUEUE, OTHER, [(0, count)], True)
     yield lambda: client.admin.advance_copy("copy", 100)

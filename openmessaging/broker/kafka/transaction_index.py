@@ -20,7 +20,8 @@ class TransactionIndex(msgspec.Struct, array_like=True, dict=True):
 
     def __post_init__(self) -> None:
         # A heap of where each producer's first aborted transaction ends. It is no field, and so not stored.
-        self._first_ends = sorted((bounds[1], producer_id) for producer_id, bounds in self.aborted.items())
+        # The check of a snapshot loads its outline, in which the lists are empty.
+        self._first_ends = sorted((bounds[1], producer_id) for producer_id, bounds in self.aborted.items() if bounds)
 
     def close(self, producer_id: int, marker: int, *, committed: bool) -> None:
         """End a producer's transaction with the marker at an offset."""
