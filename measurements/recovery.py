@@ -1,7 +1,7 @@
 """How long sends pause when a real cluster meets each kind of fault.
 
-No time is too long here. The program fails only if `oms chaos` does: when a message is lost, doubled or reordered, or
-the cluster does not recover.
+No pause is too long here. The program fails only if `oms chaos` does: when a message is lost, doubled, reordered or
+stranded, or the cluster does not recover.
 """
 
 from __future__ import annotations

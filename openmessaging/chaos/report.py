@@ -13,6 +13,7 @@ import msgspec
 
 from openmessaging.chaos.faults import Fault
 from openmessaging.chaos.queue_history import MessageName, Verdict
+from openmessaging.chaos.waits import STRANDED_AFTER, Period, Waits
 from openmessaging.chaos.workload import Send
 
 
@@ -47,6 +48,8 @@ class Round(msgspec.Struct):
     leader_after: str | None = None
     rto: list[float] = []
     """Each producer's longest time without a confirmed send. Without a quorum, it counts from the healing."""
+    longest_wait: float | None = None
+    """The longest wait among the messages that were waiting between this injection and the next."""
 
 
 class Report(msgspec.Struct, frozen=True):
@@ -72,6 +75,12 @@ class Report(msgspec.Struct, frozen=True):
     rpo: float | None
     """The longest time from the confirmation of a lost message to the next injection or healing."""
     timeline: list[Round]
+    # Reports of releases up to 0.4 lack the rest.
+    stranded: int | None = None
+    wait: Percentiles | None = None
+    """From the confirmation of a message to its first delivery."""
+    wait_by_second: list[float] = []
+    """For each second of the run, the longest wait of the messages that were confirmed in it."""
 
 
 def recovery_times(sends: Sequence[Send], clients: int, start: float, end: float) -> list[float]:
@@ -100,9 +109,17 @@ def summarize(
         verdict = msgspec.structs.replace(verdict, lost=[])
     if not verdict.valid:
         problems.append(str(verdict))
+
+    waits = Waits(sends, deliveries)
+    stranded = waits.stranded()
+    if stranded:
+        reason = f"not delivered for over {STRANDED_AFTER:g} s while the cluster was up"
+        problems.append(f"{len(stranded)} stranded (first: {stranded[0]}): {reason}")
+
     rto = Percentiles.of(seconds for each in timeline for seconds in each.rto)
     if rto and max_rto is not None and rto.p99 > max_rto:
         problems.append(f"the RTO's 99th percentile is {rto.p99:g} s, above {max_rto:g} s")
+
     outcomes = Counter(send.outcome for send in sends)
     confirmed = {send.message: send for send in sends if send.outcome == "ok"}
     begun = {send.message: send.start for send in reversed(sends)}
@@ -122,8 +139,20 @@ def summarize(
         end_to_end_latency=Percentiles.of(at - begun[name] for name, at in deliveries.items() if name in begun),
         rto=rto,
         rpo=None if aborted else _rpo([confirmed[name].end for name in verdict.lost], timeline, sends[-1].end),
-        timeline=timeline,
+        timeline=_with_waits(timeline, waits),
+        stranded=len(stranded),
+        wait=Percentiles.of(waits.lengths()),
+        wait_by_second=waits.longest_by_second(),
     )
+
+
+def _with_waits(timeline: Sequence[Round], waits: Waits) -> list[Round]:
+    injections = [each.injected for each in timeline]
+    periods = [Period(start, end) for start, end in pairwise([*injections, math.inf])]
+    return [
+        msgspec.structs.replace(each, longest_wait=waits.longest_during(period))
+        for each, period in zip(timeline, periods, strict=True)
+    ]
 
 
 def _rpo(lost: Sequence[float], timeline: Sequence[Round], end: float) -> float:

@@ -16,7 +16,6 @@ QUEUE = GROUP = "chaos"
 QUEUE_CONFIG = {"partitions": 8, "deduplication_window": 86_400}
 KEYS = 16
 """Keys of each producer. The group has one message per key in flight, so it needs many to catch up."""
-INVISIBLE_TIME = 5.0
 RETRY_PAUSE = 0.05
 
 
@@ -32,7 +31,7 @@ class Send(msgspec.Struct, frozen=True, gc=False):
 
 
 class Workload:
-    """Clients with a connection each and the library's default timeouts.
+    """Clients with a connection each and the library's default timeouts and lease.
 
     Producers with even numbers `send` each message once, whatever the outcome. The others repeat `send_once` until it
     succeeds. There is one consumer, so that deliveries and acknowledgements have one order.
@@ -104,9 +103,7 @@ class Workload:
         backoff = oms.Backoff(initial=0.0, max_delivery=1_000_000)  # a dead letter would count as lost
         async with (
             oms.connect(self._url) as access_point,
-            access_point.create_pull_consumer(
-                QUEUE, GROUP, order="key", invisible_time=INVISIBLE_TIME, backoff=backoff
-            ) as consumer,
+            access_point.create_pull_consumer(QUEUE, GROUP, order="key", backoff=backoff) as consumer,
         ):
             manager = access_point.resource_manager()
             while True:

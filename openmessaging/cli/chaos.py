@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import secrets
 import shutil
 import tempfile
@@ -17,6 +18,9 @@ from openmessaging.chaos.run import ChaosRun, Plan
 from openmessaging.cli.failure import FAILED
 from openmessaging.cli.options import duration, json_option
 from openmessaging.cli.output import print_fields, print_json, print_table
+
+PLOT_ROWS = 12
+PLOT_WIDTH = 40
 
 
 @click.command("chaos", context_settings={"show_default": True})
@@ -49,7 +53,7 @@ def command(
     """Inject faults into a local cluster under load, and check what clients saw.
 
     It starts its own nodes on loopback, touches nothing else, and needs no root. The exit code is 1 if a message was
-    lost, duplicated, unexpected or out of order, or if the cluster did not recover.
+    lost, duplicated, unexpected, out of order or stranded, or if the cluster did not recover.
 
     \b
     Faults:
@@ -83,6 +87,23 @@ def _progress(seconds: float, text: str) -> None:
     click.echo(f"{seconds:7.1f} s  {text}", err=True)
 
 
+def _plot_waits(by_second: list[float]) -> None:
+    """Draw the longest wait in each part of the run as a bar."""
+    if not any(by_second):
+        return
+
+    step = math.ceil(len(by_second) / PLOT_ROWS)
+    full_bar = max(by_second)
+    rows = []
+    for start in range(0, len(by_second), step):
+        longest = max(by_second[start : start + step])
+        bar = "#" * round(PLOT_WIDTH * longest / full_bar)
+        rows.append((f"{start}-{start + step}", longest, bar))
+
+    print_table(("confirmed at, s", "longest wait, s", ""), rows)
+    print()
+
+
 def _print(report: Report) -> None:
     rounds = [
         (
@@ -93,12 +114,22 @@ def _print(report: Report) -> None:
             "kept" if each.quorum else "lost",
             f"{each.leader_before} -> {each.leader_after or '?'}",
             " ".join(f"{seconds:.2f}" for seconds in each.rto),
+            each.longest_wait,
         )
         for each in report.timeline
     ]
-    print_table(("injected", "healed", "caught up", "faults", "quorum", "leader", "RTO per client, s"), rounds)
+    columns = ("injected", "healed", "caught up", "faults", "quorum", "leader", "RTO per client, s", "longest wait, s")
+    print_table(columns, rounds)
     print()
-    times = {"send": report.send_latency, "end to end": report.end_to_end_latency, "RTO": report.rto}
+
+    _plot_waits(report.wait_by_second)
+
+    times = {
+        "send": report.send_latency,
+        "end to end": report.end_to_end_latency,
+        "RTO": report.rto,
+        "wait": report.wait,
+    }
     rows = [(name, *(1000 * at for at in msgspec.structs.astuple(each))) for name, each in times.items() if each]
     print_table(("ms", "p50", "p99", "p99.9", "max"), rows)
     print()
@@ -112,6 +143,7 @@ def _print(report: Report) -> None:
             "duplicate": report.duplicate,
             "unexpected": report.unexpected,
             "out of order": report.out_of_order,
+            "stranded": report.stranded,
             "seed": str(report.seed),
         }
     )

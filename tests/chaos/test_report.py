@@ -1,5 +1,7 @@
 """The figures of a report, from a made-up run."""
 
+import msgspec
+
 from openmessaging.chaos.faults import Fault
 from openmessaging.chaos.queue_history import QueueHistory
 from openmessaging.chaos.report import Percentiles, Report, Round, recovery_times, summarize
@@ -14,11 +16,11 @@ SENDS = [
 ]
 
 
-def report(delivered: list[Send], max_rto: float | None = None, aborted: str | None = None) -> Report:
+def report(delivered: list[Send], max_rto: float | None = None, aborted: str | None = None, at: float = 5.0) -> Report:
     history = QueueHistory()
     for send in SENDS:
         history.sent(*send.message, send.outcome)
-    deliveries = {send.message: 5.0 for send in delivered}
+    deliveries = {send.message: at for send in delivered}
     for name in deliveries:
         history.delivered(*name)
     timeline = [Round([Fault("leader-kill", ["a"])], True, "a", 1.0, 3.0, 4.0, "b", [1.5, 3.0])]
@@ -39,6 +41,14 @@ def test_a_good_run_fails_only_by_a_limit_on_the_rto() -> None:
     good = report(SENDS, max_rto=3)
     assert (good.valid, good.lost, good.rpo, good.sends) == (True, 0, 0, {"ok": 4, "failed": 0, "unknown": 1})
     assert report(SENDS, max_rto=2).problems == ["the RTO's 99th percentile is 3 s, above 2 s"]
+
+
+def test_a_report_of_an_earlier_release_still_loads() -> None:
+    earlier = msgspec.to_builtins(report(SENDS))
+    del earlier["stranded"], earlier["wait"], earlier["wait_by_second"], earlier["timeline"][0]["longest_wait"]
+
+    loaded = msgspec.convert(earlier, Report)
+    assert (loaded.valid, loaded.stranded, loaded.wait) == (True, None, None)
 
 
 def test_a_loss_has_an_rpo() -> None:

@@ -23,6 +23,8 @@ def test_the_guarantees_hold_under_combined_faults(oms_cli: Oms, tmp_path: Path)
     found = oms_cli.json("chaos", *faults, "--rounds", "2", "--interval", "0", "--clients", "2", "--rate", "40")
     assert (found["valid"], found["lost"], found["duplicate"], found["rpo"]) == (True, 0, 0, 0)
     assert found["delivered"] == found["sends"]["ok"] + found["unknown_arrived"] > 0
+    assert found["stranded"] == 0
+    assert found["wait"]["max"] == max(found["wait_by_second"])
     first, second = found["timeline"]
     assert first["faults"][0]["nodes"] == [first["leader_before"]]
     assert len(second["rto"]) == 2
@@ -61,6 +63,17 @@ def test_a_violation_fails_and_keeps_the_files(oms_cli: Oms, tmp_path: Path, mon
         assert words in result.stdout
     [kept] = tmp_path.glob("oms-chaos-*")
     assert str(kept) in result.stderr
+
+
+def test_a_stranded_message_fails_the_run(oms_cli: Oms, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def deliver_late(_: ChaosRun) -> object:
+        return report(SENDS, at=31.0)
+
+    monkeypatch.setattr(ChaosRun, "run", deliver_late)
+    text = oms_cli("chaos", code=1).stdout
+    assert "FAILED: 2 stranded" in text
+    assert "30.75  ####" in text
+    assert "Every guarantee held" not in text
 
 
 @pytest.mark.parametrize(
