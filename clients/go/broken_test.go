@@ -31,7 +31,15 @@ func welcome(heartbeatMS int64) []byte {
 	})
 }
 
-// script is a server that answers frames of one kind as it is told, and any other CALL with 1.
+// resultOf answers resume_leases with an empty list, and any other CALL with 1.
+func resultOf(call wire.Frame) []byte {
+	if bytes.Contains(call.Body, []byte("resume_leases")) {
+		return frame(wire.KindResult, call.Request, raw{0x91, 0x90})
+	}
+	return frame(wire.KindResult, call.Request, raw{0x91, 1})
+}
+
+// script is a server that answers frames of one kind as it is told, and any other CALL with resultOf.
 func script(t *testing.T, kind wire.Kind, answer func(request uint32) []byte) string {
 	return listen(t, func(c net.Conn) {
 		for f, err := wire.ReadFrame(c, 1<<24); err == nil; f, err = wire.ReadFrame(c, 1<<24) {
@@ -42,7 +50,7 @@ func script(t *testing.T, kind wire.Kind, answer func(request uint32) []byte) st
 			case wire.KindHello:
 				b = welcome(60_000)
 			case wire.KindCall:
-				b = frame(wire.KindResult, f.Request, raw{0x91, 1})
+				b = resultOf(f)
 			case wire.KindSettle:
 				b = frame(wire.KindSettled, f.Request, wire.Settled{})
 			}

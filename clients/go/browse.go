@@ -151,7 +151,7 @@ func (r *ResourceManager) Redrive(ctx context.Context, queue, group string) (mov
 	bounded, cancel := a.bound(ctx)
 	defer cancel()
 	b := new(binding)
-	if b.subscription, err = a.link.Subscribe(bounded, config.spec(info.DeadLetterQueue)); err != nil {
+	if b.subscription, err = a.link.Subscribe(bounded, config.spec(info.DeadLetterQueue), nil); err != nil {
 		return 0, public(err)
 	}
 	var releases []wire.Step // only at the end, or those that stayed would be fetched again

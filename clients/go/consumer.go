@@ -169,17 +169,18 @@ func (c *consumer) subscribe(ctx context.Context, queues []string) error {
 			continue
 		}
 		spec := c.config.spec(queue)
-		subscription, err := c.point.link.Subscribe(ctx, spec)
+		b := &binding{
+			queue: queue, leaving: true, firstLeft: c.config.Prefetch,
+			leases: map[int64]*lease{}, calls: map[*call]struct{}{}, busy: map[lane]struct{}{},
+		}
+		subscription, err := c.point.link.Subscribe(ctx, spec, leaseHolder{c, b})
 		if err != nil {
 			_ = c.unsubscribe(ctx, added) // they have had no messages
 			return public(err)
 		}
 		c.warnOfIgnored(ctx, spec)
-		b := &binding{
-			queue: queue, subscription: subscription, leaving: true, firstLeft: c.config.Prefetch,
-			leases: map[int64]*lease{}, calls: map[*call]struct{}{}, busy: map[lane]struct{}{},
-		}
 		c.mu.Lock()
+		b.subscription = subscription
 		added, c.bindings = append(added, b), append(c.bindings, b)
 		c.mu.Unlock()
 	}
@@ -473,15 +474,15 @@ func (c *consumer) giveBack(b *binding) {
 	c.writeSteps(b)
 }
 
-// dropExpired forgets the buffered messages if the lease of one of the first has run out, since another consumer may
-// have them. Those with other leases stay.
-func (b *binding) dropExpired(first int) {
+// dropExpired drops the buffered messages whose lease is lost or has run out, since another consumer may have them.
+// It does nothing unless one of the first is among them.
+func (c *consumer) dropExpired(b *binding, first int) {
 	now := time.Now()
 	var valid *lease
 	expired := func(m *Message) bool {
 		l := m.origin.lease
-		if l != valid && now.After(l.deadline) {
-			l.set(m.slot, handedOut)
+		if l != valid && (l.lost || now.After(l.deadline)) {
+			c.drop(b, m)
 			return true
 		}
 		valid = l
@@ -490,4 +491,14 @@ func (b *binding) dropExpired(first int) {
 	if slices.ContainsFunc(b.buffer[:min(first, len(b.buffer))], expired) {
 		b.buffer = slices.DeleteFunc(b.buffer, expired)
 	}
+}
+
+// drop gives up a buffered message. The server does not count its own downtime, so it may still keep the lease.
+func (c *consumer) drop(b *binding, m *Message) {
+	l := m.origin.lease
+	if l.lost || b.leases[l.id] != l { // a group that began anew may have used the id again
+		l.set(m.slot, handedOut)
+		return
+	}
+	c.settle(b, l, m.slot, wire.Step{Verb: wire.VerbRelease})
 }

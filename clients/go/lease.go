@@ -35,7 +35,7 @@ type lease struct {
 	behind     int // no message from it on was started
 	unreported bool
 
-	refused           bool // the server has refused to extend it
+	lost              bool // the server has said that it has ended
 	length            time.Duration
 	deadline, renewAt time.Time
 	wanted            time.Time // the deadline that the application asked for

@@ -22,7 +22,7 @@ func TestAFetchWaitsForTheAnswerToACancelledOne(t *testing.T) {
 					case wire.KindHello:
 						_, _ = c.Write(welcome(600_000))
 					case wire.KindCall:
-						_, _ = c.Write(frame(wire.KindResult, f.Request, raw{0x91, 1}))
+						_, _ = c.Write(resultOf(f))
 					default:
 						frames <- f
 					}

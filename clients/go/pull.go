@@ -113,7 +113,7 @@ func (c *PullConsumer) take(ctx context.Context, limit int) ([]*Message, func() 
 		for range c.bindings {
 			c.next = (c.next + 1) % len(c.bindings)
 			b := c.bindings[c.next]
-			if b.dropExpired(limit); len(b.buffer) > 0 {
+			if c.dropExpired(b, limit); len(b.buffer) > 0 {
 				n := min(limit, len(b.buffer))
 				messages := b.buffer[:n:n]
 				if b.buffer = b.buffer[n:]; len(b.buffer) == 0 {

@@ -196,7 +196,7 @@ func (c *PushConsumer) advance() {
 			c.giveBack(b)
 			continue
 		}
-		b.dropExpired(len(b.buffer))
+		c.dropExpired(b, len(b.buffer))
 		for c.free() > 0 && c.startCall(b, to) {
 		}
 		if count := c.wanted(b, to.size); count > 0 && b.failure != nil {

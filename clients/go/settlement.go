@@ -314,7 +314,7 @@ func (c *consumer) judge(b *binding, steps []step, sent time.Time, answer link.A
 			c.refused = cmp.Or(c.refused, public(refusal))
 		case each.Verb == wire.VerbExtend:
 			if l.open > 0 {
-				l.deadline, l.refused = sent, true
+				l.deadline, l.lost = sent, true
 			}
 		case answer.Repeated && refusal.Field == "receipt" && (l.deadline.IsZero() || now.Before(l.deadline)):
 			// The first attempt has succeeded.
@@ -349,10 +349,10 @@ func (c *consumer) renew(b *binding) {
 	defer c.mu.Unlock()
 	now := time.Now()
 	b.renewAt = time.Time{}
-	b.dropExpired(len(b.buffer))
+	c.dropExpired(b, len(b.buffer))
 	for _, l := range b.leases {
 		switch {
-		case l.refused, l.held == 0 && now.After(l.deadline): // for a running listener, only the server's word counts
+		case l.lost, l.held == 0 && now.After(l.deadline): // for a running listener, only the server's word counts
 			b.forget(l)
 		case l.held == 0:
 			c.renewBy(b, l.deadline.Add(time.Second))

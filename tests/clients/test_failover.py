@@ -7,8 +7,8 @@ import pytest
 
 from openmessaging.conformance.kit import Kit, Producer
 from openmessaging.testing.servers.cluster import LocalCluster
-from tests.clients.programs import CLIENTS, client
-from tests.waiting import until_async
+from tests.clients.programs import LANGUAGES, client
+from tests.waiting import ENDLESS, until_async
 
 KEYS = [f"key-{number}" for number in range(8)]
 BETWEEN_FAULTS = 200
@@ -29,10 +29,11 @@ class Traffic:
             self.sent[key] += 1
 
     async def receive(self, kit: Kit, senders: asyncio.Future) -> None:
-        consumer = await kit.pull("numbers", "g", invisible_time=5.0)
+        consumer = await kit.pull("numbers", "g", invisible_time=ENDLESS)  # no message may wait for its lease
         while not senders.done() or (await kit.do("describeGroup", queue="numbers", group="g"))["lag"]:
             some = await consumer.batch(100, 0.2)
             for each in some:
+                assert each.count == 1
                 self.received[each.header("messageKey")][each.header("offset")] = int(each.text)
             if some:
                 await consumer.ack(*some)
@@ -61,8 +62,8 @@ def heal(cluster: LocalCluster) -> None:
     cluster.start()
 
 
-@pytest.mark.parametrize("language", CLIENTS)
-async def test_nothing_is_lost_doubled_or_reordered(language: str) -> None:
+@pytest.mark.parametrize("language", LANGUAGES)
+async def test_nothing_is_lost_doubled_reordered_or_stranded(language: str) -> None:
     traffic = Traffic()
     with LocalCluster() as cluster:
         async with client(language, cluster.url) as kit:

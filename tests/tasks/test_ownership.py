@@ -8,6 +8,7 @@ import msgspec
 import pytest
 
 import openmessaging as oms
+from openmessaging.chaos.proxy import Proxy
 from openmessaging.jobs import current_job
 from openmessaging.model.errors import Code, ErrorKind, error
 from openmessaging.tasks.store.base import QueueJobStore
@@ -82,6 +83,30 @@ async def test_a_running_job_stays_with_its_worker_through_a_restart_of_the_serv
 
     assert (job.state, job.attempt) == ("done", 1)
     assert first.events + second.events == ["start soup"]
+
+
+@pytest.mark.slow
+async def test_a_job_whose_delivery_was_lost_with_the_server_keeps_its_only_attempt(tmp_path):
+    with OmsServer(tmp_path) as server, Proxy("127.0.0.1", server.port) as proxy:
+        worker = Kitchen(f"oms://127.0.0.1:{proxy.port}")
+        worker.ready.set()
+        async with worker.app, oms.connect(server.url) as direct:
+            manager = direct.resource_manager()
+            await manager.pause_group("tasks", "default")
+            handle = await worker.cook.aenqueue("soup")
+
+            proxy.drops_responses = True
+            await manager.resume_group("tasks", "default")
+            await until_async(lambda: manager.describe_group("tasks", "default"), lambda group: group.in_flight)
+            await direct.send("other", "This send puts the lease on disk.")
+
+            server.kill()
+            await asyncio.to_thread(server.start)
+            proxy.drops_responses = False
+            job = await handle.ajob(PATIENCE)
+
+    assert (job.state, job.attempt) == ("done", 1)
+    assert worker.events == ["start soup"]
 
 
 async def check_that_a_redelivery_stops_the_first_run(url, queue):

@@ -25,6 +25,23 @@ struct StepContext {
     std::function<void()> applied{};
 };
 
+/// A lease's entry in STARTED: its id, the first offset in progress, and the one after the last.
+using StartedRange = std::tuple<std::int64_t, std::int64_t, std::int64_t>;
+
+/// The leases of a subscription that have unsettled messages, and the messages in progress.
+struct HeldLeases {
+    std::vector<std::int64_t> ids;
+    std::vector<StartedRange> started;
+};
+
+/// A consumer's part in resuming leases. It is called in the connection's thread, after each reconnect.
+struct LeaseHolder {
+    virtual ~LeaseHolder() = default;
+    [[nodiscard]] virtual HeldLeases held() const = 0;
+    /// Takes one of those that has ended on the server.
+    virtual void on_lost(std::int64_t lease_id) = 0;
+};
+
 /// The acknowledgement of messages in a transaction.
 struct Settlement {
     std::shared_ptr<Subscription> subscription;
@@ -89,6 +106,8 @@ public:
                       Clock::time_point deadline, Done done) = 0;
 
     virtual std::shared_ptr<Subscription> subscribe(wire::SubscriptionSpec spec, const Deadline& deadline) = 0;
+    /// Registers the holder of a subscription's leases. Without one, they are resumed, but nobody hears of a loss.
+    virtual void set_holder(const std::shared_ptr<Subscription>& subscription, std::weak_ptr<LeaseHolder> holder) = 0;
     /// Leaves the group, waiting a few seconds at most for the answer. Call `flush` first.
     virtual void unsubscribe(const std::shared_ptr<Subscription>& subscription) noexcept = 0;
     /// Asks for messages. Gives none after `wait`, also during a short outage or if the server is silent.

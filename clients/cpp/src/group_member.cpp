@@ -130,6 +130,7 @@ std::shared_ptr<Binding> GroupMember::subscribe(const std::string& queue) {
     binding->source =
         std::make_shared<Source>(Source{client_, client_->subscribe(spec, client_->deadline()), queue, spec.group});
     binding->leases = std::make_shared<Leases>(binding->source);
+    client_->set_holder(binding->source->subscription, binding->leases);
     prepare(*binding);
     return binding;
 }

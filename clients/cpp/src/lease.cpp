@@ -167,6 +167,21 @@ void Lease::abandon() {
     ends_ = asked_ = Clock::now();
 }
 
+void Lease::mark_lost() {
+    const std::lock_guard lock(mutex_);
+    ends_ = asked_ = Clock::now();
+}
+
+void Lease::add_to(HeldLeases& held) const {
+    const std::lock_guard lock(mutex_);
+    const auto unsettled = std::find(marks_.begin(), marks_.end(), Mark::open);
+    if (unsettled == marks_.end()) return;
+    held.ids.push_back(id_);
+
+    const std::int64_t first = offsets_[static_cast<std::size_t>(unsettled - marks_.begin())];
+    if (first <= last_started_) held.started.emplace_back(id_, first, last_started_ + 1);
+}
+
 void Lease::send_extension(const Source& via, Duration length) {
     length = std::min<Duration>(length, Duration{1'000'000'000'000});
     const auto ends = from_now(length);
@@ -256,6 +271,19 @@ std::shared_ptr<Lease> Leases::find(std::int64_t id) const {
     return found == leases_.end() ? nullptr : found->second.lock();
 }
 
+HeldLeases Leases::held() const {
+    const std::lock_guard lock(mutex_);
+    HeldLeases found;
+    for (const auto& [id, weak] : leases_) {
+        if (const auto lease = weak.lock()) lease->add_to(found);
+    }
+    return found;
+}
+
+void Leases::on_lost(std::int64_t lease_id) {
+    if (const auto lease = find(lease_id)) lease->mark_lost();
+}
+
 void Leases::keep(const std::shared_ptr<Lease>& lease) {
     const std::lock_guard lock(mutex_);
     if (leases_.size() >= prune_at_) {
@@ -308,7 +336,7 @@ std::vector<Claim> claims_of(std::span<const Message> messages) {
 
 void release(std::span<const Message> messages) {
     for (const Claim& claim : claims_of(messages)) {
-        if (!claim.lease->has_run_out()) claim.lease->settle_rest({wire::verb::release}, claim.offsets);
+        claim.lease->settle_rest({wire::verb::release}, claim.offsets);
         claim.lease->let_go(claim.offsets.size());
     }
 }
@@ -319,7 +347,11 @@ void hand_over(std::vector<Message>& messages, std::span<const Claim> claims) {
     for (const Claim& claim : claims) {
         const auto run = std::span{messages}.subspan(next, claim.offsets.size());
         next += run.size();
-        if (claim.lease->has_run_out()) continue;
+        if (claim.lease->has_run_out()) {
+            // The server may still keep the lease, since it does not count its own downtime.
+            claim.lease->settle_rest({wire::verb::release}, claim.offsets);
+            continue;
+        }
         Claim once{claim.lease, {}};
         for (const Message& message : run) {
             if (is_at_most_once(message)) once.offsets.push_back(offset_in_lease(message));

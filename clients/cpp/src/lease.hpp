@@ -51,6 +51,10 @@ public:
     void mark_acknowledged(std::span<const std::int64_t> offsets) noexcept;
     /// Gives up all messages, without telling the server.
     void abandon();
+    /// Notes that it has ended on the server, so that it is not renewed and no more of it is handed out.
+    void mark_lost();
+    /// Adds it to what a reconnect reports, unless all its messages are settled.
+    void add_to(HeldLeases& held) const;
 
     void extend(const Source& via, Duration length);
     /// Extends it if that is due. Returns the time to call again; none if nothing is held.
@@ -81,7 +85,7 @@ private:
 };
 
 /// The leases of a subscription, which it renews with one timer.
-class Leases : public std::enable_shared_from_this<Leases> {
+class Leases final : public LeaseHolder, public std::enable_shared_from_this<Leases> {
 public:
     explicit Leases(std::shared_ptr<const Source> source) : source_(std::move(source)) {}
 
@@ -89,6 +93,9 @@ public:
     std::vector<Message> admit(const wire::Delivered& delivered, std::exception_ptr& error);
     /// Null if no message of that lease is left in this process.
     [[nodiscard]] std::shared_ptr<Lease> find(std::int64_t id) const;
+
+    [[nodiscard]] HeldLeases held() const override;
+    void on_lost(std::int64_t lease_id) override;
 
 private:
     void keep(const std::shared_ptr<Lease>& lease);
@@ -112,7 +119,7 @@ struct Claim {
 std::vector<Claim> claims_of(std::span<const Message> messages);
 /// Gives back held messages that the application never got.
 void release(std::span<const Message> messages);
-/// Prepares messages for the application, and may wait for the server: removes those whose lease has run out,
+/// Prepares messages for the application, and may wait for the server: releases those whose lease has run out,
 /// acknowledges those with `qos` 1, and reports the start. `claims` are theirs.
 void hand_over(std::vector<Message>& messages, std::span<const Claim> claims);
 

@@ -109,6 +109,10 @@ std::vector<wire::Blob> FetchRequest::body(std::int64_t /*server_ms*/) {
 void FetchRequest::read(const Frame& answer, std::int64_t /*server_ms*/) {
     expect_answer(answer, wire::FrameKind::delivered);
     delivered = wire::decode<wire::Delivered>(answer.body);
+    if (delivered.deliveries.empty()) return;
+
+    const auto newest = std::ranges::max_element(delivered.deliveries, {}, &wire::Delivery::lease_id);
+    subscription->last_lease_id = newest->lease_id;
 }
 
 void FetchRequest::finish(const std::exception_ptr& error) {

@@ -17,6 +17,9 @@ struct Subscription {
     /// The first failure of a step that no flush has reported, and how many there are.
     std::exception_ptr refused;
     std::size_t refusals = 0;
+    std::weak_ptr<LeaseHolder> holder;
+    /// The highest lease id of the last delivery. Ids rise and fetches take turns, so no later lease has arrived.
+    std::int64_t last_lease_id = 0;
 
     /// Guards the rest: the steps that no SETTLE has taken yet, with their contexts.
     std::mutex mutex;

@@ -31,6 +31,11 @@ std::exception_ptr subscription_ended() {
                    "Settle messages before that; the others are delivered again", {}, Kind::closed);
 }
 
+std::int64_t random_holder() {
+    std::random_device random;
+    return std::uniform_int_distribution<std::int64_t>(1)(random);
+}
+
 using CallPtr = std::shared_ptr<CallRequest>;
 
 CallPtr fixed_call(const wire::Declared& declared, Bytes arguments, Clock::time_point deadline) {
@@ -156,11 +161,17 @@ public:
 
     std::shared_ptr<Subscription> subscribe(wire::SubscriptionSpec spec, const Deadline& deadline) override {
         auto subscription = std::make_shared<Subscription>();
+        // A broadcast group ends with its connection, and leaves nothing to resume.
+        if (!spec.broadcast) spec.holder = random_holder();
         subscription->spec = std::move(spec);
         const auto request = subscribing(subscription, deadline.at);
         request->undo = [this, subscription] { leave(subscription); };
         await(request, deadline, [&] { subscriptions_.push_back(subscription); });
         return subscription;
+    }
+
+    void set_holder(const std::shared_ptr<Subscription>& subscription, std::weak_ptr<LeaseHolder> holder) override {
+        try_post([subscription, holder = std::move(holder)] { subscription->holder = holder; });
     }
 
     void unsubscribe(const std::shared_ptr<Subscription>& subscription) noexcept override {
@@ -265,8 +276,10 @@ public:
         const auto until = saturated_after(std::max(settings_.operation_timeout, Duration{30'000}));
         for (const auto& subscription : subscriptions_) {
             const auto request = subscribing(subscription, until);
-            request->done = [subscription](std::exception_ptr error, const wire::Blob&) {
+            request->done = [this, subscription, until](std::exception_ptr error, const wire::Blob&) {
                 subscription->gone = std::move(error);
+                const bool can_resume = !subscription->gone && subscription->spec.holder != 0;
+                if (can_resume) link_->restore(resuming(subscription, until));
             };
             link_->restore(request);
         }
@@ -384,6 +397,25 @@ private:
         request->inspect = [subscription](const wire::Blob& value) {
             subscription->number = wire::op::Subscribe::read(value);
             subscription->spec.update = false;
+        };
+        return request;
+    }
+
+    /// The call that keeps the leases which have arrived, and releases the others. Servers up to 0.4 refuse it, and
+    /// the link then goes on without.
+    static CallPtr resuming(const std::shared_ptr<Subscription>& subscription, Clock::time_point deadline) {
+        wire::op::ResumeLeases operation{.keep_up_to = subscription->last_lease_id};
+        if (const auto holder = subscription->holder.lock()) {
+            HeldLeases held = holder->held();
+            operation.lease_ids = std::move(held.ids);
+            operation.started = std::move(held.started);
+        }
+
+        auto request = numbered_call(std::move(operation), subscription, deadline);
+        request->inspect = [subscription](const wire::Blob& value) {
+            const auto holder = subscription->holder.lock();
+            if (!holder) return;
+            for (const std::int64_t lease_id : wire::op::ResumeLeases::read(value)) holder->on_lost(lease_id);
         };
         return request;
     }

@@ -23,6 +23,8 @@ namespace {
 using wire::Blob;
 using wire::FrameKind;
 
+constexpr int packed_empty_list = 0x90;
+
 int code_of(const std::function<void()>& action) {
     try {
         action();
@@ -315,6 +317,7 @@ TEST_F(Scripted, RepeatsInOrderAfterRestoring) {
 
     greet(welcome());
     answer("subscribe", 2);
+    answer("resume_leases", packed_empty_list);
     const auto again = expect(FrameKind::send);
     EXPECT_GE(wire::decode<wire::Send>(again.body).since_ms, 49'000);
     // It was confirmed, but not flushed.
@@ -363,6 +366,7 @@ TEST_F(Scripted, AFetchWaitsForTheAnswerToACancelledOne) {
     shutdown(peer, SHUT_WR);
     greet(welcome());
     answer("subscribe", 2);
+    answer("resume_leases", packed_empty_list);
     expect(FrameKind::settle);
     expect(FrameKind::fetch);
 }

@@ -21,6 +21,9 @@ type Subscription struct {
 	err    error // why it is not valid on the current one
 
 	cancelled *Request // the last FETCH that was withdrawn after it was written
+
+	holder      LeaseHolder // may be nil
+	lastLeaseID int64       // the highest of the last delivery
 }
 
 // awaitsCancelled reports whether a withdrawn FETCH may still bring messages. Until those are released, another FETCH
@@ -70,9 +73,12 @@ func (l *Link) subscribing(s *Subscription) *Request {
 	}
 }
 
-// Subscribe joins a group.
-func (l *Link) Subscribe(ctx context.Context, spec wire.SubscriptionSpec) (*Subscription, error) {
-	s := &Subscription{spec: spec}
+// Subscribe joins a group. If holder is nil, leases are resumed all the same, but nobody hears of a loss.
+func (l *Link) Subscribe(ctx context.Context, spec wire.SubscriptionSpec, holder LeaseHolder) (*Subscription, error) {
+	if !spec.Broadcast { // such a group ends with its connection, and leaves nothing to resume
+		spec.Holder = randomHolder()
+	}
+	s := &Subscription{spec: spec, holder: holder}
 	r := l.subscribing(s)
 	opened := r.answered
 	r.answered = func(c *conn, err error) {

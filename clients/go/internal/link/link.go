@@ -11,6 +11,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	mathrand "math/rand/v2"
 	"slices"
 	"strings"
@@ -208,12 +209,22 @@ func (l *Link) failQueued(err error) {
 // attach makes c the connection. The queue waits until subscriptions and mailboxes are restored.
 func (l *Link) attach(c *conn) {
 	l.mu.Lock()
-	defer l.mu.Unlock()
 	welcome := c.welcome
 	l.welcome.Store(&welcome)
 	l.conn = c
-	for s := range l.subscriptions {
-		l.restore(c, l.subscribing(s))
+	subscriptions := slices.Collect(maps.Keys(l.subscriptions))
+	l.mu.Unlock()
+
+	// Nothing is read or written before c is served, so the subscriptions do not change meanwhile.
+	var rejoins []*Request
+	for _, s := range subscriptions {
+		rejoins = append(rejoins, l.rejoining(s))
+	}
+
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, r := range rejoins {
+		l.restore(c, r)
 	}
 	for _, m := range l.mailboxes {
 		l.restore(c, l.opening(m))

@@ -112,6 +112,7 @@ func (l *Link) answer(c *conn, frame wire.Frame) error {
 	}
 	if answer.NowMS = c.nowMS(); len(answer.Delivered.Deliveries) > 0 {
 		c.signal(wire.KindReceived, frame.Request)
+		r.Uses[0].Subscription.noteArrival(answer.Delivered.Deliveries)
 	}
 	if r.state == withdrawn {
 		if answer.Err == nil {

@@ -3831,3 +3831,32 @@ func (v *CancelJobCall) Encode(w *Writer) {
 func (v *CancelJobCall) DecodeResult(r *Reader) {
 	v.Result = r.Bool()
 }
+
+// ResumeLeasesCall: After a reconnect, keep the holder's leases that are named or have ids up to keep_up_to, and
+// release its others uncounted. started repeats what STARTED has said. Returns the named leases that have ended.
+type ResumeLeasesCall struct {
+	Subscription int64
+	LeaseIds     []int64
+	KeepUpTo     int64
+	Started      []Triple[int64, int64, int64]
+	Result       []int64
+}
+
+// Traits describes the operation.
+func (*ResumeLeasesCall) Traits() Traits {
+	return Traits{"resume_leases", true, 0, ""}
+}
+
+// Encode writes the arguments.
+func (v *ResumeLeasesCall) Encode(w *Writer) {
+	w.Array(4)
+	w.Int(v.Subscription)
+	writeList((*Writer).Int)(w, v.LeaseIds)
+	w.Int(v.KeepUpTo)
+	writeNilable(writeList(writeTriple((*Writer).Int, (*Writer).Int, (*Writer).Int)))(w, v.Started)
+}
+
+// DecodeResult reads the result.
+func (v *ResumeLeasesCall) DecodeResult(r *Reader) {
+	v.Result = readList((*Reader).Int)(r)
+}

@@ -1081,6 +1081,30 @@ func (v *CancelJobCall) EncodeResult(w *Writer) {
 	w.Bool(v.Result)
 }
 
+// Decode reads the arguments.
+func (v *ResumeLeasesCall) Decode(r *Reader) {
+	*v = ResumeLeasesCall{}
+	for i := range r.fields(2) {
+		switch i {
+		case 0:
+			v.Subscription = r.Int()
+		case 1:
+			v.LeaseIds = readList((*Reader).Int)(r)
+		case 2:
+			v.KeepUpTo = r.Int()
+		case 3:
+			v.Started = readNilable(readList(readTriple((*Reader).Int, (*Reader).Int, (*Reader).Int)))(r)
+		default:
+			r.Skip(1)
+		}
+	}
+}
+
+// EncodeResult writes the result.
+func (v *ResumeLeasesCall) EncodeResult(w *Writer) {
+	writeList((*Writer).Int)(w, v.Result)
+}
+
 // newCall returns an empty call.
 func newCall(name string) call {
 	switch name {
@@ -1188,6 +1212,8 @@ func newCall(name string) call {
 		return new(FindJobCall)
 	case "cancel_job":
 		return new(CancelJobCall)
+	case "resume_leases":
+		return new(ResumeLeasesCall)
 	}
 	return nil
 }
