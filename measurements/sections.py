@@ -61,6 +61,7 @@ PROGRAMS = (
     Section("postgresql", "Tasks on PostgreSQL"),
     Section("rate_limit", "A shared rate limit"),
     Section("cluster", "Fail-over and changes of a cluster"),
+    Section("deliveries", "Deliveries after a fail-over"),
     Section(
         "recovery",
         "Recovery from faults",
