@@ -49,7 +49,7 @@ class Round(msgspec.Struct):
     rto: list[float] = []
     """Each producer's longest time without a confirmed send. Without a quorum, it counts from the healing."""
     longest_wait: float | None = None
-    """The longest wait among the messages that were waiting between this injection and the next."""
+    """The longest wait among the messages that were waiting at some time from `injected` to `whole`."""
 
 
 class Report(msgspec.Struct, frozen=True):
@@ -139,20 +139,16 @@ def summarize(
         end_to_end_latency=Percentiles.of(at - begun[name] for name, at in deliveries.items() if name in begun),
         rto=rto,
         rpo=None if aborted else _rpo([confirmed[name].end for name in verdict.lost], timeline, sends[-1].end),
-        timeline=_with_waits(timeline, waits),
+        timeline=[_with_longest_wait(each, waits) for each in timeline],
         stranded=len(stranded),
         wait=Percentiles.of(waits.lengths()),
         wait_by_second=waits.longest_by_second(),
     )
 
 
-def _with_waits(timeline: Sequence[Round], waits: Waits) -> list[Round]:
-    injections = [each.injected for each in timeline]
-    periods = [Period(start, end) for start, end in pairwise([*injections, math.inf])]
-    return [
-        msgspec.structs.replace(each, longest_wait=waits.longest_during(period))
-        for each, period in zip(timeline, periods, strict=True)
-    ]
+def _with_longest_wait(round_: Round, waits: Waits) -> Round:
+    disturbed = Period(round_.injected, round_.whole or math.inf)
+    return msgspec.structs.replace(round_, longest_wait=waits.longest_during(disturbed))
 
 
 def _rpo(lost: Sequence[float], timeline: Sequence[Round], end: float) -> float:

@@ -51,6 +51,10 @@ def test_a_report_of_an_earlier_release_still_loads() -> None:
     assert (loaded.valid, loaded.stranded, loaded.wait) == (True, None, None)
 
 
+def test_a_round_has_the_longest_wait_of_its_messages() -> None:
+    assert report(SENDS).timeline[0].longest_wait == 4.75
+
+
 def test_a_loss_has_an_rpo() -> None:
     bad = report(SENDS[1:])
     assert (bad.valid, bad.lost, bad.rpo) == (False, 1, 0.75)
