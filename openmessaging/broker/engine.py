@@ -333,9 +333,13 @@ class Engine(State):
 
     def _rebuild_keys(self, group: Group) -> bool:
         """Go on with building a group's key order, and return whether it is complete."""
+        for cursor in group.cursors:  # first: a new priority partition also replaces the key order of its family
+            if cursor.keys is None:
+                self._keys(group, cursor)
+
         budget = key_order.REBUILT_AT_ONCE
         for cursor in group.cursors:
-            keys = cursor.keys or self._keys(group, cursor)
+            keys = self._keys(group, cursor)
             if not keys.is_complete:
                 budget = keys.rebuild(budget)
             if not keys.is_complete:

@@ -68,10 +68,6 @@ class Cursor:
         """The offset below which everything is settled."""
         return self.pending.first() if self.pending.size else self.next
 
-    def unsettled(self) -> list[tuple[int, int]]:
-        """Ranges below `next` that are in flight or waiting, in order of offset."""
-        return list(self.pending.ranges())
-
     def deliver(self, start: int, end: int) -> None:
         """Pass messages, which are settled unless a lease is added for them. New ones before them become waiting."""
         if self.watchers:

@@ -331,6 +331,14 @@ def test_a_message_that_returns_while_key_order_is_rebuilt_comes_once(client):
     assert [each.base_offset + each.first for each in client.fetch(group)] == [0, 1_199]
 
 
+def test_a_new_priority_does_not_deliver_what_is_settled(client):
+    unread(client, 100, order="key")
+    assert len(client.receive(group_of(client))) == 100
+
+    client.runner.send([OutgoingBatch(QUEUE, None, client.batch("urgent"), 9)])
+    assert client.receive(group_of(client)) == ["urgent"]
+
+
 def test_the_lag_in_a_table_stays_exact(client):
     behind_in_a_table(client, 200)
     group, lag = group_of(client), 198

@@ -41,13 +41,13 @@ def test_floor_is_the_lowest_of_the_three_places():
     here = cursor()
     assert here.floor() == 5
     here.deliver(8, 20)
-    assert (here.next, here.floor(), here.unsettled()) == (20, 5, [(5, 8)])
+    assert (here.next, here.floor(), list(here.pending.ranges())) == (20, 5, [(5, 8)])
     here.pending.add(10, 12)
     here.pending.add(15, 16)
     here.deliver(5, 8)
-    assert (here.next, here.floor(), here.unsettled()) == (20, 10, [(10, 12), (15, 16)])
+    assert (here.next, here.floor(), list(here.pending.ranges())) == (20, 10, [(10, 12), (15, 16)])
     here.pending.add(17, 18)
-    assert (here.floor(), here.unsettled()) == (10, [(10, 12), (15, 16), (17, 18)])
+    assert (here.floor(), list(here.pending.ranges())) == (10, [(10, 12), (15, 16), (17, 18)])
 
 
 def test_passed_over_messages_wait_undelivered():

@@ -144,7 +144,7 @@ def test_trim_cuts_leases_and_what_waits():
     assert broker.engine.leases[one.lease_id].left == [1, 2]
     broker.do(Entry(0, (ops.Trim(1, 3),)))
     assert broker.engine.leases == {}
-    assert group.cursors[0].unsettled() == [(3, 4)]
+    assert list(group.cursors[0].pending.ranges()) == [(3, 4)]
     broker.do(Entry(0, (ops.Trim(1, 6), ops.Trim(1, 2))))
     assert broker.engine.queue(QUEUE).partitions[0].start == 6
     assert (group.cursors[0].next, group.lag()) == (6, 0)

@@ -229,7 +229,7 @@ class RoutingRun(TransactionRun):
         """Return the source messages that a route has settled, in any order."""
         found: list[Stored] = []
         for cursor, (_, members) in zip(self._group(queue, route).cursors, self._stored(queue), strict=True):
-            open_offsets = {offset for start, end in cursor.unsettled() for offset in range(start, end)}
+            open_offsets = {offset for start, end in cursor.pending.ranges() for offset in range(start, end)}
             found += [each for at, each in enumerate(members[: cursor.next]) if at not in open_offsets]
         return found
 
