@@ -61,6 +61,8 @@ class Limits(msgspec.Struct, frozen=True):
     max_prepared: int = 10_000
     """Maximum undecided prepared messages."""
     max_schedules: int = 10_000
+    moved_bytes: int = MOVED_BYTES
+    """The most bytes of stored messages that the broker moves in one entry."""
 
 
 class Draft:
@@ -89,7 +91,7 @@ class Draft:
     @property
     def room(self) -> int:
         """Bytes left for messages that the broker itself moves; at 0 or less the rest needs another entry."""
-        return MOVED_BYTES - self._bytes if len(self._placed) < MOVED_BATCHES else 0
+        return self._limits.moved_bytes - self._bytes if len(self._placed) < MOVED_BATCHES else 0
 
     def has_queue(self, name: str) -> bool:
         """Whether a queue exists in the state or in this draft."""

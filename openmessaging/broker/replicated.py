@@ -17,6 +17,7 @@ from functools import partial
 from math import inf
 from typing import TYPE_CHECKING
 
+from openmessaging.broker import full_disk
 from openmessaging.broker.applier import Applier
 from openmessaging.broker.engine import Engine
 from openmessaging.broker.entry import Entry, Reclaim, SetBack, decode
@@ -36,6 +37,7 @@ from openmessaging.broker.store import StoreOptions, check_begin, load_state, op
 from openmessaging.broker.timers import delays
 from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException
 from openmessaging.storage.interface import Storage
+from openmessaging.storage.log import Log
 from openmessaging.storage.snapshot import SnapshotStore
 from openmessaging.system import Clock, Disk, SystemClock, SystemDisk
 
@@ -114,6 +116,8 @@ class ReplicatedStore:
         return True
 
     def _step(self, replica: Replica) -> bool:
+        replica.make_room_for_refill(partial(self._discard, replica.log))
+
         storage = replica.storage
         # A leader's state is of no use to a later term.
         following = self._loaded is not None and self.store is None and not replica.snapshot_ready
@@ -125,8 +129,7 @@ class ReplicatedStore:
         elif replica.failure is not None:
             return False
         elif replica.snapshot_ready:
-            self.unload()
-            remove_index(replica.log)  # it lacks the jobs that were damaged in the old files
+            self._discard(replica.log)
             replica.install()
         elif replica.log is self._damaged_log:
             return False
@@ -156,6 +159,9 @@ class ReplicatedStore:
             applier.stale.update(each.id for each in delays.pending_partitions(applier.engine))
         self._snapshot_index, self._bytes_since_snapshot = applier.applied, 0
         self._last_at_load = log.max_index()
+        if isinstance(log, Log):
+            log.headroom_plan.copied_segments = 2  # A follower's oldest segment may reach into the leader's second.
+            log.keep_headroom()
 
     def unload(self) -> None:
         """Discard the state and let go of its files. A leader's storage must have ended, or this waits for a commit."""
@@ -172,6 +178,11 @@ class ReplicatedStore:
         finally:  # a call that is still on its way must not write to the files of the next state
             applier.job_index.close()
             applier.indexes.abandon(store_closed())
+
+    def _discard(self, log: Storage) -> None:
+        """Let go of files that are about to be replaced."""
+        self.unload()
+        remove_index(log)  # it lacks the jobs that were damaged in the old files
 
     def close(self) -> None:
         """Unload; a follower first writes a snapshot, to start faster. Safe to call twice."""
@@ -209,6 +220,7 @@ class ReplicatedStore:
             entry, spans = decode(stored.body)
             if entry.operations and isinstance(entry.operations[0], Reclaim):
                 self._cover(entry.operations[0].before_index)
+                self._next_round = 0.0  # The leader goes on copying, and this disk may be short too.
             applier.apply(stored, entry, spans)
             self._bytes_since_snapshot += stored.size
         applier.applied = last  # it may be one of Raft's own
@@ -232,6 +244,7 @@ class ReplicatedStore:
         engine.prune(self._clock.now_ms())
         merge_timers(engine.timers, nullcontext(), self._clock)
         applier.job_index.maintain(self._clock.now_ms())
+        full_disk.keep_room_for_results(log, applier.job_index.waiting_jobs())
         keep_from = engine.reclaimed
         if self.signer is not None:
             self.signer.begin(applier.applied, engine.partition_ids())

@@ -20,7 +20,7 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
-from openmessaging.broker import ranges
+from openmessaging.broker import full_disk, ranges
 from openmessaging.broker.alarm import Alarm
 from openmessaging.broker.applier import Applier
 from openmessaging.broker.committer import Committer
@@ -35,6 +35,7 @@ from openmessaging.broker.jobs.waiters import JobWaiters
 from openmessaging.broker.maintenance.counters import GroupCounters
 from openmessaging.broker.maintenance.live import LiveBytes
 from openmessaging.broker.maintenance.pins import BackupPins, Views
+from openmessaging.broker.maintenance.watch import MaintenanceWatch
 from openmessaging.broker.queue import Partition
 from openmessaging.broker.reindex import rebuild_indexes
 from openmessaging.broker.stored import UNREADABLE_MS
@@ -108,6 +109,8 @@ class Runner:
         """The log index at which each running pass of maintenance began, by partition id."""
         self.rewritten_bytes = 0
         """Bytes of the batches that maintenance has appended again."""
+        self.maintenance_watch = MaintenanceWatch(clock)
+        self._deliveries_wait = False
         self.views = Views()
         self.backup_pins = BackupPins()
         self.reclaiming = threading.Lock()
@@ -343,8 +346,10 @@ class Runner:
             self.counters.applying(self.engine, operations)
         self.engine.apply(operations, index)
 
-    def stage_locked(self, entry: Entry, *, reserved: bool = True) -> int:
+    def stage_locked(self, entry: Entry, *, reserved: bool = True, write: full_disk.Write | None = None) -> int:
         """Append a decided entry to the log and apply it; returns its index.
+
+        On a full disk, a `reserved` entry may take the last bytes. For others, that depends on their kind of `write`.
 
         Raises OMSRuntimeException 1418, with nothing changed, for a value that could not be read back from the log.
         """
@@ -354,7 +359,13 @@ class Runner:
             return self._apply_in_memory(entry, self._committer.failure)
         parts, spans = encode(entry)
         try:
-            result = self.storage.append(parts, reserved=reserved)
+            try:
+                result = self.storage.append(parts, reserved=reserved)
+            except OMSRuntimeException as refusal:
+                if refusal.kind != ErrorKind.DISK_FULL or not full_disk.may_use_headroom(self.local_log, entry, write):
+                    raise
+                result = self.storage.append(parts, reserved=True)
+
             if self.counters is not None:
                 self.counters.applying(self.engine, entry)
             self.engine.apply_entry(entry, result.index, result.body_position, spans, self.indexes.add)
@@ -485,7 +496,8 @@ class Runner:
             if self.assigned:
                 self.check_unassigned(group.queue.name, group.name)
             now_ms = self.tick_locked()
-            if self._is_drained(group):
+            must_wait = self._deliveries_wait and group.id in self.engine.groups
+            if must_wait or self._is_drained(group):
                 self._register_receiver(group, wake, place, now_ms)
                 return []
 
@@ -525,6 +537,16 @@ class Runner:
         else:
             self.receivers.add_at(group.id, wake, place)
         self._is_held_back(group, now_ms)  # sets the alarm for its turn
+
+    def hold_deliveries(self, hold: bool) -> None:
+        """Have consumers wait while their leases would take the room that maintenance needs, or let them go on."""
+        if hold == self._deliveries_wait:
+            return
+
+        with self.lock:
+            self._deliveries_wait = hold
+            if not hold:
+                self.receivers.fire_all()
 
     def check_unassigned(self, queue: str, group: str) -> None:
         """Raises OMSRuntimeException 1418 while a group has Kafka consumers, which keep their positions themselves."""
@@ -609,17 +631,28 @@ class Runner:
                 self._recover(cause)
                 raise
             if entry is not None:
-                try:
-                    self.stage_locked(entry)
-                except OMSRuntimeException:
-                    if self._committer.failure is None:
-                        raise
-                    # The log has failed and cannot store dead letters: those leases remain.
+                self._stage_expiries_locked(entry)
             elif self.engine.woken:
                 self._wake()
         if self.engine.timers.active or self.engine.timetable.by_name:
             self._fire(now_ms)
         return now_ms
+
+    def _stage_expiries_locked(self, entry: Entry) -> None:
+        try:
+            self._stage_lease_update_locked(entry)
+        except OMSRuntimeException as refusal:
+            if self._committer.failure is not None:
+                return  # The log has failed and cannot store dead letters: those leases remain.
+            if refusal.kind != ErrorKind.DISK_FULL or not entry.batches:
+                raise
+            self.stage_locked(full_disk.postpone_dead_letters(entry))
+
+    def _stage_lease_update_locked(self, entry: Entry) -> None:
+        # Dead letters can be as large as the whole backlog, so they must not take the last bytes of the disk.
+        self.stage_locked(entry, reserved=not entry.batches)
+        if entry.batches:
+            self.sync_later_locked()
 
     def next_due_ms(self) -> int | None:
         """The time of the next deadline or timer; may be in the past."""
@@ -687,7 +720,7 @@ class Runner:
         with self.lock:
             self.settle_acks_locked()
             entry = decide(self.engine, self.clock.now_ms())
-            self.stage_locked(entry)
+            self._stage_lease_update_locked(entry)
         return entry
 
     def sync_later_locked(self) -> None:

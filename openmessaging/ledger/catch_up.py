@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Callable
 
 from openmessaging.ledger.messages import Damaged, Message, SnapshotOffer, SnapshotPiece, SnapshotReply
-from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.model.errors import ErrorKind, OMSRuntimeException
 from openmessaging.storage.transfer import Download, Source
 from openmessaging.system.disk import Disk
 
@@ -91,6 +91,8 @@ class SnapshotReceiver:
         """Sender, offer and files of the transfer in progress."""
         self.problem: str | None = None
         """Why the last transfer failed."""
+        self.too_large: tuple[str, SnapshotOffer] | None = None
+        """The sender and the offer for which the disk has last had no room."""
         self._heard_at = 0.0
 
     @property
@@ -113,6 +115,8 @@ class SnapshotReceiver:
             if self.problem is None:
                 _log.warning("cannot receive the snapshot of node %s: %s", sender, failure)
             self.problem, offset = str(failure), None
+            if failure.kind == ErrorKind.DISK_FULL and isinstance(message, SnapshotOffer):
+                self.too_large = sender, message
             if self.current is not None and (index := self.current[2].damaged_index) is not None:
                 self._send(sender, Damaged(index))
             self.end()

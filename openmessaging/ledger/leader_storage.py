@@ -57,7 +57,9 @@ class LeaderStorage:
             try:
                 result = self.log.append(parts, reserved=reserved, hook=hook)
             except OMSRuntimeException as failure:
-                if replica.raft_log.note_full(failure) and replica.give_way():
+                # A log that only keeps its headroom still votes, follows and commits as usual.
+                keeps_headroom = failure.kind == ErrorKind.DISK_FULL and self.log.headroom > 0 and self.log.can_grow()
+                if (keeps_headroom or replica.raft_log.note_full(failure)) and replica.give_way():
                     raise replica.not_leader() from failure  # so that the caller repeats it where there is room
                 raise
             self._appended = result.index

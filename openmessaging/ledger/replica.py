@@ -34,7 +34,7 @@ from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, bad
 from openmessaging.storage.files import damage_error, failed
 from openmessaging.storage.log import Log
 from openmessaging.storage.segment.writer import NO_SPACE
-from openmessaging.storage.transfer import FileList, Source, finish_install, store_files
+from openmessaging.storage.transfer import FileList, Source, finish_install, remove_state, store_files
 from openmessaging.system.clock import Clock
 from openmessaging.system.disk import Disk
 
@@ -334,6 +334,7 @@ class Replica:
             if self._stopped:
                 return
             now = self._now()
+            self.core.short_of_space = self.log.is_short
             self.core.tick(now)
             if now >= self._review_at:
                 self._review_at = now + self.config.election_timeout
@@ -538,10 +539,10 @@ class Replica:
         self.on_work()
 
     def prepare(self) -> bool:
-        """Preallocate the next segment, and return whether one is ready. If so, the disk is not full."""
+        """Preallocate the next segment, and return whether one is ready. This also notices freed space."""
         with self._segments:
             ready = self.log.prepare(zero_fill=self.raft_log.flush_bytes < SMALL_SYNC_BYTES)
-        if ready and self.raft_log.full is not None:
+        if self.raft_log.full is not None and (ready or (self.log.is_short and self.log.can_grow())):
             with self.lock:
                 self.raft_log.full = None
                 if not self._stopped:
@@ -624,6 +625,37 @@ class Replica:
             self.core.snapshot_installed(offer.files.index, self._now())
             self._carry_out()
 
+    def make_room_for_refill(self, close_state: Callable[[], object]) -> None:
+        """Delete this node's outdated files if only the leader's can bring it up to date, and both do not fit.
+
+        The vote and the end of the log stay, so the node keeps every promise of Raft. It lacks a committed entry, so a
+        majority has all that is deleted. If it deletes, it calls `close_state` first and raises 1501 as for damage.
+        """
+        refused, self._receiver.too_large = self._receiver.too_large, None
+        if refused is None or not self._is_in_the_way(*refused):
+            return
+
+        close_state()
+        with self._working, self._segments:
+            self._receiver.end()
+            remove_state(self.disk, self.directory)  # First, so that a restart does not take the rest for a store.
+            with self.lock:
+                self.raft_log.dropping_before = self.commit_index + 1
+            self.log.drop_before(self.raft_log.dropping_before)
+
+        raise damage_error("its outdated files were deleted to make room for the leader's", next_step=_HEALING)
+
+    def _is_in_the_way(self, sender: str, offer: SnapshotOffer) -> bool:
+        with self.lock:
+            if self._stopped or not self._accepts(sender, offer) or offer.files.index <= self.log.max_index():
+                return False
+
+            can_follow_log = not offer.files.begins_after(self.log.position_of(self.commit_index + 1))
+            has_old_segments = any(each.base_index <= self.commit_index for each in self.log.segments()[1:])
+            # The leader's indexes take the place of this node's, so only the logs are compared.
+            would_fit = offer.files.log_bytes < self.log.room() + self.log.max_position() - self.log.min_position()
+            return has_old_segments and would_fit and not can_follow_log
+
     # Retention
 
     def droppable_index(self) -> int:
@@ -632,11 +664,16 @@ class Replica:
             end = self.commit_index + 1
             if self.core.role is Role.LEADER:
                 slowest = min((progress.match + 1 for progress in self.core.progress.values()), default=end)
-                self._keep_from = max(slowest, self.raft_log.index_within(self._retain_bytes))
+                self._keep_from = max(slowest, self.raft_log.index_within(self._retained_bytes()))
             if self.raft_log.full is not None:
                 return end
             sending = any(not sender.delivered for sender in [*self._senders.values()])
             return min(end, self.log.min_index() if sending else self._keep_from)
+
+    def _retained_bytes(self) -> int:
+        """The most log that is kept for another member. One that is down must not fill the disks of the others."""
+        space = self.log.headroom_plan.space
+        return min(self._retain_bytes, space // 8) if space else self._retain_bytes
 
     def drop_before(self, index: int) -> int:
         """Delete the segments below both an index and `droppable_index`; returns their number. Raises 1501."""

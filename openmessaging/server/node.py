@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, cast
 
 import msgspec
 
+from openmessaging.broker import full_disk
 from openmessaging.broker.maintenance.figures import StoreFigures
 from openmessaging.drivers import embedded
 from openmessaging.endpoint.exposition import Family, background_failures, single
@@ -233,9 +234,12 @@ class Node:
         return runner is None or runner.failure is None or self.draining
 
     def _beat(self) -> None:
-        """Feed the service manager's watchdog, and warn of certificates that expire: daily, as the text changes."""
+        """Feed the service manager's watchdog, check maintenance, and warn daily of certificates that expire."""
         if self.live:
             self.notifier.alive()
+        if self.driver.runner is not None:
+            self.driver.runner.maintenance_watch.check()
+
         found = {each.text: each for each in expiring(self.security.expiries(), self.now_ms() / 1000)}
         for text in sorted(found.keys() - self._expiring):
             logger.log(logging.ERROR if found[text].urgent else logging.WARNING, "%s. %s", text, found[text].next_step)
@@ -269,6 +273,11 @@ class Node:
         for use, expiry in self.security.expiries().items():
             expiries.add(expiry, {"use": use})
         yield expiries
+        if (runner := self.driver.runner) is not None:
+            is_stuck = runner.maintenance_watch.stuck is not None
+            yield single("oms_maintenance_stuck", "gauge", "1 while snapshots or the freeing of space fail", is_stuck)
+            headroom = full_disk.headroom(runner.local_log)
+            yield single("oms_store_headroom_bytes", "gauge", "Free bytes below which sends are refused", headroom)
         if self._signer is not None:  # not a matter of readiness, since messages still flow
             yield single("oms_proofs_failed", "gauge", "1 while no head can be signed", bool(self._signer.problem))
 

@@ -540,7 +540,9 @@ class PartitionIndexes:
                 partition.renumber(self._next_cache_id())
             elif partition.first * ENTRY_BYTES >= _REWRITE_BYTES and partition.first * 2 > partition.total:
                 with contextlib.suppress(OSError):  # the old file is intact: retry with the next trim
-                    self._rewrite(self._disk, partition)
+                    copy_bytes = (partition.total - partition.first) * ENTRY_BYTES
+                    if 2 * copy_bytes < self._disk.free_bytes(self._directory):  # or it would fill a short disk
+                        self._rewrite(self._disk, partition)
 
     def drop(self, partition_id: int) -> None:
         """Remove the index of a partition; no error when there is none."""

@@ -22,6 +22,7 @@ from openmessaging.model.limits import MAX_ENTRY_BYTES
 from openmessaging.storage.batch import new_entries, whole_entries
 from openmessaging.storage.cache import BLOCK_BYTES, TAIL_BYTES, BlockCache, OpenFiles
 from openmessaging.storage.files import failed
+from openmessaging.storage.headroom import LEAST_SEGMENTS, HeadroomPlan
 from openmessaging.storage.interface import AppendHook, AppendResult, EntryBatch, EntryKind, SegmentInfo, StoredEntry
 from openmessaging.storage.recovery import CleanMark, Opened, finish_truncation, open_log, save_history, write_clean
 from openmessaging.storage.segment.format import (
@@ -87,12 +88,13 @@ class Group(msgspec.Struct, eq=False):
 class SegmentList:
     """The segments in order; never changed, only replaced, so that readers need no lock."""
 
-    __slots__ = ("all", "indexes", "positions")
+    __slots__ = ("all", "indexes", "largest", "positions")
 
     def __init__(self, segments: list[Segment]) -> None:
         self.all = segments
         self.positions = [segment.base_position for segment in segments]
         self.indexes = [segment.base_index for segment in segments]
+        self.largest = max(segment.capacity for segment in segments)
 
     def at_position(self, position: int) -> int:
         """Number of the segment that holds a position, -1 when it was dropped."""
@@ -133,6 +135,7 @@ class Log:
         self.disk, self.root = disk, opened.root
         self._directory = opened.directory
         self.segment_bytes = segment_bytes
+        self._least_capacity = min(FIRST_SEGMENT_BYTES, segment_bytes)
         self._zero_fill = zero_fill
         self.salt = salt
         self._durable = opened.next_index - 1
@@ -141,9 +144,14 @@ class Log:
         self._last_position = opened.last_position
         self._spare: Spare | None = None
         self._spares_made = 0
-        self._more_headroom: int | None = None
+        self._keeps_headroom = False
+        self.headroom_plan = HeadroomPlan()
         self.headroom = 0
-        """The free bytes that ordinary entries must leave, as of the last segment."""
+        """The free bytes that ordinary entries must leave, as of the last look at the disk."""
+        self.is_short = False
+        """Whether the disk has little or nothing left beside the headroom."""
+        self.is_crowded = False
+        """Whether less than a quarter of the log's space is left beside the headroom."""
         self.in_headroom = False
         """Whether the newest segment has taken from the headroom. It is then for `reserved` entries only."""
         self._unpublished: dict[Segment, tuple[Spare, bytes]] = {}
@@ -453,7 +461,10 @@ class Log:
             raise too_large(size - ENTRY_HEADER_BYTES, MAX_ENTRY_BYTES)
         taken = (size + 8) & ~7
         try:
-            run_uninterrupted(partial(self._find_room, taken, version, reserved))
+            if self.in_headroom and not reserved:
+                self._leave_headroom()
+            if version != self._active.version or self._position + taken > self._active.soft_end:
+                run_uninterrupted(partial(self._find_room, taken, version, reserved))
         except OSError as failure:
             if reserved and version == self._active.version and self._position + taken <= self._active.hard_end:
                 return
@@ -468,14 +479,14 @@ class Log:
             step = "Check the disk and the directory's permissions"
             raise failed(f"cannot create a segment in {self._directory}", failure, next_step=step) from failure
 
+    def _leave_headroom(self) -> None:
+        """Take ordinary entries again. Raises OSError unless space has been freed."""
+        self.keep_headroom()
+        if self.in_headroom:
+            raise OSError(errno.ENOSPC, "the rest of the disk is kept for freeing space")
+
     def _find_room(self, taken: int, version: int, reserved: bool) -> None:
         headroom = self._headroom()
-        if self.in_headroom:
-            self._set_in_headroom(self.disk.free_bytes(self._directory) < headroom)
-            if self.in_headroom and not reserved:
-                raise OSError(errno.ENOSPC, "the rest of the disk is kept for freeing space")
-            if version == self._active.version and self._position + taken <= self._active.soft_end:
-                return
         try:
             self._roll(taken, version, headroom)
         except OSError as failure:
@@ -484,40 +495,60 @@ class Log:
             self._roll(taken, version, 0)
             self._set_in_headroom(True)
 
-    def keep_headroom(self, more: int = 0) -> None:
-        """From now on, leave room on the disk for `reserved` entries to copy one segment, so that it can be dropped,
-        and `more` bytes unless those are over a third of the space."""
-        self._more_headroom = more
+    def keep_headroom(self) -> None:
+        """From now on, leave the room of `headroom_plan` to `reserved` entries. Call it again after changing that."""
+        self._keeps_headroom = True
         with suppress(OSError):
             self._set_in_headroom(self.disk.free_bytes(self._directory) < self._headroom())
 
     def _headroom(self) -> int:
+        if not self._keeps_headroom:
+            return 0
+
         segments = self._list.all
-        if (more := self._more_headroom) is not None:
-            space = self.disk.free_bytes(self._directory) + self._position - self.min_position()
-            # A segment for the copies, one for acknowledgements, and their reserves.
-            wanted = 5 * max(each.capacity for each in segments) // 2
-            self.headroom = min(wanted, space // 4) + (more if 3 * more <= space else 0) if len(segments) > 1 else 0
+        free = self.disk.free_bytes(self._directory)
+        space = free + self._position - self.min_position()
+        largest = max(self._list.largest, min(self.segment_bytes, space // LEAST_SEGMENTS))
+        wanted = self.headroom_plan.measure(space, largest, self._least_capacity)
+
+        self.headroom = wanted if len(segments) > 1 else 0
+        self.is_short = free < self.headroom + 2 * self._least_capacity
+        self.is_crowded = free < self.headroom + space // 4
         return self.headroom
 
     def _set_in_headroom(self, inside: bool) -> None:
         with self._lock:
-            self.in_headroom = inside
-            self._soft_end = -1 if inside or self._poison is not None else self._active.soft_end
+            if inside == self.in_headroom:
+                return
+
+            is_writable = self._poison is None and not self._closed
+            self._soft_end = self._active.soft_end if is_writable and not inside else -1
             self.fast_end = -1
+            self.in_headroom = inside
+
+    def can_grow(self) -> bool:
+        """Whether the disk has room for another segment, if only in the headroom."""
+        return usable_bytes(self._free_bytes(), self._least_capacity, self._spare) > 0
 
     def room(self) -> int:
         """About how many more bytes the disk takes, with the headroom and without the last segment's reserve."""
-        spare, least = self._spare, min(FIRST_SEGMENT_BYTES, self.segment_bytes)
+        in_new_segments = usable_bytes(self._free_bytes(), self._least_capacity, self._spare)
+        return max(self._active.soft_end - self._position, 0) + in_new_segments
+
+    def unused_bytes(self) -> int:
+        """The free space of the disk, plus what the log has allocated and not written yet."""
+        spare = self._spare
+        return self._free_bytes() + self._active.hard_end - self._position + (spare.capacity if spare else 0)
+
+    def _free_bytes(self) -> int:
         try:
-            free = self.disk.free_bytes(self._directory)
+            return self.disk.free_bytes(self._directory)
         except OSError:
-            free = 0
-        return max(self._active.soft_end - self._position, 0) + usable_bytes(free, least, spare)
+            return 0
 
     def _roll(self, taken: int, version: int, headroom: int) -> None:
         """Direct further entries to a new segment; `flush` publishes it."""
-        least = capacity_for(taken, min(FIRST_SEGMENT_BYTES, self.segment_bytes))
+        least = capacity_for(taken, self._least_capacity)
         with self._lock:
             spare, self._spare = self._spare, None
         if spare is not None and spare.capacity < least:
@@ -556,9 +587,8 @@ class Log:
             return False
         if self._spare is not None:
             return True
-        least = min(FIRST_SEGMENT_BYTES, self.segment_bytes)
         try:
-            spare = self._make_spare(least, self._headroom(), zero_fill=zero_fill and self._zero_fill)
+            spare = self._make_spare(self._least_capacity, self._headroom(), zero_fill=zero_fill and self._zero_fill)
         except OSError:
             return False
         with self._lock:
@@ -569,7 +599,13 @@ class Log:
         return not self._closed
 
     def _next_capacity(self) -> int:
-        return min(max(2 * self._active.capacity, FIRST_SEGMENT_BYTES), self.segment_bytes)
+        capacity = min(max(2 * self._active.capacity, FIRST_SEGMENT_BYTES), self.segment_bytes)
+        if not self._keeps_headroom:
+            return capacity
+
+        # A segment must not take the last free bytes at once, because snapshots and indexes need some too.
+        affordable = min(self.headroom_plan.space // LEAST_SEGMENTS, self.disk.free_bytes(self._directory) // 8)
+        return min(capacity, affordable - affordable % self._least_capacity)
 
     def _make_spare(self, least: int, headroom: int, *, zero_fill: bool) -> Spare:
         """Allocate the next segment, halving its size down to `least` if space is short. Raises OSError."""

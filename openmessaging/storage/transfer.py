@@ -16,7 +16,7 @@ from itertools import accumulate
 
 import msgspec
 
-from openmessaging.model.errors import Code, bad_argument, error
+from openmessaging.model.errors import Code, ErrorKind, bad_argument, error
 from openmessaging.storage import snapshot
 from openmessaging.storage.files import contents, damage_error, failed, read_record, write_record
 from openmessaging.storage.history import History
@@ -70,6 +70,15 @@ class FileList(msgspec.Struct, frozen=True):
     def term(self) -> int:
         """The term of the last entry."""
         return self.history.term_at(self.index)
+
+    def begins_after(self, position: int) -> bool:
+        """Whether the log in these files no longer has a position."""
+        return min(file.name for file in self.files if file.name.startswith("log/")) > f"log/{segment_name(position)}"
+
+    @property
+    def log_bytes(self) -> int:
+        """The size of the segments."""
+        return sum(file.size for file in self.files if file.name.startswith("log/"))
 
     @property
     def size_bytes(self) -> int:
@@ -218,6 +227,7 @@ class Download:
                 Code.STORAGE_SERVICE_ERROR,
                 what,
                 next_step="Free space; this node's own files are kept until all have arrived",
+                kind=ErrorKind.DISK_FULL,
             )
 
     @property
@@ -336,6 +346,15 @@ def finish_install(disk: Disk, root: str) -> None:
         disk.sync_directory(root)
     except OSError as failure:
         raise failed(f"cannot install files in {root}", failure) from failure
+
+
+def remove_state(disk: Disk, root: str) -> None:
+    """Delete a store's snapshots and indexes, which must be closed. Raises OMSRuntimeException 1501."""
+    try:
+        for directory in ("snapshots", "index", "timers"):
+            _replace_directory(disk, root, directory, wanted=set())
+    except OSError as failure:
+        raise failed(f"cannot remove files in {root}", failure) from failure
 
 
 def _replace_directory(disk: Disk, root: str, directory: str, wanted: set[str]) -> None:

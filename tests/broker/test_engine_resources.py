@@ -183,9 +183,9 @@ def test_settings_are_checked_at_the_edge(settings, good):
         assert code_of(module.check_config, config(**settings)) == 1418
 
 
-def test_release_all_buries_in_as_many_entries_as_it_needs(monkeypatch):
-    monkeypatch.setattr(draft, "MOVED_BYTES", 400)
+def test_release_all_buries_in_as_many_entries_as_it_needs():
     broker = Broker()
+    broker.engine.limits = draft.Limits(moved_bytes=400)
     broker.send(*"01234")
     group = broker.join(max_delivery=1)
     broker.receive(group, bound=lambda _, start, __: start + 1)

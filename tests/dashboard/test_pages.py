@@ -5,6 +5,7 @@ import re
 import pytest
 
 from openmessaging import blocking as oms
+from openmessaging.model.errors import error
 from tests.dashboard.conftest import CALLS, PATIENCE_MS, PICTURES
 from tests.waiting import PATIENCE
 
@@ -37,6 +38,23 @@ def test_the_overview_shows_background_work_that_keeps_failing(visit, monkeypatc
     monkeypatch.setattr("openmessaging.system.supervisor.problems", lambda: [problem])
 
     expect(visit().get_by_role("alert").filter(has_text=problem)).to_be_visible()
+
+
+def test_stuck_maintenance_shows_in_the_overview_the_metrics_and_the_log(visit, broker, monkeypatch, caplog):
+    def refuse(*_):
+        raise error(1501, "cannot remove a segment", next_step="Check the disk")
+
+    monkeypatch.setattr("openmessaging.broker.maintenance.watch.FAILING_SECONDS", 0)
+    monkeypatch.setattr("openmessaging.broker.maintenance.reclaim.Reclaimer._free_oldest_segment", refuse)
+    problem = "maintenance is stuck, so disk space may not be freed: cannot remove a segment. Check the disk"
+
+    page = visit()
+    expect(page.get_by_role("alert").filter(has_text=problem)).to_be_visible()
+    assert "\noms_maintenance_stuck 1\n" in page.request.get(f"{broker.http}/metrics").text()
+    assert problem in caplog.text
+
+    monkeypatch.undo()
+    expect(page.get_by_role("alert")).to_have_count(0)
 
 
 def test_the_overview_moves(visit):

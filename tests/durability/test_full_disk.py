@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import os
-import subprocess
-import sys
 from contextlib import closing
 
 import pytest
 
 from openmessaging.simulation.clock import SimulatedClock
 from tests.broker.stores import QUEUE, Client, failure_of, open_client, simulated
+from tests.durability.small_disk import small_disk
 from tests.waiting import until
 
 BODY = bytes(900)
@@ -107,16 +105,7 @@ def test_the_whole_way_with_maintenance_by_itself():
 
 @pytest.mark.system("linux")
 def test_a_real_file_system_that_is_full(tmp_path):
-    """On a small file system of its own, where that can be made."""
-    mount = tmp_path / "small"
-    mount.mkdir()
-    command = ["mount", "-t", "tmpfs", "-o", "size=12m", "tmpfs", str(mount)]
-    if not sys.platform.startswith("linux") or os.geteuid() != 0:
-        pytest.skip("a small tmpfs can be mounted by root on Linux only")
-    made = subprocess.run(command, capture_output=True, text=True, check=False)
-    if made.returncode != 0:
-        pytest.skip(f"a small tmpfs cannot be mounted here: {made.stderr.strip()}")
-    try:
+    with small_disk(tmp_path / "small", 12) as mount:
         client = open_client(mount / "store", segment_bytes=1 << 20, background=False)
         group = client.join()
         for _ in range(2):
@@ -130,5 +119,3 @@ def test_a_real_file_system_that_is_full(tmp_path):
         client = open_client(mount / "store")
         assert client.send(b"more").base_offset > 0
         client.close()
-    finally:
-        subprocess.run(["umount", str(mount)], check=True)

@@ -14,12 +14,14 @@ from openmessaging.model.driver.replay import Page
 from openmessaging.runtime.threads.consuming import table
 from openmessaging.simulation.seeds import run_seed
 from openmessaging.storage import backup_series
+from openmessaging.storage.headroom import HeadroomPlan
 from tests.simulation.seeding import finds
 from tests.simulation.year import YearRun
 
 _expired_before = retention.Retention._expired_before
 
 MISTAKES = {
+    "sends may fill the whole disk": (HeadroomPlan, "measure", lambda *_: 0),
     "only sparse segments are copied": (reclaim.Reclaimer, "_factor", lambda _: 1e9),
     "copying does not wait for garbage": (reclaim.Reclaimer, "_factor", lambda _: 1.05),
     "a retry keeps all later messages": (thinning, "THIN_SHARE", -1),

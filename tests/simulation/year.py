@@ -1,7 +1,7 @@
 """A year of one store: jobs, long retries, dead letters, delays, tables, limits of age and size, queues that come and
 go, backups, restores and crashes. Maintenance runs in small steps between them, and its writes may fail. A Kafka topic
 with abandoned groups is routed to a queue, which is consumed and mirrored. That mirror, and a program that follows a
-table, outlive every restore.
+table, outlive every restore. In an incident, jobs fill the disk, then all of them fail, and then the store is killed.
 
 Contents are compared with a model. At rest, the disk holds at most twice the model's live bytes plus three segments,
 the state in memory follows what is live, and nothing is written. Over the year, maintenance rewrites at most 1.5 times
@@ -33,7 +33,7 @@ from openmessaging.drivers.embedded.threads import BlockingEmbeddedDriver
 from openmessaging.mirror import Mirror
 from openmessaging.model.batch import decode
 from openmessaging.model.driver.routing import Route
-from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.model.errors import ErrorKind, OMSRuntimeException
 from openmessaging.model.kafka import stored
 from openmessaging.model.kafka.batch import check
 from openmessaging.model.message import Record
@@ -139,8 +139,11 @@ class YearRun(DiskFaults):
             mock.patch.object(steps, "STEP_COST", self.random.choice((150, 1_000, 10_000))),
             mock.patch.object(idempotent, "MAX_PRODUCERS", 4),
         ):
-            for _ in range(365):
+            incident_day = self.random.randrange(365)
+            for day in range(365):
                 self.random.choice(actions)()
+                if day == incident_day:
+                    self._incident()
                 self._expire_groups()
                 self.client.runner.flush()
                 self._maintain()
@@ -349,6 +352,45 @@ class YearRun(DiskFaults):
             self._rest()
             self._look_up()
 
+    def _incident(self) -> None:
+        """Workers are down until the disk is full. Every job then fails three times, and the store is killed."""
+        self._work()
+        self._rest()
+        capacity, sent, rewritten = self.disk.capacity_bytes, self.sent, self.rewritten
+        self.disk.capacity_bytes += 40 * SMALL - self.disk.free_bytes(self.root)
+
+        self._fill_the_disk()
+        for _ in range(3):
+            self._fail_every_job()
+        self.client.runner.flush()
+        self._kill()
+
+        self._work(failures=0)
+        self._rest()
+        self._jobs()
+        # A full disk is worth much more copying than the bound for the year allows.
+        self.disk.capacity_bytes, self.sent, self.rewritten = capacity, sent, rewritten
+
+    def _fill_the_disk(self) -> None:
+        try:
+            while True:
+                self._jobs()
+                self._step()
+        except OMSRuntimeException as refusal:
+            if refusal.kind != ErrorKind.DISK_FULL:
+                raise
+
+    def _fail_every_job(self) -> None:
+        for name, settings in GROUPS.items():
+            group = self.client.join(name, JOBS, max_delivery=100, **settings)
+            while found := self.client.fetch(group):
+                for delivery, offset, _ in _messages(found):
+                    self.client.nack(group, delivery, 3_600, offsets=[offset])
+                self._step()
+                while self.client.store.maintenance.active:
+                    self._step(False)
+        self.clock.advance(3_601)
+
     def _lose_indexes(self) -> None:
         self.disk.kill()
         for folder in (f"{self.root}/index", f"{self.root}/timers"):
@@ -453,7 +495,8 @@ def _memory(engine) -> int:
     while left:
         if id(each := left.pop()) not in seen and not callable(each):
             seen.add(id(each))
-            size += sys.getsizeof(each)
+            # After a backlog a dict has empty slots, which Python gives back in the course of later insertions.
+            size += sys.getsizeof(dict(each.items()) if isinstance(each, dict) else each)
             if isinstance(each, dict | list | set | tuple | deque) or ".broker." in type(each).__module__:
                 left += gc.get_referents(each)
     return size

@@ -7,9 +7,10 @@ from collections.abc import Callable, Sequence
 
 from msgspec.structs import replace
 
-from openmessaging.broker import ranges
+from openmessaging.broker import full_disk, ranges
 from openmessaging.broker.draft import Draft
 from openmessaging.broker.entry import Entry, Retry, Settle
+from openmessaging.broker.full_disk import Write
 from openmessaging.broker.group import HeldLease
 from openmessaging.broker.jobs.first_attempts import FirstAttempt
 from openmessaging.broker.jobs.index import IndexBehind
@@ -23,11 +24,9 @@ from openmessaging.broker.stored import UNREADABLE_MS
 from openmessaging.model.errors import ErrorKind, OMSRuntimeException, bad_argument
 from openmessaging.model.jobs.operations import FinishedJob
 from openmessaging.model.jobs.records import heartbeat_record, outcome_record
-from openmessaging.model.jobs.types import ENDED, ClaimStatus, JobClaim, JobHeartbeat, JobState
+from openmessaging.model.jobs.types import ENDED, ClaimStatus, JobClaim, JobHeartbeat, JobOutcome, JobState
 from openmessaging.model.spi import GroupConfig
 from openmessaging.model.timing import check_nack_delay
-from openmessaging.storage.log import Log
-from openmessaging.storage.segment.writer import reserve_bytes
 
 
 class Attempts:
@@ -84,14 +83,15 @@ class Attempts:
             held[token] = job
             statuses.append(ClaimStatus.HELD)
             self._add_consequences(draft, queues, job)
-            if job.claim.keep is not None:
-                records.append(outcome_record(job.claim, job.outcome))
+            outcome = job.outcome if job.outcome.state in ENDED else self._affordable_retry(job.outcome)
+            if job.claim.keep is not None and outcome is not None:
+                records.append(outcome_record(job.claim, outcome))
             if lease is not None:
                 self._end_delivery(draft, lease, job)
 
         if held:
             queues.add_records(draft, records)
-            log_index = stage_with_headroom(self._runner, draft.entry())
+            log_index = self._runner.stage_locked(draft.entry(), reserved=False, write=Write.OUTCOME)
             for job in held.values():
                 self._runner.first_attempts.end(queues.stem, job, draft.now_ms, log_index)
         return statuses
@@ -113,8 +113,20 @@ class Attempts:
             return None
         return lease if ranges.holds(lease.left, claim.offset, claim.offset + 1) else None
 
+    def _affordable_retry(self, outcome: JobOutcome) -> JobOutcome | None:
+        """Return as much of a failed attempt as the disk has room to record. The retry itself needs no record."""
+        log = self._runner.local_log
+        if not full_disk.is_crowded(log):
+            return outcome
+        if full_disk.has_room(log, Write.JOB_RETRY):
+            return replace(outcome, traceback="")
+        return None
+
     def _record_running(self, queues: JobQueues, heartbeats: list[JobHeartbeat], now_ms: int) -> None:
         runner = self._runner
+        if full_disk.is_crowded(runner.local_log):
+            heartbeats = [replace(each, call=b"") for each in heartbeats]
+
         try:
             runner.stage_locked(self._running_entry(queues, heartbeats, now_ms), reserved=False)
         except OMSRuntimeException as failure:
@@ -122,9 +134,8 @@ class Attempts:
                 raise
 
             starts = [replace(each, call=b"") for each in heartbeats if each.worker]
-            entry = self._running_entry(queues, starts, now_ms)
-            if starts and _fits_headroom(runner, entry):
-                runner.stage_locked(entry)
+            if starts and full_disk.has_room(runner.local_log, Write.JOB_START):
+                runner.stage_locked(self._running_entry(queues, starts, now_ms))
         else:
             for heartbeat in heartbeats:
                 runner.first_attempts.start(queues.stem, heartbeat, now_ms)
@@ -212,23 +223,3 @@ def _check_outcome(job: FinishedJob) -> None:
         raise bad_argument(f"an attempt cannot end as {job.outcome.state}", field="state")
     if job.claim.keep is not None and not 0 <= job.claim.keep < math.inf:
         raise bad_argument(f"keep must be a number of seconds, not {job.claim.keep!r}", field="keep")
-
-
-def stage_with_headroom(runner: Runner, entry: Entry) -> int:
-    """Stage an entry that ends jobs, also on a disk too full for sends. Returns its index, for the caller to sync."""
-    try:
-        return runner.stage_locked(entry, reserved=False)
-    except OMSRuntimeException as failure:
-        if failure.kind != ErrorKind.DISK_FULL or not _fits_headroom(runner, entry):
-            raise
-        return runner.stage_locked(entry)
-
-
-def _fits_headroom(runner: Runner, entry: Entry) -> bool:
-    """Whether an entry leaves the room that it takes to purge a queue and to copy a segment forward."""
-    log = runner.local_log
-    if not entry.batches or not isinstance(log, Log):
-        return True
-
-    needed = min(log.headroom * 2 // 3, log.segment_bytes - reserve_bytes(log.segment_bytes))
-    return log.room() - sum(batch.size for batch in entry.batches) > needed

@@ -8,7 +8,7 @@ import msgspec
 
 from openmessaging.broker.draft import Draft, original
 from openmessaging.broker.entry import CreateGroup, Skip
-from openmessaging.broker.jobs.attempts import stage_with_headroom
+from openmessaging.broker.full_disk import Write
 from openmessaging.broker.jobs.indexer import GroupIndex
 from openmessaging.broker.jobs.lookups import list_notes
 from openmessaging.broker.jobs.queues import REDRIVE_GROUP, JobQueues, partition_for
@@ -79,7 +79,7 @@ def revoke(runner: Runner, job_id: str, index: GroupIndex) -> bool:
     keep = index.queues.require_states().config.get("retention_age") or 0.0
     index.queues.set_cancelled(draft, job_id, True)
     index.queues.add_records(draft, [new_record(job_id, Report(JobState.CANCELLED, keep, attempt, task=job.task))])
-    stage_with_headroom(runner, draft.entry())
+    runner.stage_locked(draft.entry(), reserved=False, write=Write.OUTCOME)
     return True
 
 
@@ -128,7 +128,7 @@ def delete(runner: Runner, job_id: str, index: GroupIndex) -> None:
         attempts.append((job.recorded.redrives, job.recorded.attempt))
     redrives, attempt = max(attempts)
     index.queues.add_records(draft, [new_record(job_id, Report(JobState.FAILED, NO_TIME, attempt, redrives))])
-    stage_with_headroom(runner, draft.entry())
+    runner.stage_locked(draft.entry(), reserved=False, write=Write.OUTCOME)
 
 
 def _draft(runner: Runner, index: GroupIndex) -> Draft:

@@ -184,13 +184,21 @@ class JobIndex:
 
     # ---- groups ------------------------------------------------------------------------------------------------------
 
-    def _wanted_groups(self, now_ms: int) -> list[tuple[str, str]]:
+    def waiting_jobs(self) -> int:
+        """Count the jobs that have yet to store their outcome, without the database."""
+        with self._engine_lock():
+            return sum(_unfinished(JobQueues(self._state, *name)) for name in self._groups_with_jobs())
+
+    def _groups_with_jobs(self) -> list[tuple[str, str]]:
         names = groups_with_results(self._state)
         covered = {queue for queue, _ in names}
         for queue in self._state.queues.values():
             if not queue.groups and queue.name not in covered and self._is_for_tasks(queue):
                 names.append((queue.name, DEFAULT_GROUP))
+        return names
 
+    def _wanted_groups(self, now_ms: int) -> list[tuple[str, str]]:
+        names = self._groups_with_jobs()
         names += [name for name, group in self._groups.items() if now_ms - group.asked_ms < _UNASKED_MS]
         return list(dict.fromkeys(names))
 
@@ -406,6 +414,16 @@ def _directory_of(log: Storage) -> str | None:
     if isinstance(log, Log) and isinstance(log.disk, SystemDisk):
         return os.path.join(log.root, DIRECTORY)
     return None
+
+
+def _unfinished(queues: JobQueues) -> int:
+    if queues.queue is None:
+        return 0
+
+    delayed = sum(each.pending for each in queues.queue.delayed_partitions.values())
+    if queues.group is not None:
+        return delayed + queues.group.lag()
+    return delayed + sum(each.end - each.start for each in queues.queue.partitions)
 
 
 def _unread(queue: Queue, tails: dict[int, Tail]) -> int:

@@ -52,6 +52,7 @@ class _Turns:
     """The new messages that were then found not to be worth a pass."""
     has_tombstones: bool = True
     failures: int = 0
+    failure: OMSRuntimeException | None = None
     retry_at: float = 0.0
     seen: tuple[object, ...] = ()
     """Its state when it was last found not to be due, which holds until `look_at`."""
@@ -67,6 +68,11 @@ class Compactor(Rounds):
         super().__init__(gil_yield)
         self._runner = runner
         self._turns: dict[int, _Turns] = {}
+
+    @property
+    def failure(self) -> OMSRuntimeException | None:
+        """Why a partition's last pass has failed, if that of any has."""
+        return next((turns.failure for turns in self._turns.values() if turns.failure), None)
 
     def begin(self, *, at_rest: bool = False) -> None:
         """Start a round, in which each partition that is due has one pass. Raises as `repair_indexes`."""
@@ -93,6 +99,7 @@ class Compactor(Rounds):
                     yield cost(1 << 20)
                 if (due := self._due(partition, turns, min_bytes, at_rest)) is None:
                     turns.seen = state
+                    turns.failure = None
                 else:
                     yield from due.steps()
                     left = max(due.end - partition.compacted, 0)
@@ -100,6 +107,7 @@ class Compactor(Rounds):
             except OMSRuntimeException as failure:  # it must neither take the others' turns nor fill the log
                 turns.retry_at = now + min(2**turns.failures - 1, REVIEW_INTERVAL)
                 turns.failures, turns.seen = turns.failures + 1, ()
+                turns.failure = failure
                 if turns.failures == 3 and failure.code == Code.STORAGE_SERVICE_ERROR:
                     _LOG.warning("%s cannot be compacted: %s", runner.contents.place_of(partition.id), failure)
                 raise

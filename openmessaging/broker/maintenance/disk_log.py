@@ -9,9 +9,10 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 
+from openmessaging.broker import full_disk
+from openmessaging.broker.maintenance.watch import describe
 from openmessaging.broker.runner import Runner
 from openmessaging.model.errors import OMSRuntimeException
-from openmessaging.storage.log import Log
 from openmessaging.system import Clock
 from openmessaging.system.clock import Flag
 from openmessaging.system.supervisor import SupervisedThread
@@ -42,8 +43,6 @@ class DiskLog:
         self._free_bytes = free_bytes
         self._runner = runner
         self._clock = clock
-        self.refused: OMSRuntimeException | None = None
-        """The error of the last maintenance run."""
         self._failure: OMSRuntimeException | None = None
         self._turn: object | None = None
         self._since = 0.0
@@ -73,6 +72,8 @@ class DiskLog:
 
     def check(self) -> None:
         """Check the disk and log any change."""
+        self._runner.maintenance_watch.check()
+
         now = self._clock.monotonic()
         found = self._problems(now)
         for name, (level, text) in found.items():
@@ -90,7 +91,7 @@ class DiskLog:
         runner, where = self._runner, f"the disk of {self._directory}"
         before, self._failure = self._failure, runner.failure
         if before is not None and before is self._failure:  # a failure seen only once may be a rebuild in progress
-            return {"failed": (logging.ERROR, _describe(before))}
+            return {"failed": (logging.ERROR, describe(before))}
         turn = runner.current_flush
         if turn is None or turn != self._turn:
             self._turn, self._since = turn, now
@@ -105,15 +106,9 @@ class DiskLog:
         if is_full(free, runner):
             text = f"{where} is full ({free:,} bytes left), and sends may be refused"
             return {"full": (logging.ERROR, f"{text}. Free space or let consumers catch up")}
-        refused = self.refused
-        return {} if refused is None else {"full": (logging.ERROR, _describe(refused))}
+        return {}
 
 
 def is_full(free_bytes: int, runner: Runner | None) -> bool:
     """Whether a store with so much free space may refuse sends."""
-    log = runner and runner.local_log
-    return free_bytes < FULL_BYTES + (log.headroom if isinstance(log, Log) else 0)
-
-
-def _describe(failure: OMSRuntimeException) -> str:
-    return f"{failure.reason}. {failure.next_step}" if failure.next_step else failure.reason
+    return free_bytes < FULL_BYTES + (full_disk.headroom(runner.local_log) if runner else 0)

@@ -12,12 +12,15 @@ from contextlib import AbstractContextManager
 from functools import partial
 from typing import TYPE_CHECKING, Literal
 
-from openmessaging.broker import snapshot
+from msgspec.structs import replace
+
+from openmessaging.broker import full_disk, snapshot
 from openmessaging.broker.entry import Entry
 from openmessaging.broker.maintenance.compaction import Compactor
 from openmessaging.broker.maintenance.disk_log import DiskLog
 from openmessaging.broker.maintenance.gil_yield import GilYield
 from openmessaging.broker.maintenance.reclaim import Reclaimer
+from openmessaging.broker.maintenance.rewrite import segment_bytes
 from openmessaging.broker.maintenance.writeback import Writeback
 from openmessaging.broker.receiving import downtime
 from openmessaging.broker.routes.router import Router
@@ -82,6 +85,8 @@ class Maintenance:
         self._flush_interval = flush_interval if flush == "interval" else None
         self._gil_yield = GilYield(runner.clock)
         self._sent = runner.storage.max_position()
+        self._count_jobs_at = 0
+        """The position of the log at which the waiting jobs are counted again, if no round comes first."""
         self._stored = -1, -1, 0.0
         """The end of the log and the messages ever stored at the last round, and since when those are as many."""
         self.reclaimer = Reclaimer(runner, self._gil_yield, self._release)
@@ -222,10 +227,11 @@ class Maintenance:
         except OMSRuntimeException as failure:  # the next send reports it; reads and acks continue
             _LOG.debug("maintenance: %s", failure)
             refused = None if self._runner.closed else failure
+            self._runner.hold_deliveries(False)  # They must not wait for a copy that cannot go on.
             return False
         finally:
-            if self.disk_log is not None:
-                self.disk_log.refused = refused
+            if full_round:
+                self._runner.maintenance_watch.report(refused or self.reclaimer.failure or self.compactor.failure)
         return True
 
     def _until_deadline(self) -> float:
@@ -251,13 +257,24 @@ class Maintenance:
                 with runner.lock:
                     self.signer.begin(runner.storage.max_index(), runner.engine.partition_ids())
             self.signer.step(runner.storage, runner.storage.durable_index())
-        if full_round:
-            self.on_round()
-            merge_timers(runner.engine.timers, runner.lock, runner.clock)
-            grown = runner.storage.max_position() - self._snapshot_position
-            entries = runner.storage.max_index() - self._snapshot_index
-            if snapshot_is_due(grown, entries, self.snapshot_entries):
-                self.snapshot()
+
+        try:
+            if full_round:
+                self._do_periodic_work()
+        finally:  # A snapshot may have failed for lack of the space that this frees.
+            self._clean_and_index(full_round)
+
+    def _do_periodic_work(self) -> None:
+        runner = self._runner
+        self.on_round()
+        merge_timers(runner.engine.timers, runner.lock, runner.clock)
+        grown = runner.storage.max_position() - self._snapshot_position
+        entries = runner.storage.max_index() - self._snapshot_index
+        if snapshot_is_due(grown, entries, self.snapshot_entries):
+            self.snapshot()
+
+    def _clean_and_index(self, full_round: bool) -> None:
+        runner = self._runner
         try:
             self._clean(full_round)
         except IndexDamaged as damage:
@@ -265,8 +282,20 @@ class Maintenance:
                 if damage.partition_id in runner.engine.partitions:
                     runner.contents.repair(damage.partition_id)
         finally:  # neither holds up the other by failing
+            if full_round or runner.storage.max_position() >= self._count_jobs_at:
+                self._plan_for_full_disk()
             if full_round or runner.job_index.active:
                 runner.job_index.maintain(runner.clock.now_ms())
+
+    def _plan_for_full_disk(self) -> None:
+        runner = self._runner
+        self._count_jobs_at = runner.storage.max_position() + segment_bytes(runner) // 64
+        full_disk.keep_room_for_results(runner.local_log, runner.job_index.waiting_jobs())
+
+        moved_bytes = full_disk.moved_bytes(runner.local_log)
+        if moved_bytes != runner.engine.limits.moved_bytes:
+            with runner.lock:
+                runner.engine.limits = replace(runner.engine.limits, moved_bytes=moved_bytes)
 
     def _clean(self, full_round: bool) -> None:
         """Run some steps of reclaiming and compaction. A failure of one does not hold up the other."""
@@ -281,6 +310,7 @@ class Maintenance:
             for _ in range(steps):
                 self.reclaimer.step()
         finally:
+            self._runner.hold_deliveries(self.reclaimer.needs_all_room())
             if full_round:
                 self.compactor.begin(at_rest=at_rest)
             for _ in range(steps):

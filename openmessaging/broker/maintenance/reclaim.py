@@ -7,26 +7,26 @@ That is done at once if they are few. Otherwise it waits until the garbage in th
 from __future__ import annotations
 
 import logging
-from array import array
-from bisect import bisect_right
 from collections import defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from functools import partial
-from itertools import accumulate
 from typing import NamedTuple
 
-from openmessaging.broker.entry import PLACE, Entry, Generation, Placed, Reclaim, Trim, decode
+from openmessaging.broker import full_disk
+from openmessaging.broker.entry import PLACE, Entry, Generation, Placed, Reclaim, Trim
 from openmessaging.broker.maintenance.gil_yield import GilYield
 from openmessaging.broker.maintenance.retention import EXPIRE_INTERVAL, Retention
 from openmessaging.broker.maintenance.rewrite import Copies, room, segment_bytes
+from openmessaging.broker.maintenance.segment_scan import Held, SegmentScan, StoredBatch
 from openmessaging.broker.maintenance.steps import STEP_COST, Rounds, Steps, cost
 from openmessaging.broker.maintenance.thinning import THIN_SHARE, Thinner
 from openmessaging.broker.queue import Partition
 from openmessaging.broker.runner import Runner
-from openmessaging.model.batch import HEADER, Batch
+from openmessaging.model.batch import Batch, is_whole
 from openmessaging.model.errors import ErrorKind, OMSRuntimeException
+from openmessaging.storage.files import damage_error
 from openmessaging.storage.index import IndexDamaged
-from openmessaging.storage.interface import SegmentInfo, StoredEntry
+from openmessaging.storage.interface import SegmentInfo
 from openmessaging.storage.log import Log
 from openmessaging.storage.segment.format import SEGMENT_HEADER_BYTES
 
@@ -37,46 +37,14 @@ BUSY, AT_REST, DISK_SHORT, DISK_FULL = 3.0, 2.0, 1.25, 1.02
 """How large the full segments may be, as a multiple of the live bytes. With n, 1/(n-1) of what is sent is copied."""
 _ENTRY_BYTES = 64
 """The overhead of an entry. The output of each pass needs one of its own."""
+_DAMAGE_PAUSE = 30.0
+"""Seconds until a segment is looked at again whose damaged messages are still needed."""
 _SURVEY_PAUSE = 20
 """While senders are at work, measuring all partitions takes at most one part in so many of the time."""
 
 
-class SegmentBatches:
-    """One partition's batches in a segment: end offsets and cumulative sizes, 16 bytes per batch."""
-
-    def __init__(self) -> None:
-        self._ends = array("Q")
-        self._bytes = array("Q")
-        self._ordered = True
-
-    def add(self, end: int, size: int) -> None:
-        """Add a batch; a copy of an older one may follow newer ones."""
-        if self._ends and end < self._ends[-1]:
-            self._ordered = False
-        self._ends.append(end)
-        self._bytes.append(size)
-
-    def finish(self) -> None:
-        """Prepare for lookups, after the last `add`."""
-        if not self._ordered:
-            order = sorted(range(len(self._ends)), key=self._ends.__getitem__)
-            self._ends, self._bytes = (array("Q", map(each.__getitem__, order)) for each in (self._ends, self._bytes))
-        self._bytes = array("Q", accumulate(self._bytes, initial=0))
-
-    def beyond(self, limit: int) -> int:
-        """Bytes of the batches that do not end at or before an offset."""
-        return self._bytes[-1] - self._bytes[bisect_right(self._ends, limit)]
-
-    def last_end(self, limit: int) -> int:
-        """The end of the last batch that ends at or before an offset, 0 for none."""
-        dead = bisect_right(self._ends, limit)
-        return self._ends[dead - 1] if dead else 0
-
-
 _Found = tuple[Placed, int, Batch]
 """A live batch with its position."""
-Held = dict[tuple[int, int], SegmentBatches]
-"""A segment's batches by partition id and the generation that they are the output of, 0 for none."""
 
 
 class _Survey(NamedTuple):
@@ -101,7 +69,12 @@ class Reclaimer(Rounds):
         self._release = release
         self.retention = Retention(runner)
         self._at_rest = False
-        self._scanned: tuple[int, Held] | None = None
+        self.failure: OMSRuntimeException | None = None
+        """Why the oldest segment could not be freed when that was last tried."""
+        self._retry_at = 0.0
+        self._copied_bytes = 0
+        """What has been copied from the oldest segment so far."""
+        self._scanned: SegmentScan | None = None
         self._done: tuple[int, float] | None = None
         """The end of the log and the allowed size when nothing was left to do, which holds until `_look_at`."""
         self._look_at = self._survey_at = 0.0
@@ -115,21 +88,46 @@ class Reclaimer(Rounds):
         if self._steps is None:
             self._steps = self._round()
 
+    def needs_all_room(self) -> bool:
+        """Whether further deliveries could take the room without which no space can be freed."""
+        log = self._runner.local_log
+        if not full_disk.is_short(log) or full_disk.has_room(log, full_disk.Write.DELIVERY, -self._copied_bytes):
+            return False
+
+        # If there is nothing to free, only deliveries can change that.
+        return self.active or self._backup_running()
+
     def _round(self) -> Steps[None]:
+        try:
+            while (yield from self._free_oldest_segment()):
+                self.failure = None
+                self._copied_bytes = 0
+        except OMSRuntimeException as failure:
+            self.failure = failure
+            raise
+        finally:
+            self._copied_bytes = 0
+
+    def _free_oldest_segment(self) -> Steps[bool]:
+        """Delete the oldest segment if that is due and allowed, and return whether it is gone."""
         runner = self._runner
-        while True:
-            segments = runner.storage.segments()
-            yield from self.retention.expire(segments[-1].base_index)
-            if len(segments) < 2 or self._backup_running():
-                return
-            oldest, end_index = segments[0], segments[1].base_index
-            if end_index > runner.engine.reclaimed:
-                if not (yield from self._is_due(oldest, end_index)) or not self._may_go(end_index):
-                    return
-                if not (yield from self._vacate(oldest, end_index)):
-                    return
-            if not self._may_go(end_index) or not self._drop(end_index):
-                return
+        segments = runner.storage.segments()
+        yield from self.retention.expire(segments[-1].base_index)
+        if self._backup_running() or runner.clock.monotonic() < self._retry_at:
+            return False
+        if len(segments) < 2:
+            self.failure = None
+            return False
+
+        oldest, end_index = segments[0], segments[1].base_index
+        if end_index > runner.engine.reclaimed:
+            if not (yield from self._is_due(oldest, end_index)):
+                self.failure = None
+                return False
+            if not self._may_go(end_index) or not (yield from self._vacate(oldest, end_index)):
+                return False
+
+        return self._may_go(end_index) and self._drop(end_index)
 
     def _may_go(self, end_index: int) -> bool:
         return all(end_index <= first for first in self._runner.rewriting.values()) and self._release(end_index)
@@ -170,8 +168,10 @@ class Reclaimer(Rounds):
 
     def _factor(self) -> float:
         log = self._runner.local_log
+        if full_disk.is_short(log):
+            return DISK_FULL
         if isinstance(log, Log) and log.room() < max(4 * log.segment_bytes, log.headroom + log.segment_bytes):
-            return DISK_FULL if log.in_headroom else DISK_SHORT
+            return DISK_SHORT
         return AT_REST if self._at_rest else BUSY
 
     def _survey(self) -> Steps[_Survey]:
@@ -203,30 +203,18 @@ class Reclaimer(Rounds):
                 all_kept += kept * placed + overhead
             yield cost(messages=100)
         self._thinner.remember_only(mixed)
-        if isinstance(runner.local_log, Log) and not runner.replicated:
-            with runner.lock:  # appends change the same fields
-                runner.local_log.keep_headroom(max([0, *passes]))
+        if isinstance(runner.local_log, Log):
+            runner.local_log.headroom_plan.pass_bytes = max([0, *passes])
+            runner.local_log.keep_headroom()
         return _Survey(all_live, all_kept, mixed)
 
     def _scan(self, segment: SegmentInfo, end_index: int) -> Steps[Held]:
         """List a segment's batches, once."""
-        if self._scanned is None or self._scanned[0] != segment.base_index:
-            held: Held = defaultdict(SegmentBatches)
-            for stored in self._entries(segment, end_index):
-                entry, spans = decode(stored.body)
-                label = entry.operations[0] if entry.operations else None
-                generation = label.number if isinstance(label, Generation) else 0
-                for placed, (_, size) in zip(entry.placed, spans, strict=True):
-                    held[placed.partition_id, generation].add(placed.base_offset + placed.count, size)
-                yield cost(stored.size, len(spans))
-            for batches in held.values():
-                batches.finish()
-            self._scanned = segment.base_index, held
-        return self._scanned[1]
-
-    def _entries(self, segment: SegmentInfo, end_index: int) -> Iterator[StoredEntry]:
-        first = max(segment.base_index, self._runner.engine.reclaimed)  # an earlier leader's segments ended elsewhere
-        return self._runner.storage.entries(first, end_index - 1)
+        if self._scanned is None or self._scanned.segment.base_index != segment.base_index:
+            scan = SegmentScan(self._runner, segment, end_index)
+            yield from scan.list_batches()
+            self._scanned = scan
+        return self._scanned.held
 
     def _kept_in(self, held: Held, *, trimmed: bool = False) -> int:
         """The bytes of a segment that must be copied, at most. `trimmed`: the partitions' starts move no further."""
@@ -243,6 +231,9 @@ class Reclaimer(Rounds):
     def _vacate(self, segment: SegmentInfo, end_index: int) -> Steps[bool]:
         """Trim or copy all batches of a segment; False if the disk has no room for that."""
         runner = self._runner
+        if self._scanned is not None and self._scanned.damage:
+            self._scanned = None  # The indexes have told what it holds, and a compaction may have changed them since.
+
         held = yield from self._scan(segment, end_index)
         self._trim(held)
         if kept := self._kept_in(held, trimmed=True):
@@ -283,22 +274,40 @@ class Reclaimer(Rounds):
         undecided = prepared and self._runner.live.needed(prepared)
         found: dict[Generation | None, list[_Found]] = defaultdict(list)
         held = 0
-        for stored in self._entries(segment, end_index):
-            entry, spans = decode(stored.body)
-            for placed, (start, size) in zip(entry.placed, spans, strict=True):
-                base, position, middle = placed.base_offset, stored.body_position + start, start + HEADER.size
-                partition = self._owner(placed, position)
+        scan = SegmentScan(self._runner, segment, end_index)
+        for effort, batches in scan.read():
+            for stored in batches:
+                base = stored.placed.base_offset
+                partition = self._owner(stored.placed, stored.position)
                 if partition is None or (undecided and partition is prepared and not undecided.count(base, base + 1)):
                     continue
+                if scan.damage:
+                    self._check_copy(partition, stored)
+
                 label = Generation(partition.id, partition.generation) if base < partition.compacted else None
-                batch = Batch(stored.body[start:middle], stored.body[middle : start + size], placed.count)
-                found[label].append((placed, position, batch))
-                held += cost(size)
+                found[label].append((stored.placed, stored.position, stored.batch()))
+                held += cost(len(stored.data))
+
             if held >= STEP_COST // 4:
                 yield from self._move(found)
                 held = 0
-            yield cost(stored.size, len(spans))
+            yield effort
         yield from self._move(found)
+
+    def _check_copy(self, partition: Partition, stored: StoredBatch) -> None:
+        """Raise 1501 for a damaged batch that is still needed. In a copy, `oms store repair` would not find it."""
+        if is_whole(bytes(stored.data)):
+            return
+
+        runner = self._runner
+        offset = stored.placed.base_offset
+        is_needed = runner.live.needed(partition).count(offset, offset + stored.placed.count) > 0
+        if is_needed or not stored.has_sound_header():
+            self._retry_at = runner.clock.monotonic() + _DAMAGE_PAUSE
+            raise damage_error(
+                f"the message at offset {offset} of {runner.contents.place_of(partition.id)} is damaged",
+                next_step="Purge that queue, or close the store and run `oms store repair`",
+            )
 
     def _owner(self, placed: Placed, position: int) -> Partition | None:
         """The partition of a batch, if that still reads it from this position. Raises IndexDamaged."""
@@ -327,6 +336,7 @@ class Reclaimer(Rounds):
             yield cost(messages=500 + 4 * len(batches))
 
     def _write(self, copies: Copies) -> None:
+        self._copied_bytes += copies.size
         for placed, position, _ in copies.write(urgent=True):
             self._runner.indexes.relocate(placed.partition_id, placed.base_offset, position)
             self._gil_yield()
@@ -336,6 +346,9 @@ class Reclaimer(Rounds):
         runner = self._runner
         runner.flush()  # a purge or a deletion may be why a batch was not copied
         runner.indexes.sync()
+        if self._scanned is not None and self._scanned.damage:
+            text = "a damaged segment is deleted, and no message that is still needed was lost. Check the disk: %s"
+            _LOG.warning(text, self._scanned.damage.reason)
         self._scanned = None
         with runner.reclaiming:  # not the runner's lock: a directory sync per file would block senders
             return not self._backup_running() and runner.storage.drop_before(end_index) > 0

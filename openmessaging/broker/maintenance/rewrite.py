@@ -115,8 +115,13 @@ def room(runner: Runner) -> int:
 def room_for_a_pass(runner: Runner, written: int = 0) -> int:
     """How much more a pass may write. It leaves room to copy a segment, unless it is small: then it may be the only
     way out of a full disk."""
-    free, segment = room(runner), segment_bytes(runner)
-    return max(free - segment, min(free, segment // 2 - written))
+    log = runner.local_log
+    if not isinstance(log, Log):
+        return sys.maxsize
+
+    free = log.room()
+    segment = min(log.segment_bytes, log.headroom_plan.segment_bytes)
+    return max(free - log.headroom_plan.copied_segments * segment, min(free, segment // 2 - written))
 
 
 class Rewrite(ABC):

@@ -85,7 +85,7 @@ class Router:
         now_ms = runner.tick_locked()
         if runner.engine.routes.by_group.get(route.group_id) is not route or route.paused:
             return  # deleted, or woken again on resume
-        bound = runner.contents.budget(decisions.MAX_BYTES)
+        bound = runner.contents.budget(min(decisions.MAX_BYTES, runner.engine.limits.moved_bytes))
         entry = decisions.decide_step(runner.engine, route, now_ms, bound, decisions.MAX_MESSAGES)
         if entry.operations:
             runner.stage_locked(entry, reserved=False)

@@ -105,6 +105,8 @@ class Core:
         """The state machine's last index; -inf while it loads. A hint for choosing leaders that any thread may set."""
         self.reluctant = False
         """A like hint that another node should lead, as when this one's clock is wrong or its disk nearly full."""
+        self.short_of_space = False
+        """A like hint that this node would soon refuse new messages, so that nothing is gained by making it lead."""
         self.arriving = 0
         """Bytes that have arrived of an `Append` that is not whole yet. Any thread may set it."""
         self.warnings: deque[str] = deque(maxlen=16)
@@ -815,7 +817,12 @@ class Core:
     def _resume(self, peer: str, progress: Progress) -> None:
         """End probing, with entries or with a snapshot."""
         gone = progress.next < self.log.min_index()
-        if progress.disk_ok and (gone or (not progress.after_snapshot and self.log.prefers_snapshot(progress.next))):
+        if gone:  # Files also cure a full or damaged disk. Only a stalled one could not take them.
+            needs_files = progress.disk_ok or not progress.syncing
+        else:
+            needs_files = progress.disk_ok and not progress.after_snapshot and self.log.prefers_snapshot(progress.next)
+
+        if needs_files:
             progress.state = Flow.SNAPSHOT
             self._duties.snapshots.append(peer)
         elif not gone:

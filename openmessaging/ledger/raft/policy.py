@@ -33,7 +33,8 @@ class Policy:
 
     def hesitates(self, now: float) -> bool:
         """Whether this node could lead, but another would do better."""
-        return self._core.replaying or self._core.reluctant or now < self.probation.until
+        core = self._core
+        return core.replaying or core.reluctant or core.short_of_space or now < self.probation.until
 
     def rank(self, node: str) -> tuple[bool, str]:
         """The order in which nodes with equal logs campaign."""

@@ -49,6 +49,7 @@ class Progress:
         self.sent_at = -inf
         """When the leader last sent it a batch."""
         self.disk_ok = True
+        self.syncing = False
         self.ready = True
         self.damaged = False
         self.outdated = False
@@ -97,6 +98,7 @@ class Progress:
         self.missed = 0
         self.disk_ok, self.ready, self.damaged = reply.disk_ok, reply.ready, reply.damaged
         self.outdated = reply.arriving is None
+        self.syncing = reply.syncing
         self._excused = reply.syncing or self.outdated
         # Only a new maximum counts: on a link that drops large packets, each new connection delivers a few bytes.
         if (nearest := (reply.matched, reply.arriving or 0)) > self._nearest:

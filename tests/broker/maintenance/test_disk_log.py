@@ -7,6 +7,7 @@ import threading
 import pytest
 
 from openmessaging.broker.maintenance.disk_log import RECOVERED_AFTER, STALLED_AFTER, DiskLog
+from openmessaging.broker.maintenance.watch import FAILING_SECONDS, SILENT_SECONDS
 from openmessaging.simulation.clock import SimulatedClock
 from tests.broker.stores import Client, CountingDisk, failure_of, open_client, simulated
 from tests.waiting import PATIENCE
@@ -90,8 +91,15 @@ def test_what_maintenance_cannot_do(clock, caplog):
     maintenance.snapshot_entries = 1
     disk.fail_write_in = 1
     assert not maintenance._try(full_round=True, sync=False)
+    assert not looks(client, clock, caplog, FAILING_SECONDS - 1)
     (line,) = looks(client, clock, caplog, 5)
-    assert line.startswith("ERROR cannot write an index in")
+    assert line.startswith("ERROR maintenance is stuck, so disk space may not be freed: cannot write an index in")
     assert maintenance._try(full_round=True, sync=False)
-    assert looks(client, clock, caplog, 2 * RECOVERED_AFTER) == ["INFO the disk of /store has recovered"]
+    assert looks(client, clock, caplog, 5) == ["INFO maintenance works again"]
     client.close()
+
+
+def test_maintenance_that_hangs(clock, caplog):
+    client = open_client("/store", disk=simulated(), clock=clock)
+    (line,) = looks(client, clock, caplog, 2 * SILENT_SECONDS)
+    assert "no round has ended for 120 s" in line

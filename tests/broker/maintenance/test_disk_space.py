@@ -263,11 +263,11 @@ def fill_up(client, send):
 
 def test_a_full_disk_comes_back_although_more_waits_for_a_retry_than_it_has_room_for(client, disk):
     disk.capacity_bytes, group = 100 * SMALL, client.join()
-    fill_up(client, lambda: client.send(*[bytes(1000)] * 20))
+    fill_up(client, lambda: client.send(*[bytes(1000)] * 10))
     retries = 0
-    while found := client.fetch(group, 20):
+    while found := client.fetch(group, 10):
         client.nack(group, found[0], WEEK, offsets=[found[0].base_offset])
-        client.ack(group, found[0], range(found[0].base_offset + 1, found[0].base_offset + 20))
+        client.ack(group, found[0], range(found[0].base_offset + 1, found[0].base_offset + 10))
         retries += 1
     assert 1000 * retries > client.runner.storage.room()
     client.rest()

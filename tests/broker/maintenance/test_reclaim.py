@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from openmessaging.broker.maintenance import steps
-from openmessaging.broker.maintenance.reclaim import SegmentBatches
+from openmessaging.broker.maintenance.segment_scan import SegmentBatches
 from openmessaging.broker.store import StoreOptions, open_memory
 from openmessaging.simulation.clock import SimulatedClock
 from tests.broker.stores import QUEUE, Client, bodies, code_of, failure_of, open_client, simulated

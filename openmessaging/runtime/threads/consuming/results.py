@@ -1,8 +1,8 @@
 # Generated from openmessaging/runtime/aio/consuming/results.py by scripts/unasync.py: change that file instead.
 """The sending of a listener's or route's results, which waits through an outage.
 
-The work is done by then, so a broker that is away must cost neither an attempt nor a second call. The messages keep
-their leases meanwhile.
+The work is done by then, so a broker that is away or full must cost neither an attempt nor a second call. The messages
+keep their leases meanwhile.
 """
 
 from __future__ import annotations
@@ -43,7 +43,8 @@ class ResultSender:
                         logger.info("a result of %s is stored already, or is made again: %s", self._name, failure)
                         call.release()
                         return False
-                    if not is_outage(failure) or not call.has_pending():
+                    will_pass = is_outage(failure) or failure.kind == ErrorKind.DISK_FULL
+                    if not will_pass or not call.has_pending():
                         raise
                     has_waited = True
                     self._wait(attempt, failure)

@@ -44,7 +44,7 @@ class Overview(msgspec.Struct, rename="camel"):
     dead_letters: int
     """Dead letters that were not sent back."""
     problems: list[str]
-    """Why the server is not ready, as in `/readyz`."""
+    """Why the server is not ready, as in `/readyz`, and why its maintenance is stuck."""
 
 
 class DiskUse(msgspec.Struct, rename="camel"):
@@ -85,8 +85,19 @@ async def overview(request: Request) -> Overview:
         sum(
             [await _letters(request, each) for each in seen if each.name.endswith(DEAD_LETTER_SUFFIX) and each.messages]
         ),
-        node.health().reasons,
+        [*node.health().reasons, *_stuck_maintenance(request)],
     )
+
+
+def _stuck_maintenance(request: Request) -> list[str]:
+    runner = request.app.node.driver.runner
+    reason = runner.maintenance_watch.stuck if runner else None
+    if reason is None:
+        return []
+
+    problem = "maintenance is stuck, so disk space may not be freed"
+    may_see_all_queues = request.identity.mask("") & Action.LOOK
+    return [f"{problem}: {reason}" if may_see_all_queues else problem]
 
 
 async def _letters(request: Request, totals: QueueTotals) -> int:
