@@ -257,7 +257,9 @@ class Engine(State):
             for cursor in cursors:
                 self._keys(group, cursor).revoke()
 
-        retrying = [cursor for cursor in cursors if (cursor.keys or cursor.waiting).has_due(plan.now_ms)]
+        retrying = [
+            cursor for cursor in cursors if cursor.waiting.size and (cursor.keys or cursor.waiting).has_due(plan.now_ms)
+        ]
         if not retrying:
             self._serve_new(plan, cursors)
             return
