@@ -27,8 +27,10 @@ class Write(Enum):
     """The record that an attempt has failed, and is not the last."""
     MOVE = 0.6
     """A stored message on its way to consumers: a delayed one, a prepared one, or that of a route."""
-    OUTCOME = 0.4
+    OUTCOME = 0.45
     """What is stored together with an acknowledgement: results, next steps and dead letters."""
+    SMALL_OUTCOME = 0.35
+    """An outcome of at most `RESULT_BYTES` per message. Larger ones may be waiting for the space that it frees."""
     DELIVERY = 0.1
     """A lease, and the retry that may follow it."""
 
@@ -72,7 +74,14 @@ def may_use_headroom(log: Storage, entry: Entry, write: Write | None) -> bool:
     write = write or _kind_of(operations)
     if write is None:
         return False
-    return not entry.batches or has_room(log, write, sum(batch.size for batch in entry.batches))
+    if not entry.batches:
+        return True
+
+    size_bytes = sum(batch.size for batch in entry.batches)
+    messages = sum(batch.count for batch in entry.batches)
+    if write is Write.OUTCOME and size_bytes <= messages * RESULT_BYTES:
+        write = Write.SMALL_OUTCOME
+    return has_room(log, write, size_bytes)
 
 
 def _kind_of(operations: set[type]) -> Write | None:

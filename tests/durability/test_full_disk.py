@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from contextlib import closing
+import os
+from contextlib import closing, suppress
 
 import pytest
 
+import openmessaging as oms
 from openmessaging.simulation.clock import SimulatedClock
 from tests.broker.stores import QUEUE, Client, failure_of, open_client, simulated
 from tests.durability.small_disk import small_disk
-from tests.waiting import until
+from tests.waiting import until, until_async
 
 BODY = bytes(900)
 
@@ -119,3 +121,30 @@ def test_a_real_file_system_that_is_full(tmp_path):
         client = open_client(mount / "store")
         assert client.send(b"more").base_offset > 0
         client.close()
+
+
+@pytest.mark.system("linux")
+@pytest.mark.parametrize("keep_results", [None, 3600])
+async def test_listeners_pass_on_a_backlog_that_has_filled_the_disk(tmp_path, keep_results):
+    with small_disk(tmp_path / "small", 128) as mount:
+        app = oms.App(str(mount))
+        once = oms.Backoff(max_delivery=1)
+        arrived = []
+
+        @app.listener("pages", sends_to="copies", retry=once)
+        async def copy(page: bytes) -> bytes:
+            return page * 2  # The output outgrows the headroom, so this listener has to wait for the next.
+
+        @app.listener("copies", group="counting", retry=once, keep_results=keep_results)
+        async def count(page: bytes) -> None:
+            arrived.append(len(page))
+
+        async with oms.connect(str(mount)) as mq:
+            sent = 0
+            with suppress(oms.OMSRuntimeException):
+                while True:
+                    await mq.send("pages", os.urandom(200_000))
+                    sent += 1
+
+            async with app:
+                await until_async(lambda: len(arrived), lambda count: count == sent > 300)

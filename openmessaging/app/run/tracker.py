@@ -13,7 +13,7 @@ from msgspec.structs import astuple
 
 from openmessaging.app.declare.listener import Listener, job_queue
 from openmessaging.app.run.results import is_to_send, replies_of
-from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.model.errors import ErrorKind, OMSRuntimeException
 from openmessaging.model.formats.secrets import names_secret, secrets_in
 from openmessaging.model.jobs.call import job_id_of, redrives_of
 from openmessaging.model.jobs.records import Report, new_record
@@ -101,7 +101,12 @@ class Tracker(ConsumerInterceptor):
 
     async def _begin(self, messages: Sequence[ReceivedMessage]) -> None:
         # In this order, either the one who cancels sees that the job runs, or the worker sees that it is cancelled.
-        await self._send(self._records(messages, JobState.RUNNING, worker=self._worker))
+        try:
+            await self._send(self._records(messages, JobState.RUNNING, worker=self._worker))
+        except OMSRuntimeException as refusal:
+            if refusal.kind != ErrorKind.DISK_FULL:  # Only running the jobs frees the disk, so they go unrecorded.
+                raise
+
         await self._cancellations.refresh()
 
     def on_error(self, message: Message, context: InterceptContext, error: BaseException) -> None:  # noqa: ARG002
