@@ -110,4 +110,4 @@ def keep_room_for_results(log: Storage, waiting_jobs: int) -> None:
     """Have sends refused while the disk can still take the results of all waiting jobs."""
     if isinstance(log, Log):
         log.headroom_plan.result_bytes = waiting_jobs * RESULT_BYTES
-        log.keep_headroom()
+        log.update_headroom()

@@ -161,7 +161,7 @@ class ReplicatedStore:
         self._last_at_load = log.max_index()
         if isinstance(log, Log):
             log.headroom_plan.copied_segments = 2  # A follower's oldest segment may reach into the leader's second.
-            log.keep_headroom()
+            log.update_headroom()
 
     def unload(self) -> None:
         """Discard the state and let go of its files. A leader's storage must have ended, or this waits for a commit."""

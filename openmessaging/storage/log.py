@@ -481,7 +481,7 @@ class Log:
 
     def _leave_headroom(self) -> None:
         """Take ordinary entries again. Raises OSError unless space has been freed."""
-        self.keep_headroom()
+        self.update_headroom()
         if self.in_headroom:
             raise OSError(errno.ENOSPC, "the rest of the disk is kept for freeing space")
 
@@ -495,8 +495,13 @@ class Log:
             self._roll(taken, version, 0)
             self._set_in_headroom(True)
 
-    def keep_headroom(self) -> None:
-        """From now on, leave the room of `headroom_plan` to `reserved` entries. Call it again after changing that."""
+    def keep_headroom(self, more: int = 0) -> None:
+        """As `update_headroom`, with `more` bytes for the largest compaction to come."""
+        self.headroom_plan.pass_bytes = more
+        self.update_headroom()
+
+    def update_headroom(self) -> None:
+        """Look at the disk, and from now on leave the room of `headroom_plan` to `reserved` entries."""
         self._keeps_headroom = True
         with suppress(OSError):
             self._set_in_headroom(self.disk.free_bytes(self._directory) < self._headroom())

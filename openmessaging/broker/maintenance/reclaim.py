@@ -204,8 +204,7 @@ class Reclaimer(Rounds):
             yield cost(messages=100)
         self._thinner.remember_only(mixed)
         if isinstance(runner.local_log, Log):
-            runner.local_log.headroom_plan.pass_bytes = max([0, *passes])
-            runner.local_log.keep_headroom()
+            runner.local_log.keep_headroom(max([0, *passes]))
         return _Survey(all_live, all_kept, mixed)
 
     def _scan(self, segment: SegmentInfo, end_index: int) -> Steps[Held]:

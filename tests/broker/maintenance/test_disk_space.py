@@ -297,7 +297,7 @@ def test_small_retries_do_not_keep_a_large_neighbour(client, disk):
 
 
 def test_without_room_for_the_copies_the_log_says_so_once(disk, clock, monkeypatch, caplog):
-    monkeypatch.setattr(Log, "keep_headroom", lambda *_: None)
+    monkeypatch.setattr(Log, "update_headroom", lambda *_: None)
     client = open_client("/store", disk=disk, clock=clock)
     for _ in range(100):
         client.send(bytes(1000), queue=TABLE)
