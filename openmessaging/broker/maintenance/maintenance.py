@@ -26,13 +26,13 @@ from openmessaging.broker.receiving import downtime
 from openmessaging.broker.routes.router import Router
 from openmessaging.broker.runner import COMMIT_DELAY, Runner
 from openmessaging.broker.wakeups import do_nothing
-from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.storage.index import IndexDamaged
 from openmessaging.storage.memory import MemorySnapshots
 from openmessaging.storage.snapshot import KEPT, SnapshotStore
 from openmessaging.storage.timer_index import FAR_MS, TimerIndex
 from openmessaging.system import Clock
-from openmessaging.system.supervisor import SupervisedThread
+from openmessaging.system.supervisor import SupervisedThread, report_failure
 
 if TYPE_CHECKING:
     from openmessaging.ledger.proofs.signer import Signer
@@ -218,21 +218,26 @@ class Maintenance:
         return now >= work_at or has_grown or not runner.drop_needless_commit()
 
     def _try(self, *, full_round: bool, sync: bool) -> bool:
-        """Run one iteration. Returns False if the store has refused it."""
-        refused: OMSRuntimeException | None = None
+        """Run one iteration, and return whether it has succeeded."""
+        runner = self._runner
+        failure: OMSRuntimeException | None = None
         try:
-            self.work(full_round=full_round)
             if sync:
-                self._runner.flush()
-        except OMSRuntimeException as failure:  # the next send reports it; reads and acks continue
-            _LOG.debug("maintenance: %s", failure)
-            refused = None if self._runner.closed else failure
-            self._runner.hold_deliveries(False)  # They must not wait for a copy that cannot go on.
-            return False
-        finally:
-            if full_round:
-                self._runner.maintenance_watch.report(refused or self.reclaimer.failure or self.compactor.failure)
-        return True
+                runner.flush()
+            self.work(full_round=full_round)
+        except OMSRuntimeException as refusal:  # The watch reports it if it lasts.
+            _LOG.debug("maintenance: %s", refusal)
+            failure = refusal
+        except Exception as unexpected:  # The supervisor's pauses before a restart would hold up timers and syncs.
+            report_failure("maintenance", unexpected)
+            reason = f"it fails with {type(unexpected).__name__}"
+            failure = error(Code.SERVER_ERROR, reason, next_step="Report this as a bug, with the traceback in the log")
+
+        if failure is not None:
+            runner.hold_deliveries(False)  # They must not wait for a copy that cannot go on.
+        if full_round and not runner.closed:
+            runner.maintenance_watch.report(failure or self.reclaimer.failure or self.compactor.failure)
+        return failure is None
 
     def _until_deadline(self) -> float:
         due_ms = self._runner.next_due_ms()
