@@ -62,7 +62,7 @@ class Limits(msgspec.Struct, frozen=True):
     """Maximum undecided prepared messages."""
     max_schedules: int = 10_000
     moved_bytes: int = MOVED_BYTES
-    """The most bytes of stored messages that the broker moves in one entry."""
+    """The most bytes of stored messages that the broker moves in one entry. It is lowered on a small, full disk."""
 
 
 class Draft:
@@ -91,7 +91,9 @@ class Draft:
     @property
     def room(self) -> int:
         """Bytes left for messages that the broker itself moves; at 0 or less the rest needs another entry."""
-        return self._limits.moved_bytes - self._bytes if len(self._placed) < MOVED_BATCHES else 0
+        if len(self._placed) >= MOVED_BATCHES:
+            return 0
+        return min(MOVED_BYTES, self._limits.moved_bytes) - self._bytes
 
     def has_queue(self, name: str) -> bool:
         """Whether a queue exists in the state or in this draft."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from enum import Enum
 
-from openmessaging.broker.entry import Decide, EndTransaction, Entry, Extend, Leave, Routed, Settle, Skip
+from openmessaging.broker.entry import Decide, EndTransaction, Entry, Expire, Extend, Leave, Routed, Settle, Skip
 from openmessaging.model.limits import MOVED_BYTES
 from openmessaging.storage.interface import Storage
 from openmessaging.storage.log import Log
@@ -22,17 +22,19 @@ class Write(Enum):
     """A kind of write. Its value is the share of the consumers' headroom that it must leave free."""
 
     JOB_START = 0.8
-    """The record that an attempt has begun. Starts are left out first, so that each recorded one gets its end."""
+    """The record that a job runs. These are left out first, so that each recorded attempt gets its end."""
     JOB_RETRY = 0.7
     """The record that an attempt has failed, and is not the last."""
     MOVE = 0.6
     """A stored message on its way to consumers: a delayed one, a prepared one, or that of a route."""
     OUTCOME = 0.45
-    """What is stored together with an acknowledgement: results, next steps and dead letters."""
+    """What is stored together with an acknowledgement: results, next steps, dead letters and expired messages."""
     SMALL_OUTCOME = 0.35
     """An outcome of at most `RESULT_BYTES` per message. Larger ones may be waiting for the space that it frees."""
     DELIVERY = 0.1
     """A lease, and the retry that may follow it."""
+    COPY = 0.0
+    """A copy that frees space. It may also use the part of the headroom that is kept for that."""
 
 
 def headroom(log: Storage) -> int:
@@ -87,7 +89,7 @@ def may_use_headroom(log: Storage, entry: Entry, write: Write | None) -> bool:
 def _kind_of(operations: set[type]) -> Write | None:
     if operations & {Leave, Decide, Routed}:
         return Write.MOVE
-    if operations & {Settle, Skip}:
+    if operations & {Settle, Skip, Expire}:
         return Write.OUTCOME
     return None
 

@@ -349,7 +349,8 @@ class Runner:
     def stage_locked(self, entry: Entry, *, reserved: bool = True, write: full_disk.Write | None = None) -> int:
         """Append a decided entry to the log and apply it; returns its index.
 
-        On a full disk, a `reserved` entry may take the last bytes. For others, that depends on their kind of `write`.
+        A `reserved` entry is synced soon although nobody waits for it, and unless it has messages it may take the last
+        bytes of the disk. For all others, `full_disk` decides by their kind of `write`.
 
         Raises OMSRuntimeException 1418, with nothing changed, for a value that could not be read back from the log.
         """
@@ -358,9 +359,10 @@ class Runner:
         if self._committer.failure is not None:
             return self._apply_in_memory(entry, self._committer.failure)
         parts, spans = encode(entry)
+        has_no_floor = (reserved and not entry.batches) or write is full_disk.Write.COPY
         try:
             try:
-                result = self.storage.append(parts, reserved=reserved)
+                result = self.storage.append(parts, reserved=has_no_floor)
             except OMSRuntimeException as refusal:
                 if refusal.kind != ErrorKind.DISK_FULL or not full_disk.may_use_headroom(self.local_log, entry, write):
                     raise
@@ -640,19 +642,13 @@ class Runner:
 
     def _stage_expiries_locked(self, entry: Entry) -> None:
         try:
-            self._stage_lease_update_locked(entry)
+            self.stage_locked(entry)
         except OMSRuntimeException as refusal:
             if self._committer.failure is not None:
                 return  # The log has failed and cannot store dead letters: those leases remain.
             if refusal.kind != ErrorKind.DISK_FULL or not entry.batches:
                 raise
             self.stage_locked(full_disk.postpone_dead_letters(entry))
-
-    def _stage_lease_update_locked(self, entry: Entry) -> None:
-        # Dead letters can be as large as the whole backlog, so they must not take the last bytes of the disk.
-        self.stage_locked(entry, reserved=not entry.batches)
-        if entry.batches:
-            self.sync_later_locked()
 
     def next_due_ms(self) -> int | None:
         """The time of the next deadline or timer; may be in the past."""
@@ -720,7 +716,7 @@ class Runner:
         with self.lock:
             self.settle_acks_locked()
             entry = decide(self.engine, self.clock.now_ms())
-            self._stage_lease_update_locked(entry)
+            self.stage_locked(entry)
         return entry
 
     def sync_later_locked(self) -> None:

@@ -19,7 +19,7 @@ from openmessaging.broker.calls.direct_requests import DirectRequests
 from openmessaging.broker.calls.mailboxes import Mailboxes
 from openmessaging.broker.draft import Limits
 from openmessaging.broker.engine import Engine
-from openmessaging.broker.entry import Entry, OpenProducer, SkipLeases
+from openmessaging.broker.entry import Entry, OpenProducer, Retry, SkipLeases
 from openmessaging.broker.group import Group
 from openmessaging.broker.maintenance.disk_log import DiskLog
 from openmessaging.broker.maintenance.maintenance import Maintenance
@@ -28,7 +28,7 @@ from openmessaging.broker.rebuild import rebuild_state
 from openmessaging.broker.receiving import downtime, in_flight
 from openmessaging.broker.receiving.in_flight import InFlightTracker
 from openmessaging.broker.runner import Runner
-from openmessaging.model.errors import OMSRuntimeException, bad_argument
+from openmessaging.model.errors import ErrorKind, OMSRuntimeException, bad_argument
 from openmessaging.storage.files import MEMBER, RESTORED, damage_error, failed
 from openmessaging.storage.identity import store_id
 from openmessaging.storage.index import PartitionIndexes
@@ -289,10 +289,27 @@ def take_over(runner: Runner, left: bytes) -> None:
     engine = runner.engine
     if left:
         runner.change(lambda engine, now_ms: in_flight.decide_counted(engine, now_ms, left))
-    while not all(lease.remote for lease in engine.leases.values()):
-        runner.change(lambda engine, now_ms: engine.decide_release_all(now_ms))
+
+    try:
+        while not all(lease.remote for lease in engine.leases.values()):
+            runner.change(lambda engine, now_ms: engine.decide_release_all(now_ms))
+    except OMSRuntimeException as refusal:
+        if refusal.kind != ErrorKind.DISK_FULL:
+            raise
+        runner.change(_release_without_dead_letters)
+
     for group in [group for group in engine.groups.values() if group.config.broadcast]:
         runner.change(partial(_delete_group, group))  # its only consumer died with its process
+
+
+def _release_without_dead_letters(engine: Engine, now_ms: int) -> Entry:
+    """Release the local leases that have attempts left. The others expire once their dead letters have room."""
+    retries = [
+        Retry(lease.id, None, 0)
+        for lease in engine.leases.values()
+        if not lease.remote and lease.attempt < lease.group.config.backoff.max_delivery
+    ]
+    return Entry(now_ms, retries)
 
 
 def _delete_group(group: Group, engine: Engine, now_ms: int) -> Entry:

@@ -637,6 +637,9 @@ class Replica:
 
         close_state()
         with self._working, self._segments:
+            if not self._is_in_the_way(*refused):  # Another leader may have brought it up to date meanwhile.
+                return
+
             self._receiver.end()
             remove_state(self.disk, self.directory)  # First, so that a restart does not take the rest for a store.
             with self.lock:
@@ -651,10 +654,12 @@ class Replica:
                 return False
 
             can_follow_log = not offer.files.begins_after(self.log.position_of(self.commit_index + 1))
-            has_old_segments = any(each.base_index <= self.commit_index for each in self.log.segments()[1:])
-            # The leader's indexes take the place of this node's, so only the logs are compared.
-            would_fit = offer.files.log_bytes < self.log.room() + self.log.max_position() - self.log.min_position()
-            return has_old_segments and would_fit and not can_follow_log
+            kept = [each for each in self.log.segments() if each.base_index <= self.commit_index + 1][-1]
+            freed_bytes = kept.base_position - self.log.min_position()
+
+        # The leader's indexes take the place of this node's, so only the logs are compared.
+        would_fit = offer.files.log_bytes < self.log.free_bytes() + freed_bytes
+        return freed_bytes > 0 and would_fit and not can_follow_log
 
     # Retention
 

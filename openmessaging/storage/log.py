@@ -486,7 +486,7 @@ class Log:
             raise OSError(errno.ENOSPC, "the rest of the disk is kept for freeing space")
 
     def _find_room(self, taken: int, version: int, reserved: bool) -> None:
-        headroom = self._headroom()
+        headroom = self._measure_headroom()
         try:
             self._roll(taken, version, headroom)
         except OSError as failure:
@@ -504,9 +504,10 @@ class Log:
         """Look at the disk, and from now on leave the room of `headroom_plan` to `reserved` entries."""
         self._keeps_headroom = True
         with suppress(OSError):
-            self._set_in_headroom(self.disk.free_bytes(self._directory) < self._headroom())
+            self._set_in_headroom(self.disk.free_bytes(self._directory) < self._measure_headroom())
 
-    def _headroom(self) -> int:
+    def _measure_headroom(self) -> int:
+        """Set `headroom`, its plan and the two levels of fullness from the free space, and return the first."""
         if not self._keeps_headroom:
             return 0
 
@@ -533,19 +534,20 @@ class Log:
 
     def can_grow(self) -> bool:
         """Whether the disk has room for another segment, if only in the headroom."""
-        return usable_bytes(self._free_bytes(), self._least_capacity, self._spare) > 0
+        return usable_bytes(self.free_bytes(), self._least_capacity, self._spare) > 0
 
     def room(self) -> int:
         """About how many more bytes the disk takes, with the headroom and without the last segment's reserve."""
-        in_new_segments = usable_bytes(self._free_bytes(), self._least_capacity, self._spare)
+        in_new_segments = usable_bytes(self.free_bytes(), self._least_capacity, self._spare)
         return max(self._active.soft_end - self._position, 0) + in_new_segments
 
     def unused_bytes(self) -> int:
         """The free space of the disk, plus what the log has allocated and not written yet."""
         spare = self._spare
-        return self._free_bytes() + self._active.hard_end - self._position + (spare.capacity if spare else 0)
+        return self.free_bytes() + self._active.hard_end - self._position + (spare.capacity if spare else 0)
 
-    def _free_bytes(self) -> int:
+    def free_bytes(self) -> int:
+        """The free space of the disk, or 0 if it does not answer."""
         try:
             return self.disk.free_bytes(self._directory)
         except OSError:
@@ -593,7 +595,9 @@ class Log:
         if self._spare is not None:
             return True
         try:
-            spare = self._make_spare(self._least_capacity, self._headroom(), zero_fill=zero_fill and self._zero_fill)
+            spare = self._make_spare(
+                self._least_capacity, self._measure_headroom(), zero_fill=zero_fill and self._zero_fill
+            )
         except OSError:
             return False
         with self._lock:

@@ -11,16 +11,22 @@ from msgspec.structs import replace
 
 from openmessaging.broker.atomic.transactions import Settled
 from openmessaging.broker.atomic.transactor import Transactor
+from openmessaging.broker.receiving import direct
 from openmessaging.drivers.embedded.threads import BlockingEmbeddedDriver
+from openmessaging.model.batch import EXPIRES, encode, encode_shared
 from openmessaging.model.driver.routing import Route
 from openmessaging.model.driver.transaction import Preparation, TransactionCheck
 from openmessaging.model.errors import ErrorKind, OMSRuntimeException
+from openmessaging.model.message import Record
 from openmessaging.model.spi import OutgoingBatch
+from openmessaging.model.timing import Timing
+from openmessaging.storage.segment.format import SEGMENT_HEADER_BYTES
 from tests.broker.cluster import DIRECTORY, Cluster
+from tests.broker.fetches import CallbackFetch
 from tests.broker.jobs.client import RETRYING
 from tests.broker.jobs.conftest import StoredJobs
 from tests.broker.maintenance.test_compaction import stored
-from tests.broker.maintenance.test_disk_space import WEEK, churn, load_table
+from tests.broker.maintenance.test_disk_space import WEEK, churn, load_table, put_off
 from tests.broker.stores import QUEUE, SMALL, disk_bytes, failure_of, open_client, simulated
 
 CAPACITY = 32 * SMALL
@@ -124,7 +130,7 @@ def test_prepared_messages_can_be_decided(client):
     assert [body.strip() for body in client.browse(OUTPUT)] == ["kept"]
 
 
-def test_dead_letters_wait_rather_than_take_the_last_room(client, clock):
+def test_dead_letters_wait_rather_than_take_the_last_room(client, disk, clock):
     client.join("abandoned")
     group = client.join(max_delivery=1)
     sent = fill(client)
@@ -133,6 +139,8 @@ def test_dead_letters_wait_rather_than_take_the_last_room(client, clock):
         client.maintain()
     assert 0 < client.admin.describe_queue(LETTERS).messages < sent
 
+    client.close()
+    client = open_client("/store", disk=disk, clock=clock)
     client.admin.delete_group(QUEUE, "abandoned")
     letters = 0
     while client.admin.describe_group(QUEUE, "g").lag:
@@ -140,6 +148,65 @@ def test_dead_letters_wait_rather_than_take_the_last_room(client, clock):
         letters += drain(client, LETTERS)
     assert letters == sent
     check_recovered(client)
+
+
+def test_copies_of_expired_messages_leave_room_for_a_purge(client, clock):
+    client.join("abandoned")
+    group = client.join()
+    client.admin.update_queue(QUEUE, {"expired_queue": OUTPUT})
+    record = Record(bytes(2000), None, None, {"expireTime": clock.now_ms() + 5000})
+    batch = encode([record], shared=encode_shared({}), born_ms=0, producer_id=1, first_sequence=0, attributes=EXPIRES)
+    until_full(
+        lambda: client.runner.send([OutgoingBatch(QUEUE, None, batch, None, Timing(None, True))]), client.maintain
+    )
+
+    clock.advance(6)
+    assert failure_of(client.fetch, group).kind == ErrorKind.DISK_FULL
+
+    client.admin.purge_queue(QUEUE)
+    check_recovered(client)
+
+
+def test_retries_leave_room_for_the_purge_of_a_damaged_message(disk, clock):
+    client = open_client("/store", disk=disk, clock=clock)
+    client.send(bytes(300), queue=OUTPUT)
+    log = client.runner.storage
+    disk.open(log.segments()[0].path).write_at(SEGMENT_HEADER_BYTES + log.max_position() - 100, [b"x"])
+    load_table(client)
+    group = client.join(max_delivery=1_000_000)
+
+    def maintain():
+        clock.advance(5)
+        client.store.maintenance._try(full_round=True, sync=False)
+
+    until_full(lambda: client.send(bytes(2000)), maintain)
+    while found := client.fetch(group, 1):
+        client.nack(group, found[0])
+        if found[0].lease_id % 20 == 0:
+            maintain()
+
+    for queue in (OUTPUT, QUEUE):
+        client.admin.purge_queue(queue)
+    check_recovered(client)
+
+
+def test_a_refused_send_does_not_settle_the_lease_of_another_consumer(client, clock, monkeypatch):
+    group = client.join()
+    put_off(client, "precious", delay=5)
+    until_full(lambda: client.send(bytes(2000), queue=OUTPUT), client.maintain)
+    loop = object()
+    assert client.runner.receive(group, 1, 1 << 20, CallbackFetch(list, loop, list, 1, True)) == []
+    revoke = direct._revoke
+
+    def revoke_after_another_receive(*arguments, **named):
+        clock.advance(6)
+        assert client.fetch(group)
+        revoke(*arguments, **named)
+
+    monkeypatch.setattr(direct, "_revoke", revoke_after_another_receive)
+    outgoing = OutgoingBatch(QUEUE, None, client.batch(bytes(3000)))
+    assert failure_of(direct.send, client.runner, outgoing, loop).kind == ErrorKind.DISK_FULL
+    assert client.admin.describe_group(QUEUE, "g").in_flight == 1
 
 
 def test_retries_can_write_more_than_the_headroom_holds(client, monkeypatch):

@@ -60,7 +60,8 @@ def test_a_failing_callback_leaves_no_other_sender_of_its_sync_waiting(url):
 @pytest.mark.parametrize("at", ["_sleep", "tick_locked"])
 def test_a_delayed_message_arrives_after_maintenance_has_failed(faults, url, at):
     with blocking.connect(url) as mq, mq.create_pull_consumer("q", "g") as consumer:
-        faults.inject("maintenance", at=at).struck()
+        faults.inject("maintenance", at=at)
+        until(failure_counts)
 
         with calls_of(Maintenance, "work") as work:
             mq.send("q", b"later", delay=0.2)

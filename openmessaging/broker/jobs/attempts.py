@@ -128,18 +128,14 @@ class Attempts:
             heartbeats = [replace(each, call=b"") for each in heartbeats]
 
         try:
-            runner.stage_locked(self._running_entry(queues, heartbeats, now_ms), reserved=False)
+            runner.stage_locked(self._running_entry(queues, heartbeats, now_ms), reserved=False, write=Write.JOB_START)
         except OMSRuntimeException as failure:
             if failure.kind != ErrorKind.DISK_FULL:
                 raise
+            return
 
-            starts = [replace(each, call=b"") for each in heartbeats if each.worker]
-            if starts and full_disk.has_room(runner.local_log, Write.JOB_START):
-                runner.stage_locked(self._running_entry(queues, starts, now_ms))
-        else:
-            for heartbeat in heartbeats:
-                runner.first_attempts.start(queues.stem, heartbeat, now_ms)
-
+        for heartbeat in heartbeats:
+            runner.first_attempts.start(queues.stem, heartbeat, now_ms)
         runner.sync_later_locked()
 
     def _running_entry(self, queues: JobQueues, heartbeats: list[JobHeartbeat], now_ms: int) -> Entry:

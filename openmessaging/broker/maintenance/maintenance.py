@@ -233,7 +233,7 @@ class Maintenance:
             reason = f"it fails with {type(unexpected).__name__}"
             failure = error(Code.SERVER_ERROR, reason, next_step="Report this as a bug, with the traceback in the log")
 
-        if failure is not None:
+        if failure is not None and failure is not self.reclaimer.failure:
             runner.hold_deliveries(False)  # They must not wait for a copy that cannot go on.
         if full_round and not runner.closed:
             runner.maintenance_watch.report(failure or self.reclaimer.failure or self.compactor.failure)

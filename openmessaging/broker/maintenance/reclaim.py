@@ -95,7 +95,8 @@ class Reclaimer(Rounds):
             return False
 
         # If there is nothing to free, only deliveries can change that.
-        return self.active or self._backup_running()
+        waits_for_purge = self.failure is not None and self.failure.kind == ErrorKind.DAMAGED
+        return self.active or waits_for_purge or self._backup_running()
 
     def _round(self) -> Steps[None]:
         try:

@@ -12,6 +12,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Iterator, Sequence
 
 from openmessaging.broker.entry import Compact, Entry, Generation, Placed, Trim, decode
+from openmessaging.broker.full_disk import Write
 from openmessaging.broker.maintenance.steps import Steps
 from openmessaging.broker.queue import Partition
 from openmessaging.broker.runner import Runner
@@ -70,10 +71,10 @@ class Copies:
         runner, placed, batches = self._runner, self._placed, self._batches
         if not placed:
             return []
-        reserved = urgent and room(runner) >= self.size  # never what is kept for acknowledgements
+        may_use_headroom = urgent and room(runner) >= self.size  # never what is kept for acknowledgements
         with runner.lock:
             entry = Entry(runner.clock.now_ms(), [self._label] if self._label else [], placed, batches)
-            index = runner.stage_locked(entry, reserved=reserved)
+            index = runner.stage_locked(entry, reserved=False, write=Write.COPY if may_use_headroom else None)
         runner.rewritten_bytes += self.size
         self._placed, self._batches, self.size = [], [], 0
         stored = runner.storage.get(index)

@@ -128,7 +128,7 @@ def _revoke(runner: Runner, leased: _Leased, *, stored: bool) -> None:
         with suppress(OMSRuntimeException):
             if stored:
                 runner.update_lease(partial(_release, lease))
-            else:
+            elif runner.failure is not None:  # A refused entry made no lease, and another consumer may get its id.
                 runner.ack(lease.group_id, lease.lease_id, None)
         with runner.lock:
             runner.receivers.forget(lease.group_id, fetch)

@@ -241,13 +241,13 @@ def test_a_full_disk_makes_late_and_loses_nothing(tmp_path: Path, clock: Simulat
     client = open_client(tmp_path, clock=clock, disk=disk)
     group = client.join()
     client.send("here")
-    send_delayed(client, ("a" * 400_000, 1))
+    send_delayed(client, ("a" * 600_000, 1))  # Its copy does not fit into the rest of its segment.
     clock.advance(1)
     disk.capacity_bytes = 0
     assert receive(client, group) == ["here"]
     disk.capacity_bytes = 1 << 30
     clock.advance(1)
-    assert [len(body) for body in receive(client, group)] == [400_000]
+    assert [len(body) for body in receive(client, group)] == [600_000]
 
 
 def test_space_of_what_was_fired_returns_and_what_waits_stays(tmp_path: Path, clock: SimulatedClock) -> None:
