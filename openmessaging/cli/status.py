@@ -102,6 +102,9 @@ def overview(health: dict[str, Any], first: Values, second: Values, seconds: flo
         "syncs": f"{syncs:,.0f}/s, {1000 * rate('oms_sync_seconds_sum') / syncs if syncs else 0:.2f} ms each",
         "errors": int(sum(value for labels, value in second.items() if labels[0] == "oms_errors_total")),
     }
+    if now("oms_maintenance_stuck"):
+        server["maintenance"] = "stuck, so disk space may not be freed. The server's log says why"
+
     queues = [
         {
             "queue": labels[1],

@@ -139,12 +139,20 @@ async def test_listeners_pass_on_a_backlog_that_has_filled_the_disk(tmp_path, ke
         async def count(page: bytes) -> None:
             arrived.append(len(page))
 
+        @app.cron("0 0 1 1 *")
+        async def greet() -> None:
+            """The app's first start has to record this schedule, which a full disk refuses."""
+
         async with oms.connect(str(mount)) as mq:
             sent = 0
             with suppress(oms.OMSRuntimeException):
                 while True:
                     await mq.send("pages", os.urandom(200_000))
                     sent += 1
+            with suppress(oms.OMSRuntimeException):
+                while True:
+                    await mq.send("crumbs", b"")
 
             async with app:
                 await until_async(lambda: len(arrived), lambda count: count == sent > 300)
+                await until_async(lambda: app.health().ready)

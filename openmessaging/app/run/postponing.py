@@ -7,7 +7,7 @@ import logging
 from collections.abc import Awaitable, Callable
 from functools import partial
 
-from openmessaging.model.errors import Code, OMSRuntimeException
+from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException
 from openmessaging.system.attempts import Attempts
 from openmessaging.system.supervisor import supervise
 
@@ -29,7 +29,7 @@ class PostponedSteps:
         try:
             await step()
         except OMSRuntimeException as failure:
-            if failure.code not in _NO_ROOM:
+            if not _lacks_room(failure):
                 raise
 
             logger.warning("%s will start when the store has room: %s", what, failure)
@@ -50,13 +50,17 @@ class PostponedSteps:
         await asyncio.gather(*retries, return_exceptions=True)
 
 
+def _lacks_room(failure: OMSRuntimeException) -> bool:
+    return failure.kind == ErrorKind.DISK_FULL or failure.code in _NO_ROOM
+
+
 async def _retry(what: str, step: Step) -> None:
     attempts = Attempts(first=1.0, longest=5.0)
     while await attempts.pause():
         try:
             await step()
         except OMSRuntimeException as failure:
-            if not failure.retryable:
+            if not failure.retryable and not _lacks_room(failure):
                 raise
         else:
             logger.info("%s started, now that the store has room", what)

@@ -39,14 +39,15 @@ class BackupAdmin:
             index, position = storage.max_index(), storage.max_position()
             segments = storage.segments()
             capture = snapshot.Capture(runner.engine)
-            pin = runner.backup_pins.begin(b"", runner.clock.monotonic())  # keeps the segments until there is a state
+            number = runner.backup_pins.begin(b"", runner.clock.monotonic())  # The state follows once it is encoded.
 
         try:
             state = capture.encode()
             with runner.lock:
-                number = runner.backup_pins.begin(state, runner.clock.monotonic())
-        finally:
-            self.end_backup(pin)
+                runner.backup_pins.set_state(number, state, runner.clock.monotonic())
+        except BaseException:
+            self.end_backup(number)
+            raise
 
         runner.flush()
         runner.confirm_leadership()

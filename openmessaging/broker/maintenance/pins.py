@@ -20,6 +20,11 @@ class BackupPins:
         self._pins[number] = state, now + self.SECONDS
         return number
 
+    def set_state(self, number: int, state: bytes, now: float) -> None:
+        """Replace the state of a pin. Raises as `use`."""
+        self.use(number, now)
+        self._pins[number] = state, now + self.SECONDS
+
     def use(self, number: int, now: float) -> bytes:
         """Renew a pin and return its state. Raises OMSRuntimeException 1418 if it has expired."""
         state, deadline = self._pins.get(number, (b"", 0.0))

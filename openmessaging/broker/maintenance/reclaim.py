@@ -123,7 +123,7 @@ class Reclaimer(Rounds):
         oldest, end_index = segments[0], segments[1].base_index
         if end_index > runner.engine.reclaimed:
             if not (yield from self._is_due(oldest, end_index)):
-                self.failure = None
+                self.failure = self._thinner.damage
                 return False
             if not self._may_go(end_index) or not (yield from self._vacate(oldest, end_index)):
                 return False

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import sys
 from abc import ABC, abstractmethod
+from bisect import bisect_right
 from collections.abc import Iterator, Sequence
 
 from openmessaging.broker.entry import Compact, Entry, Generation, Placed, Trim, decode
@@ -29,6 +30,7 @@ from openmessaging.model.batch import (
     thin,
 )
 from openmessaging.model.batch import decode as decode_batch
+from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.kafka import stored as kafka
 from openmessaging.model.message import Record
 from openmessaging.storage.files import failed
@@ -84,12 +86,32 @@ class Copies:
 
 
 def read(runner: Runner, partition: Partition, entry: IndexEntry) -> Stored:
-    """Read and decode a batch. Raises OMSRuntimeException 1501 for damage."""
+    """Read and decode a batch. Raises OMSRuntimeException 1501 for damage.
+
+    A batch that `oms store repair` has given up gets placeholders for its messages, so that it can be copied whole.
+    """
     data = runner.storage.read(entry.position, entry.size)
     if not is_whole(data):
+        if _is_in_sound_entry(runner, entry.position, data):
+            return entry, data, [Record(b"")] * entry.count
         raise damaged(f"the bytes at offset {entry.base_offset} have changed")
+
     hidden = partition.hides(data, entry.base_offset + entry.count - 1)
     return entry, data, decode_batch(kafka.as_native(data, hidden=hidden))[2]
+
+
+def _is_in_sound_entry(runner: Runner, position: int, data: bytes) -> bool:
+    """Whether the checksum of the log covers these very bytes at a position."""
+    log = runner.local_log
+    if not isinstance(log, Log):
+        return False
+
+    indexes = range(log.min_index(), log.max_index() + 1)
+    try:
+        stored = log.get(indexes[bisect_right(indexes, position, key=log.position_of) - 1])
+    except OMSRuntimeException:
+        return False
+    return stored.body.startswith(data, position - stored.body_position)
 
 
 def share_of(stored: Stored, places: Sequence[int]) -> float:

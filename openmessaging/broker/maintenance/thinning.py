@@ -37,6 +37,7 @@ class _Known:
     weigh_at: float = 0.0
     retry_at: float = 0.0
     lacks_room: bool = False
+    damage: OMSRuntimeException | None = None
 
 
 class Thinner:
@@ -46,6 +47,11 @@ class Thinner:
     def __init__(self, runner: Runner) -> None:
         self._runner = runner
         self._known: dict[int, _Known] = defaultdict(_Known)
+
+    @property
+    def damage(self) -> OMSRuntimeException | None:
+        """The damage that keeps a partition from being thinned out, if there is any."""
+        return next((known.damage for known in self._known.values() if known.damage), None)
 
     def remember_only(self, partitions: Collection[Partition]) -> None:
         """Forget all other partitions."""
@@ -95,11 +101,13 @@ class Thinner:
             _LOG.log(logging.DEBUG if lacked_room else logging.WARNING, text, place, f"{wanted:,}")
             return
         known.garbage, known.weigh_at = 0, 0.0
+        known.damage = None
         try:
             yield from _Thinning(runner, needed, end).steps()
         except OMSRuntimeException as failure:
             known.retry_at = runner.clock.monotonic() + (86_400 if failure.kind == ErrorKind.DAMAGED else _PAUSE)
             if failure.kind == ErrorKind.DAMAGED:
+                known.damage = failure
                 _LOG.warning("%s keeps its settled messages: %s", place, failure)
             raise
 
