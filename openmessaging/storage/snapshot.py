@@ -17,13 +17,14 @@ import google_crc32c
 
 from openmessaging.storage.files import failed
 from openmessaging.storage.segment.format import newer_format
-from openmessaging.system.disk import Disk
+from openmessaging.system.disk import Disk, File
 
 FORMAT = 1
 KEPT = 2
 SUFFIX = ".snap"
 _HEADER = struct.Struct(">8sHH4xQQ")
 _CRC = struct.Struct(">I")
+_PIECE_BYTES = 256 << 10
 _MAGIC = b"OMS-SNP\0"
 
 
@@ -48,7 +49,7 @@ class SnapshotStore:
             self._disk.make_directory(self._directory)
             self._clear_temporary()
             file = self._disk.open(temporary, create=True)
-            file.write_at(0, encode_snapshot(index, state))
+            _write_in_pieces(file, index, state)
             file.sync()
             file.close()
             self._disk.rename(temporary, path)
@@ -121,6 +122,14 @@ class SnapshotStore:
     def _read(self, path: str) -> bytes:
         with contextlib.closing(self._disk.open(path, read_only=True)) as file:
             return file.read_at(0, file.size())
+
+
+def _write_in_pieces(file: File, index: int, state: bytes) -> None:
+    """Write a snapshot. A large one is synced piece by piece, because the log's syncs would wait for one long sync."""
+    header = encode_snapshot(index, state)[:-1]
+    file.write_at(0, [*header, state[:_PIECE_BYTES]])
+    for at in range(_PIECE_BYTES, len(state), _PIECE_BYTES):
+        file.write_durable(_HEADER.size + _CRC.size + at, [state[at : at + _PIECE_BYTES]])
 
 
 def snapshot_name(index: int) -> str:

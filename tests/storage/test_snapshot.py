@@ -143,3 +143,10 @@ def test_an_unreadable_one_is_told(disk: SimulatedDisk, monkeypatch: pytest.Monk
     monkeypatch.setattr(store, "_read", fail)
     assert store.newest() is None
     assert store.problems == [f"{path(1)}: Input/output error"]
+
+
+def test_a_snapshot_of_several_pieces_reads_back(tmp_path):
+    state = random.Random(1).randbytes(700_000)
+    snapshots = SnapshotStore(SystemDisk(), str(tmp_path))
+    snapshots.save(7, state)
+    assert snapshots.newest() == (7, state)
