@@ -1,10 +1,12 @@
 import os
+import random
 
 import pytest
 
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.simulation.disk import SimulatedDisk
 from openmessaging.storage.snapshot import SnapshotStore, check_snapshot, snapshot_name
+from openmessaging.system import SystemDisk
 
 DIRECTORY = "/store/snapshots"
 
