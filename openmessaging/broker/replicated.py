@@ -200,7 +200,7 @@ class ReplicatedStore:
             self._next_round = self._clock.monotonic() + ROUND
             self.maintain(replica.drop_before)
         elif self._applier.job_index.active and not behind:
-            self._applier.job_index.maintain(self._clock.now_ms())
+            self._index_jobs()
 
         behind = behind or self._applier.job_index.active
         if self.signer is None:
@@ -243,8 +243,7 @@ class ReplicatedStore:
         applier.repair()
         engine.prune(self._clock.now_ms())
         merge_timers(engine.timers, nullcontext(), self._clock)
-        applier.job_index.maintain(self._clock.now_ms())
-        full_disk.keep_room_for_results(log, applier.job_index.waiting_jobs())
+        self._index_jobs()
         keep_from = engine.reclaimed
         if self.signer is not None:
             self.signer.begin(applier.applied, engine.partition_ids())
@@ -259,6 +258,17 @@ class ReplicatedStore:
             if end:
                 applier.indexes.sync()  # they point to the copies now
                 drop_before(min(end, self._snapshots.covered_index() + 1))
+
+    def _index_jobs(self) -> None:
+        applier = self._applier
+        try:
+            applier.job_index.maintain(self._clock.now_ms())
+            full_disk.keep_room_for_results(applier.storage, applier.job_index.waiting_jobs())
+        except OMSRuntimeException as failure:
+            # The indexes in a leader's files may point to copies that this log has yet to receive.
+            is_outside_the_log = failure.code == Code.BAD_PARAMETER
+            if not is_outside_the_log:
+                raise
 
     def snapshot(self) -> None:
         """Write a follower's snapshot, unless the newest is current. Raises OMSRuntimeException 1501."""

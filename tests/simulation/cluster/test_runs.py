@@ -34,6 +34,11 @@ def test_invariants_hold(level, seed):
     assert failure is None, f"python -m tests.simulation.cluster --level {level} --seed {seed}"
 
 
+@pytest.mark.parametrize("seed", [7006, 7084])
+def test_a_refilled_follower_survives_an_index_that_points_beyond_its_log(seed):
+    test_invariants_hold("broker", seed)
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("level", "seeds", "wanted"),
