@@ -31,7 +31,7 @@ from openmessaging.model.spi import DelayedInfo, GroupInfo, QueueInfo, Subscript
 _READ_POSITION = re.compile(r"read:([0-9]{1,9}):([0-9]{1,18}):(.+)")
 """The partition, offset and history of a reader of pages."""
 _PAGE = 250
-"""How many delayed messages or schedules are described in one hold of the lock."""
+"""Delayed messages and schedules are listed in pages of this size, so that other clients can run in between."""
 
 
 class Admin(RouteAdmin):

@@ -56,7 +56,7 @@ def is_crowded(log: Storage) -> bool:
 
 
 def has_room(log: Storage, write: Write, size_bytes: int = 0) -> bool:
-    """Whether a write would stay above its floor."""
+    """Return whether a write would leave as much disk space free as its kind must."""
     if not isinstance(log, Log):
         return True
 
@@ -109,7 +109,7 @@ def postpone_dead_letters(refused: Entry) -> Entry:
 
 
 def keep_room_for_results(log: Storage, waiting_jobs: int) -> None:
-    """Have sends refused while the disk can still take the results of all waiting jobs."""
+    """Reserve disk space for the results of all waiting jobs, so that new messages cannot take it."""
     if isinstance(log, Log):
         log.headroom_plan.result_bytes = waiting_jobs * RESULT_BYTES
         log.update_headroom()

@@ -133,7 +133,7 @@ class Runner:
         self.on_stall: Callable[[int, int], object] | None = None
         """Called by the first tick after a stall, before any lease expires, with the stall's start and end in ms."""
         self.before_expiry: Iterator[bool] | None = None
-        """Work of which each tick does a step, and that must end before a lease may expire."""
+        """Each tick runs one step of this work, and no lease expires until it has finished."""
         self._dirty = False
         self._acks_buffered = False
         """Whether acks have waited in `_acks` since the last `commit_dirty`, so that a sync may have missed them."""

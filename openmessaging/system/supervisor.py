@@ -56,7 +56,7 @@ def supervise(
 
 
 def detach(name: str, work: Coroutine[Any, Any, T], *, context: Context | None = None) -> asyncio.Task[T]:
-    """Run a short piece of work for whose result nobody waits. A failure is logged and counted, but not retried."""
+    """Start a short background task that nobody awaits. A failure is logged and counted, but not retried."""
     task = asyncio.get_running_loop().create_task(work, name=name, context=context)
     _detached.add(task)  # The loop holds its tasks only weakly.
     task.add_done_callback(_on_detached_done)

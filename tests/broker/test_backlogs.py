@@ -230,7 +230,7 @@ STEPS = {
 }
 
 LINEAR_BYTES = {"leases": 20, "last attempts": 20, "holes between acks": 20, "retries with keys": 100}
-"""What one call in C may still allocate for each item: a list of pointers to the leases, or a growing dict of keys."""
+"""These backlogs may allocate so many bytes per item under the lock, to copy a list or to resize a dict."""
 
 
 @cache

@@ -108,7 +108,7 @@ class Relay:
         self._task: asyncio.Task[None] | None = None
         self._stopping = False
         self._is_in_doubt = False
-        """Whether the outbox may have rows that were sent, because a send or a deletion has failed."""
+        """True after a send or a deletion has failed, since rows that were already sent may then remain."""
         self._producer: Producer | None = None
         """None while on standby."""
         self._waits: tuple[str, float] | None = None

@@ -150,7 +150,7 @@ class DirectRequests:
         return cursor.next == cursor.partition.end and not len(cursor.waiting)
 
     def record(self) -> None:
-        """Log the delivered requests; the records are dropped if the log has failed or is full."""
+        """Store the requests that went straight to a service. They are dropped if the disk has failed or is full."""
         if not self._kept:
             return
         runner = self._runner

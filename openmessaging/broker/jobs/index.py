@@ -185,7 +185,7 @@ class JobIndex:
     # ---- groups ------------------------------------------------------------------------------------------------------
 
     def waiting_jobs(self) -> int:
-        """Count the jobs that have yet to store their outcome, without the database."""
+        """Count the unfinished jobs whose results will need disk space."""
         with self._engine_lock():
             return sum(_unfinished(JobQueues(self._state, *name)) for name in self._groups_with_jobs())
 

@@ -72,7 +72,7 @@ class Fetches:
     refuse: Callable[[int, BaseException], None]
     """Answers a request with an error."""
     written: Callable[[], Awaitable[object] | None] | None
-    """As `Driver.written`; None if the client cannot outlive this process."""
+    """Waits until leases and acknowledgements would survive a crash. None if the client ends with this process."""
     confirmations: Confirmations
     gate: ReadGate
     tracker: InFlightTracker

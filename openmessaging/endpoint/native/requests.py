@@ -66,7 +66,7 @@ class Requests:
     _errors: Counter[int]
     """Counts errors by code."""
     _written: Callable[[], Awaitable[object] | None] | None
-    """As `Driver.written`; None if the client cannot outlive this process."""
+    """Waits until leases and acknowledgements would survive a crash. None if the client ends with this process."""
     _idle: Callable[[], object]
     """Called during shutdown whenever `busy` may have become false."""
     _order: SendOrder

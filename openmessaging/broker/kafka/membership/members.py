@@ -111,7 +111,7 @@ def decode_members(records: Mapping[str, bytes], kind: type[T]) -> list[T]:
 
 
 def count_down(counts: Counter[T], keys: Iterable[T]) -> None:
-    """Subtract one for each key, and delete those that reach zero."""
+    """Decrease the count of each key by one, and remove the keys whose count reaches zero."""
     for key in keys:
         counts[key] -= 1
         if not counts[key]:
