@@ -196,6 +196,7 @@ nav:
           - spec/client.md
           - spec/tasks.md
           - spec/job-table.md
+          - spec/job-limits.md
           - spec/replication.md
           - spec/proofs.md
           - spec/http-binding.md

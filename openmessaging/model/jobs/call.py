@@ -15,6 +15,9 @@ TASK = "task.name"
 """The property that makes a message the call of a task."""
 JOB_ID = "task.id"
 """The property with the id of a task's job. Without it, that is the message's id."""
+KEY = "task.key"
+"""The property with the key under which a job counts against its task's limit."""
+MAX_KEY_LENGTH = 128
 REQUEUES = "task.requeues"
 """The property that counts how often workers have sent a call again. It is odd while none of them knows its task."""
 GROUP = "oms.group"
@@ -62,6 +65,8 @@ class TaskCall(msgspec.Struct, frozen=True, omit_defaults=True):
     secret_args: dict[int, SecretPaths] = {}
     """The secrets in `args`, by position. An empty list says that an argument was searched and has none."""
     secret_kwargs: dict[str, SecretPaths] = {}
+    key: str = ""
+    """The key of its task's limit. The message repeats it as a property, where a store reads it."""
 
 
 class TaskStep(msgspec.Struct, frozen=True, omit_defaults=True, tag="run", tag_field="step"):

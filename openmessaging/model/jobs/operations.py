@@ -33,6 +33,8 @@ class JobConditions(msgspec.Struct, frozen=True, omit_defaults=True):
     ids: list[str] = []
     """Ids that no job may have in any of `queues`."""
     queues: list[str] = []
+    newest_call: bytes = b""
+    """If a job holds the unique key, this replaces its call."""
 
 
 class FinishedJob(msgspec.Struct, frozen=True):

@@ -15,7 +15,7 @@ import msgspec
 from openmessaging.model.jobs.call import SecretPaths
 from openmessaging.model.jobs.operations import JobConditions
 from openmessaging.model.jobs.records import Report
-from openmessaging.model.jobs.types import AttemptRecord, ClaimStatus, JobCount, JobState
+from openmessaging.model.jobs.types import AttemptRecord, ClaimStatus, JobCount, JobState, LimitUsage, TaskLimits
 from openmessaging.model.message import Record
 from openmessaging.model.spi import SubscriptionDefaults, SubscriptionSpec
 
@@ -111,6 +111,10 @@ class JobUpdate(msgspec.Struct, frozen=True):
     delay_ms: int = 0
     """The time until a message is redelivered."""
     writes: JobWrites | None = None
+    checkpoint: bytes = b""
+    """Replaces the job's checkpoint, unless it is empty."""
+    skipped: bool = False
+    """Whether the lease ends without a call of the task, so that it does not count against the task's rate."""
 
 
 class StoredJob(msgspec.Struct):
@@ -150,6 +154,9 @@ class Adoption(StrEnum):
 
 class JobSource(Protocol):
     """A worker's membership in the group that runs a queue's jobs."""
+
+    async def declare_limits(self, limits: TaskLimits) -> None:
+        """Store limits with the group, now and whenever it has to be created again. See `spec/job-limits.md`."""
 
     async def wait_for_jobs(self) -> None:
         """Return when a claim may find a job, which is at once after a full claim. This may be cancelled."""
@@ -198,6 +205,12 @@ class JobTable(Protocol):
 
     async def subscribe(self, spec: SubscriptionSpec) -> JobSource:
         """Join a consumer group, creating it and its queue if necessary."""
+
+    async def limit_usage(self, queue: str, task: str, key: str) -> LimitUsage | None:
+        """Return how much of its task's limit a key uses, or None if the task has no limit."""
+
+    async def checkpoint(self, queue: str, job_id: str) -> bytes:
+        """Return a job's checkpoint, which is empty if it has none."""
 
     async def release_delayed(self, queue: str) -> None:
         """Move the delayed jobs that are due into their queue. A worker without a `JobSource` calls this regularly."""

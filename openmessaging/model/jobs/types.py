@@ -111,6 +111,31 @@ class JobCount(msgspec.Struct, frozen=True):
     count: int
 
 
+class TaskLimit(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The limit that workers have declared for a task. A number is 0 if it is not limited."""
+
+    by_key: bool = False
+    """Whether each key has the limit to itself."""
+    concurrency: int = 0
+    """How many jobs may be leased at once."""
+    starts: int = 0
+    """How many jobs may be claimed within any `period_ms`."""
+    period_ms: int = 0
+
+
+TaskLimits = dict[str, TaskLimit | None]
+"""What a worker declares, by the names of its tasks. None removes a task's limit."""
+
+
+class LimitUsage(msgspec.Struct, frozen=True):
+    """How much of its task's limit one key uses now."""
+
+    limit: TaskLimit
+    running: int = 0
+    next_start_ms: int = 0
+    """When the rate allows another start, or 0 if it does now."""
+
+
 class JobClaim(msgspec.Struct, frozen=True, gc=False):
     """A worker's claim on a job, for one attempt. The lease and the offset are the token that a store checks."""
 
@@ -146,6 +171,8 @@ class JobHeartbeat(msgspec.Struct, frozen=True, gc=False):
     """`host:pid`."""
     call: bytes = b""
     progress: EncodedValue = EncodedValue()
+    checkpoint: bytes = b""
+    """Replaces the job's checkpoint. A heartbeat that has one is durable when it is answered with `held`."""
 
 
 class JobOutcome(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -164,3 +191,5 @@ class JobOutcome(msgspec.Struct, frozen=True, omit_defaults=True):
     """Seconds until a job that is `retrying` or `waiting` can be claimed again."""
     moved_to: str | None = None
     """With `failed`, the full name of the queue in which the job goes on."""
+    skipped: bool = False
+    """Whether the task was never called, so that the claim does not count against its rate."""

@@ -15,6 +15,7 @@ from openmessaging.model.dead_letter import TRACEBACK_MARK, end_of
 from openmessaging.model.errors import ErrorKind, OMSDestinationException, OMSRuntimeException
 from openmessaging.model.jobs.call import (
     JOB_ID,
+    KEY,
     REQUEUES,
     TASK,
     due_ms_of,
@@ -226,6 +227,8 @@ def job_message(job: NewJob) -> Message:
     properties = {TASK: job.task}
     if job.id is not None:
         properties[JOB_ID] = job.id
+    if job.call.key:
+        properties[KEY] = job.call.key
 
     message = Message(Record(_encode(job.call), None, properties), job.queue)
     if job.delay_ms is not None:

@@ -17,6 +17,8 @@ from openmessaging.model.jobs.types import (
     JobPage,
     JobRecord,
     JobState,
+    LimitUsage,
+    TaskLimits,
 )
 from openmessaging.model.message import Message
 from openmessaging.model.spi import SubscriptionSpec
@@ -69,6 +71,9 @@ class JobSubscription(Protocol):
 
     gives_back_uncounted: bool
     """Whether a claimed job can be given back without losing an attempt. Some systems count every delivery."""
+
+    async def declare_limits(self, limits: TaskLimits) -> None:
+        """Have the store keep the limits of tasks. Raises OMSUnsupportException if there is one, and it cannot."""
 
     async def claim(self, limit: int) -> list[ReceivedMessage]:
         """Lease up to `limit` due jobs. This waits for a while if there is none, and may then return nothing."""
@@ -140,6 +145,12 @@ class JobStore(Protocol):
         Nothing is stored if the claim is lost.
         """
 
+    async def checkpoint(self, queue: JobQueue, job_id: str) -> bytes:
+        """Return what a heartbeat has last stored as a job's checkpoint, which is empty if none has.
+
+        This and such a heartbeat raise OMSUnsupportException if the store keeps no checkpoints.
+        """
+
     async def completed_group(self, queue: JobQueue, key: str) -> CompletedGroup | None:
         """Return a group of steps if the member with this key has completed it. That is true of one member only."""
 
@@ -156,6 +167,9 @@ class JobStore(Protocol):
 
     async def count(self, queue: JobQueue) -> list[JobCount]:
         """Count the jobs by task and state. A store without an index raises OMSUnsupportException for too many."""
+
+    async def limit_usage(self, queue: JobQueue, task: str, key: str) -> LimitUsage | None:
+        """Return how much of its task's limit a key uses, or None if the task has no limit."""
 
     async def cancel(self, queue: JobQueue, job_id: str) -> bool:
         """Cancel a job. Returns False if it is done, failed or unknown."""
