@@ -52,8 +52,10 @@ from openmessaging.tasks.worker.claimed import ClaimedJob, read_job
 from openmessaging.tasks.worker.execution import Execution, Executions, TaskHandler
 from openmessaging.tasks.worker.gathering import Gathering
 from openmessaging.tasks.worker.heartbeats import Heartbeats
-from openmessaging.tasks.worker.log import FailureLog
+from openmessaging.tasks.worker.log import JobLog
+from openmessaging.tasks.worker.metrics import JobMetrics
 from openmessaging.tasks.worker.outages import Outages
+from openmessaging.tasks.worker.report import REPORT, AttemptReport
 from openmessaging.tasks.workflow import Workflow
 
 logger = logging.getLogger("openmessaging.app")
@@ -75,7 +77,8 @@ class WorkerServices:
     executions: Executions
     heartbeats: Heartbeats
     outages: Outages
-    log: FailureLog
+    log: JobLog
+    metrics: JobMetrics
     worker_name: str
 
 
@@ -92,6 +95,7 @@ class JobAttempt:
         self._free_slot: Callable[[JobAttempt], None] | None = free_slot
         self._job: ClaimedJob | None = None
         self._execution: Execution | None = None
+        self._report = AttemptReport()
 
     async def run(self, interceptors: Sequence[ConsumerInterceptor]) -> None:
         """Run the job inside the consumer's interceptors, and store its outcome."""
@@ -105,6 +109,7 @@ class JobAttempt:
             if not is_pending(self.message):
                 raise
             await self._fail(self._read_job(), failure)
+            self._publish_report(failure)
         finally:
             self._leave_slot()
 
@@ -116,13 +121,24 @@ class JobAttempt:
         except Exception as raised:
             failure = raised
 
-        if failure is None:
-            run_post(interceptors, POST_RECEIVE, self.message, context)
+        if failure is not None:
+            await self._fail(self._read_job(), failure)
+        self._publish_report(failure)
+        if context is None or not interceptors:
             return
 
-        await self._fail(self._read_job(), failure)
-        if context is not None:
+        context.attributes[REPORT] = self._report
+        if failure is None:
+            run_post(interceptors, POST_RECEIVE, self.message, context)
+        else:
             run_post(interceptors, ON_ERROR, self.message, context, failure)
+
+    def _publish_report(self, failure: BaseException | None) -> None:
+        job = self._read_job()
+        is_bookkeeping = job.task == JOIN and failure is None
+        if self._report.outcome is not None and not is_bookkeeping:
+            self._services.metrics.count(job, self._report)
+            self._services.log.ended(job, self._report, failure)
 
     def is_caller(self) -> bool:
         """Whether the code that calls this is the job's own."""
@@ -143,7 +159,6 @@ class JobAttempt:
         elif job.task == JOIN:
             await self._join(job)
         elif policy.has_expired(job, now_ms()):
-            logger.warning("the job %s of %s is dropped: its ttl has ended", job.id, job.task)
             await self._finish(job, JobOutcome(JobState.FAILED, error=EXPIRED))
         elif job.call.version > 1:
             await self._put_off(job, f"this worker has no task {job.task} in format {job.call.version}")
@@ -178,7 +193,9 @@ class JobAttempt:
         await services.executions.add(execution)
         try:
             await self._start(job, task, execution)
+            services.log.started(job)
             await execution.run(services.handler_of(task))
+            self._report.measure(job, execution)
         finally:
             services.executions.remove(execution)
 
@@ -193,6 +210,7 @@ class JobAttempt:
     async def _conclude(self, job: ClaimedJob, execution: Execution) -> BaseException | None:
         """Store how an execution has ended, unless it has failed: then return its failure."""
         if execution.is_lost:
+            self._report.lost()
             return None
 
         if isinstance(execution.failure, ArgumentMismatch):
@@ -201,7 +219,6 @@ class JobAttempt:
             return execution.failure
         elif execution.cancelled:
             await self._finish(job, JobOutcome(JobState.CANCELLED))
-            logger.info("the job %s of %s is cancelled", job.id, self._queue.name)
         elif execution.result is not None:
             await self._succeed(job, execution.result)
         elif is_pending(job.message):
@@ -252,17 +269,16 @@ class JobAttempt:
         outcome = policy.outcome_of_failure(job, failure, _random())
         for simpler_job in policy.with_ever_fewer_steps(job):
             try:
-                is_stored = await self._finish(simpler_job, outcome)
+                await self._finish(simpler_job, outcome)
             except OMSRuntimeException as refusal:
                 if not policy.is_refusal(refusal):
                     raise
                 logger.error("a step after the failed job %s was refused: %s", job.id, refusal)
             else:
-                self._services.log.failed(job, failure, outcome.state if is_stored else None)
                 return
 
-    async def _finish(self, job: ClaimedJob, outcome: JobOutcome, changes: Changes | None = None) -> bool:
-        """Store an outcome with the changes that follow from it. Returns False if the claim had ended."""
+    async def _finish(self, job: ClaimedJob, outcome: JobOutcome, changes: Changes | None = None) -> None:
+        """Store an outcome with the changes that follow from it, unless the claim has ended."""
         # Middleware may have nacked or rejected the message itself, and then the outcome does not end the job.
         was_returned = job.message.lease.was_returned(job.message.leased_offset)
         if was_returned and outcome.state in ENDED:
@@ -273,9 +289,9 @@ class JobAttempt:
 
         finish = partial(self._store.finish, self._queue, job.message, job.claim(), outcome, changes)
         if await self._services.outages.outlast(finish) is ClaimStatus.LOST:
-            logger.warning("the job %s has lost its lease: its outcome is stored already, or is dropped", job.id)
-            return False
-        return not was_returned
+            self._report.lost()
+        else:
+            self._report.stored(outcome, was_returned)
 
     def _next_steps(self, job: ClaimedJob, outcome: JobOutcome) -> Changes:
         if outcome.state not in ENDED or not (job.call.then or job.call.notes) or job.task == JOIN:

@@ -13,11 +13,12 @@ from openmessaging.runtime.interceptor import logger as failure_logger
 from openmessaging.runtime.listener import Refusal, Reject, Retry
 from openmessaging.tasks.store.interface import JobQueue
 from openmessaging.tasks.worker.claimed import ClaimedJob
+from openmessaging.tasks.worker.report import AttemptReport
 
 logger = logging.getLogger("openmessaging.app")
 
 
-class FailureLog:
+class JobLog:
     """The log of one worker. `interval` is the time between two summaries, in seconds."""
 
     def __init__(self, queue: JobQueue, interval: float) -> None:
@@ -26,7 +27,23 @@ class FailureLog:
         self._failures = LogLimiter(interval)
         self._warnings = LogLimiter(60.0)
 
-    def failed(self, job: ClaimedJob, failure: BaseException, state: JobState | None) -> None:
+    def started(self, job: ClaimedJob) -> None:
+        """Log that a task is about to be called."""
+        logger.debug("the job %s of %s starts", job.id, job.task)
+
+    def ended(self, job: ClaimedJob, report: AttemptReport, failure: BaseException | None) -> None:
+        """Log how an attempt has ended."""
+        if report.outcome == "expired":
+            logger.warning("the job %s of %s is dropped: its ttl has ended", job.id, job.task)
+        elif report.outcome == "cancelled":
+            logger.info("the job %s of %s is cancelled", job.id, self._queue.name)
+        elif report.outcome == "lost":
+            logger.warning("the job %s has lost its lease: its outcome is stored already, or is dropped", job.id)
+
+        if failure is not None:
+            self._failed(job, failure, JobState(report.outcome) if report.outcome in ("failed", "retrying") else None)
+
+    def _failed(self, job: ClaimedJob, failure: BaseException, state: JobState | None) -> None:
         """Log a failed attempt. `state` is the job's new one, or None if that was not this attempt's to set."""
         self.summarize()
         is_dead = state is JobState.FAILED

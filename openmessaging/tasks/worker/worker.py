@@ -32,7 +32,8 @@ from openmessaging.tasks.worker.attempt import JobAttempt, WorkerServices
 from openmessaging.tasks.worker.execution import Executions, TaskHandler
 from openmessaging.tasks.worker.gathering import Gathering
 from openmessaging.tasks.worker.heartbeats import Heartbeats
-from openmessaging.tasks.worker.log import FailureLog
+from openmessaging.tasks.worker.log import JobLog
+from openmessaging.tasks.worker.metrics import JobMetrics
 from openmessaging.tasks.worker.outages import Outages
 
 logger = logging.getLogger("openmessaging.app")
@@ -79,6 +80,7 @@ class Worker(Consumer):
         self._grace = grace
         self._has_middleware = has_middleware
         self._bound.add(self._queue.name)
+        self.metrics = JobMetrics(self._queue, tasks)
 
         self._claimed: deque[ReceivedMessage] = deque()
         """The jobs that wait for a slot."""
@@ -252,7 +254,8 @@ class Worker(Consumer):
             executions=self._executions,
             heartbeats=Heartbeats(store, self._queue, self._subscription, self._executions),
             outages=Outages(self._queue, intervals.retry),
-            log=FailureLog(self._queue, intervals.log_summary),
+            log=JobLog(self._queue, intervals.log_summary),
+            metrics=self.metrics,
             worker_name=process_name(),
         )
 
@@ -313,6 +316,10 @@ class Worker(Consumer):
         if outages:
             found += self._services.outages.problems()
         return [f"{self._queue.name}: {problem}" for problem in found]
+
+    def running_tasks(self) -> list[str | None]:
+        """Return the task of each job that runs now."""
+        return [execution.job.task for execution in self._executions.running()]
 
     def obstacles(self) -> list[str]:
         """List what holds up some jobs although the worker works."""

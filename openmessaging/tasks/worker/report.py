@@ -1,0 +1,51 @@
+"""`AttemptReport`: what the log, the metrics and the span of an attempt are made from."""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from openmessaging.model.jobs.call import due_ms_of, stored_ms
+from openmessaging.model.jobs.types import EXPIRED, JobOutcome, JobState
+
+if TYPE_CHECKING:
+    from openmessaging.tasks.worker.claimed import ClaimedJob
+    from openmessaging.tasks.worker.execution import Execution
+
+REPORT = "openmessaging.attempt"
+"""The attribute under which interceptors find the report, once the attempt has ended."""
+
+
+class AttemptReport(msgspec.Struct, gc=False):
+    """How an attempt went. It holds no arguments and no result."""
+
+    outcome: str | None = None
+    """None if there is nothing to report, because the message is not one of our jobs."""
+    wait_seconds: float | None = None
+    """The time from when the job was first due until its task was called. None if it was not called."""
+    run_seconds: float | None = None
+
+    def measure(self, job: ClaimedJob, execution: Execution) -> None:
+        """Take the times of an execution that has just ended."""
+        self.run_seconds = execution.now() - execution.since
+        due_ms = stored_ms(job.message) if job.redrives and job.was_redriven else due_ms_of(job.message, job.call)
+        self.wait_seconds = max(time.time() - self.run_seconds - due_ms / 1000, 0.0)
+
+    def stored(self, outcome: JobOutcome, was_returned: bool) -> None:
+        """Note the outcome that the store has accepted. `was_returned`: middleware has nacked or rejected the job."""
+        if was_returned:
+            self.outcome = "returned"
+        elif outcome.state is JobState.WAITING:
+            self.outcome = "postponed" if outcome.error else "interrupted"
+        elif outcome.moved_to is not None:
+            self.outcome = "moved"
+        elif outcome.error == EXPIRED:
+            self.outcome = "expired"
+        else:
+            self.outcome = str(outcome.state)
+
+    def lost(self) -> None:
+        """Note that the job is no longer this worker's."""
+        self.outcome = "lost"
