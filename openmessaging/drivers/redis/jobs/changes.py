@@ -73,6 +73,10 @@ class Change(msgspec.Struct):
     """A key that marks it as stored, if several clients may try to store it."""
     plan: Plan | None = None
     """If it is set, it is stored in place of settling the lease."""
+    newest_call: bytes = b""
+    """Replaces the call of the job that holds the unique key."""
+    checkpoint: bytes = b""
+    """Replaces the checkpoint of the leased job."""
 
 
 class Plan(msgspec.Struct):
@@ -124,11 +128,19 @@ class _CallBuilder:
     def _number(self, queue: str) -> int:
         return self._numbers.setdefault(queue, len(self._numbers) + 1)
 
+    def _argument(self, value: bytes) -> int:
+        return int(add_arguments(self._arguments, [value])["first"])
+
     def _change(self, change: Change) -> dict[str, Any]:
         encoded: dict[str, Any] = {"writes": [self._write(write) for write in change.writes]}
         for name in ("lease", "failed", "unique_key", "once"):
             if value := getattr(change, name):
                 encoded[name] = value
+
+        if change.newest_call:
+            encoded["newest_call"] = self._argument(change.newest_call)
+        if change.checkpoint:
+            encoded["checkpoint"] = self._argument(change.checkpoint)
 
         if change.ids:
             encoded["ids"] = change.ids
@@ -138,7 +150,7 @@ class _CallBuilder:
 
         if change.plan is not None:
             encoded["plan_id"] = change.plan.id
-            encoded["plan"] = add_arguments(self._arguments, [msgspec.msgpack.encode(change.plan)])["first"]
+            encoded["plan"] = self._argument(msgspec.msgpack.encode(change.plan))
         return encoded
 
     def _write(self, write: Write) -> dict[str, Any]:

@@ -34,7 +34,7 @@ from openmessaging.model.arguments.rate import BURST_MS
 from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.model.jobs.records import Report
 from openmessaging.model.jobs.table import GRACE_SHARE, JobUpdate, JobWrites, LeaseAction, LeasedJob, RecordWrite
-from openmessaging.model.jobs.types import ClaimStatus, JobState
+from openmessaging.model.jobs.types import ClaimStatus, JobState, TaskLimits
 from openmessaging.system.supervisor import detach, supervise
 
 if TYPE_CHECKING:
@@ -94,6 +94,10 @@ class RedisJobSource:
         self.wait_for_jobs = self._arrivals.wait
 
     # ---- claiming ----------------------------------------------------------------------------------------------------
+
+    async def declare_limits(self, limits: TaskLimits) -> None:
+        """See `JobSource.declare_limits`."""
+        await self._importer.ask(scripts.DECLARE, self._queue, group=self._group, limits=limits)
 
     async def claim(self, limit: int, worker: str) -> list[LeasedJob]:
         """See `JobSource.claim`. Raises OMSDestinationException 1404 if the group was deleted."""
@@ -186,12 +190,12 @@ class RedisJobSource:
             lease.attempt = receipt.attempt
 
         if update.writes is None:
-            return Change(lease=lease)
+            return Change(lease=lease, checkpoint=update.checkpoint)
 
         writes = await self._router.route(update.writes, copies_first=update.action is not LeaseAction.RENEW)
         if self._topology.sharded:
             writes += await self._router.route(await self._cancellations_after_move(update.writes))
-        return Change(writes, lease)
+        return Change(writes, lease, checkpoint=update.checkpoint)
 
     async def _cancellations_after_move(self, writes: JobWrites) -> JobWrites:
         """A script hands the cancellation of a moved job on only within its slot."""

@@ -164,7 +164,7 @@ class RedisJobTable:
         if append is not None and await self._appender.send(append):
             return None
 
-        change = Change(unique_key=conditions.unique_key, ids=conditions.ids)
+        change = Change(unique_key=conditions.unique_key, ids=conditions.ids, newest_call=conditions.newest_call)
         if conditions.ids:
             prefix = (await self._runner.layout(queue)).keys.prefix
             for name in dict.fromkeys([queue, *conditions.queues]):
@@ -173,11 +173,16 @@ class RedisJobTable:
                 elif conflict := await self._id_conflict(name, conditions.ids):
                     return conflict
 
+        # Debouncing must take effect in one script, so its copies for other slots are sent afterwards.
+        ends_burst = bool(conditions.unique_key) and not any(each.messages for each in writes)
+        is_debounced = ends_burst or bool(conditions.newest_call)
+
         router = Router(self._runner, self._importer, queue, group, _SENDERS_LOOK_AGAIN)
         for each in writes:
-            change.writes += await router.route(each)
+            change.writes += await router.route(each, copies_first=not is_debounced)
 
-        (answer,) = await self._writer.store(scripts.ENQUEUE, queue, [change])
+        script = scripts.WRITE if ends_burst else scripts.ENQUEUE  # A full server must not stop a worker.
+        (answer,) = await self._writer.store(script, queue, [change])
         self._appender.permit(await self._runner.layout(queue))
         return _conflict_of(answer)
 
@@ -243,6 +248,10 @@ class RedisJobTable:
         for task, state, count in await self._importer.ask(scripts.COUNT, queue):
             counts[_text(task), state.decode()] += count
         return [JobCount(task or None, JobState(state), count) for (task, state), count in sorted((+counts).items())]
+
+    async def checkpoint(self, queue: str, job_id: str) -> bytes:
+        """See `JobTable.checkpoint`."""
+        return await self._importer.ask(scripts.CHECKPOINT, queue, job_id=job_id) or b""
 
     async def completed_group(self, queue: str, key: str) -> dict[str, bytes] | None:
         """See `JobTable.completed_group`."""

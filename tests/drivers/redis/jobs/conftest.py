@@ -2,6 +2,7 @@ import pytest
 import redis
 
 from tests.drivers.redis.jobs.servers import OneNodeCluster
+from tests.drivers.redis.jobs.tables import Jobs
 
 
 @pytest.fixture(scope="module")
@@ -15,3 +16,8 @@ def client(server):
     with redis.Redis(port=server.port) as client:
         client.flushall()
         yield client
+
+
+@pytest.fixture
+def jobs(server, client, queue):
+    return Jobs(server.url, queue)

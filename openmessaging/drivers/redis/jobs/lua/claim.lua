@@ -35,7 +35,7 @@ local function begin(queue, leased)
   end
 
   local body = message.fields.body or ''
-  if not row.has_attempts then Job.set_field(job, 'call', body) end
+  if not row.has_attempts then Job.keep_call(job, message) end
   Job.place(row, stream, leased.id)
 
   if row.is_cancelling then Record.set_cancelled(row, now) end

@@ -41,6 +41,22 @@ local function letter_refusal(queue, failed)
   if holder and holder ~= failed.stale_holder then return {'busy'} end
 end
 
+-- Gives the newest call to the job that holds the unique key, and returns the conflict with that job.
+local function debounce(queue, change, holder)
+  local job = Job.load(queue, holder)
+  if not job.row then -- A debounced job is stored together with its lock, so this one is gone and would lose the call.
+    Job.release_lock(queue, holder)
+    return nil
+  end
+
+  local newest_call = ARGV[change.newest_call]
+  job.row.has_newest_call = true
+  job.row.due = to_count(to_object(newest_call).due_ms)
+  Job.set_field(job, 'call', newest_call)
+  Job.save(queue, job)
+  return {'conflict', holder}
+end
+
 local function refusal_of(queue, change)
   local lease = change.lease
   if lease and lease.entry and not holds_lease(queue, lease) then return {'lost'} end
@@ -49,6 +65,7 @@ local function refusal_of(queue, change)
   if refusal then return refusal end
 
   local holder = change.unique_key and Note.holder(queue, change.unique_key, now)
+  if holder and change.newest_call then return debounce(queue, change, holder) end
   return holder and {'conflict', holder}
 end
 
@@ -172,6 +189,7 @@ local function apply(queue, change)
   if change.failed then take_failed(queue, change.failed) end
   if change.plan then store_plan(queue, change) end
   for _, write in ipairs(change.writes) do store(write) end
+  if change.checkpoint then Record.set_checkpoint(queue, lease.job_id, ARGV[change.checkpoint]) end
   if lease and lease.action == 'renew' then return renew_row(queue, lease, #change.writes > 0) end
   return {'held'}
 end

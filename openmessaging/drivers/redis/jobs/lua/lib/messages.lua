@@ -63,7 +63,7 @@ function Message.job(queue, message, at)
   row.task, row.redrives, row.attempt = message.task, message.redrives, 0
   row.started, row.error, row.letter = nil, nil, nil
   Record.set_value(job)
-  if not is_new then Job.set_field(job, 'call', message.fields.body or '') end
+  if not is_new then Job.keep_call(job, message) end
   return job
 end
 
@@ -100,7 +100,7 @@ function Message.index_aside(queue, message, feed, id, at)
 
   if queue.is_spread then Job.place(job.row, nil, nil, 'aside') else Job.place(job.row, feed.stream, id) end
   job.row.reader = feed.group
-  Job.set_field(job, 'call', message.fields.body or '')
+  Job.keep_call(job, message)
   Job.save(queue, job)
 end
 
@@ -138,7 +138,7 @@ local function hold(queue, message, flat, partition)
 
   Job.place(job.row, nil, nil, 'delay')
   job.row.earlier_attempts = message.attempts
-  Job.set_field(job, 'call', message.fields.body or '')
+  Job.keep_call(job, message)
   Job.save(queue, job)
 end
 

@@ -27,7 +27,7 @@ local function apply_pending(queue, job_id, fields, at)
   Job.save(queue, job)
 end
 
--- The hash of locks maps a digest to `TIME ID`, and `@ID` back to the digest.
+-- The hash of locks maps a digest to `TIME ID`, and `@ID` back to the job's digests. A debounced job has two.
 local function lock_of(queue, digest)
   local taken, job_id = string.match(call('HGET', Queue.key(queue, 'locks'), digest) or '', '^(%d+) (.*)')
   return job_id, tonumber(taken)
@@ -48,15 +48,19 @@ end
 local function apply_lock(queue, digest, job_id, body, at)
   local previous = lock_of(queue, digest)
   if body == '' then
-    if previous == job_id then Job.release_lock(queue, job_id) end
+    if previous == job_id then Job.release_lock(queue, job_id, digest) end
     return
   end
 
   if previous and previous ~= job_id then
     if Note.holder(queue, digest, at) then return end
-    Job.release_lock(queue, previous)
+    Job.release_lock(queue, previous, digest)
   end
-  call('HSET', Queue.key(queue, 'locks'), digest, at .. ' ' .. job_id, '@' .. job_id, digest)
+
+  local locks = Queue.key(queue, 'locks')
+  local digests = call('HGET', locks, '@' .. job_id) or ''
+  if previous ~= job_id then digests = digests .. ' ' .. digest end
+  call('HSET', locks, digest, at .. ' ' .. job_id, '@' .. job_id, digests)
 end
 
 -- A group is a hash. It has `body:NAME` and `order:NAME` for each entry, and `member:INDEX` with the name of that

@@ -92,6 +92,19 @@ local function apply_move(queue, job, target, at)
   row.state, row.moved_to, row.lasts = 'unknown', target, DAY
 end
 
+local function may_resume(row)
+  return row.state ~= 'done' and row.state ~= 'cancelled' and row.state ~= 'unknown'
+end
+
+function Record.set_checkpoint(queue, job_id, checkpoint)
+  local job = Job.load(queue, job_id)
+  if not job.row or not may_resume(job.row) then return end
+
+  job.row.has_checkpoint = true
+  Job.set_field(job, 'checkpoint', checkpoint)
+  Job.save(queue, job)
+end
+
 local function apply_outcome(job, report, body, at)
   local row = job.row
   local is_same_attempt = row.redrives == report.redrives and row.attempt == report.attempt
@@ -117,6 +130,11 @@ local function apply_outcome(job, report, body, at)
   Record.set_value(job, report.state == 'done' and report.body or nil, body)
   if type(report.secrets) == 'table' then Job.set_field(job, 'secrets', cmsgpack.pack(report.secrets)) end
   if ENDED[report.state] then Job.place(row) end
+
+  if row.has_checkpoint and not may_resume(row) then
+    call('HDEL', job.key, 'checkpoint')
+    row.has_checkpoint = nil
+  end
 end
 
 local function counts(row, report)
@@ -187,7 +205,7 @@ function Record.apply_letter(queue, message, id, at)
 
   if not (row.started or row.has_attempts) then -- It has outlived its records.
     row.task, row.enqueued = message.task, message.born
-    Job.set_field(job, 'call', fields.body or '')
+    Job.keep_call(job, message)
 
     local traceback = fields['dead-letter.traceback']
     local attempt = {number = row.attempt, worker = '', started_ms = 0, ended_ms = at, error = row.error}

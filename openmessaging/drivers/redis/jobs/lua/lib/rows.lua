@@ -1,6 +1,6 @@
 -- Stores rows and keeps their indexes.
 --
--- A job is a hash. Its field `row` has all that is small, and `call`, `value`, `secrets` and `attempts` the rest.
+-- A job is a hash. Its field `row` has all that is small, and fields such as `call` and `value` have the rest.
 -- Each row is in one index, a sorted set of `SINCE ID` that is named `STATE:LIFE:TASK`. LIFE says what keeps its rows:
 -- a `message` in a stream, a dead `letter`, being `held` for later, or a number of ms. So the rows of an index mostly
 -- end in their order, and Redis can expire an index together with its newest row.
@@ -84,16 +84,30 @@ function Job.set_field(job, name, value)
   job.fields[#job.fields + 1] = value
 end
 
+-- Keeps a message's body as the job's call, unless debouncing has stored a newer one.
+function Job.keep_call(job, message)
+  if not job.row.has_newest_call then Job.set_field(job, 'call', message.fields.body or '') end
+end
+
 -- Notes where a job's message is. Without arguments, it has none any more.
 function Job.place(row, stream, entry, held)
   row.stream, row.entry, row.held = stream, entry, held
   row.reader, row.missed = nil, nil
 end
 
-function Job.release_lock(queue, job_id)
-  local locks = Queue.key(queue, 'locks')
-  local digest = call('HGET', locks, '@' .. job_id)
-  if digest then call('HDEL', locks, digest, '@' .. job_id) end
+-- Frees one of a job's unique keys, or all of them without `digest`.
+function Job.release_lock(queue, job_id, digest)
+  local locks, owner = Queue.key(queue, 'locks'), '@' .. job_id
+  local kept = {}
+  for held in string.gmatch(call('HGET', locks, owner) or '', '%S+') do
+    if digest and held ~= digest then
+      kept[#kept + 1] = held
+    else
+      call('HDEL', locks, held, owner)
+    end
+  end
+
+  if #kept > 0 then call('HSET', locks, owner, table.concat(kept, ' ')) end
 end
 
 function Job.delete(queue, job)
