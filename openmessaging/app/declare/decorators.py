@@ -13,14 +13,13 @@ import msgspec
 from msgspec.structs import replace
 
 from openmessaging.app.declare.callee import Callee, Middleware, Rules, is_body
-from openmessaging.app.declare.listener import Listener, queues_of
+from openmessaging.app.declare.listener import CRON_KEY, CRON_PREFIX, Listener, queues_of
 from openmessaging.app.declare.listener import listener as make_listener
 from openmessaging.app.declare.route import route as make_route
 from openmessaging.app.declare.service import Service
 from openmessaging.app.declare.service import service as make_service
 from openmessaging.app.declare.signature import bad, marker, signature, without_none
 from openmessaging.app.job_methods import JobMethods
-from openmessaging.app.run import cron as crons
 from openmessaging.app.sender import Publisher
 from openmessaging.model.arguments.keywords import QueueSettings, ScheduleSettings
 from openmessaging.model.arguments.other_words import explains_keywords, unknown_keyword
@@ -239,6 +238,9 @@ class Declarations(JobMethods):
         The store keeps the time: a schedule sends to a queue, both named `cron.<name>`, and the function listens to
         it. Its parameters are filled like a listener's, but there is no body: the others keep their defaults.
 
+        Where the system and the account allow it, each run is listed as a job of that name, for as long as the app's
+        tasks keep their results. In new code, prefer a task with `schedule`, which can also be enqueued.
+
         Args:
             cron: five fields, such as `"0 3 * * *"`, or six with seconds first. Needs the extra `openmessaging[cron]`.
             every: instead of `cron`, the interval in seconds.
@@ -264,12 +266,11 @@ class Declarations(JobMethods):
         lasts = checked("cron", {"ttl": ttl}, ["ttl"])["ttl"]
 
         def add(function: Callable[..., Any], app: Declared) -> None:
-            queue = check_name(f"{crons.PREFIX}{name or name_of(function)}", "name")
+            queue = check_name(f"{CRON_PREFIX}{name or name_of(function)}", "name")
             earlier = [each for each in app.listeners if queue in each.queues and _replaces(function, each)]
             if queue in app.schedules and not earlier:
                 step = "Give one of them a name="
                 raise bad_argument(f"two schedules would be named {queue}", next_step=step, field="name")
-            expiry = () if lasts is None else (partial(crons.expiring, name_of(function), lasts),)
             made = make_listener(
                 _with_defaults(function, names),
                 names,
@@ -287,7 +288,9 @@ class Declarations(JobMethods):
                 invisible_time=30.0,
                 max_processing=_limit(max_processing),
                 rules=on_error or {},
-                middleware=(*expiry, *middleware),
+                middleware=tuple(middleware),
+                is_cron=True,
+                ttl=lasts,
                 skips=skip_if_running,
                 run_in=run_in,
             )
@@ -296,7 +299,7 @@ class Declarations(JobMethods):
             if made.bodies:
                 raise bad(function, made.bodies[0].name, "a cron function gets no body", "Give it a default")
             _add_listener(app, made)
-            app.schedules[queue] = (queue, b"", {**timing, "key": crons.KEY})
+            app.schedules[queue] = (queue, b"", {**timing, "key": CRON_KEY})
 
         return self._decorator(add)
 

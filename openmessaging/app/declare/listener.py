@@ -21,6 +21,11 @@ from openmessaging.tasks.definition import GROUP_RETRY, TaskRegistry
 from openmessaging.tasks.store.interface import LEASE_SECONDS, JobQueue
 from openmessaging.tasks.store.queues import retention_for
 
+CRON_PREFIX = "cron."
+"""The prefix of a cron function's queue and schedule; the function's name follows."""
+CRON_KEY = "run"
+"""The key of the messages of a function that must not overlap: its group has one message of a key in flight."""
+
 
 class Listener(Callee, frozen=True, eq=False):
     """A function that is called with messages. Created by `App.listener`, where the settings are described."""
@@ -38,6 +43,9 @@ class Listener(Callee, frozen=True, eq=False):
     rate_limit: float | None = None
     """Messages per second."""
     keep_results: float | None = None
+    is_cron: bool = False
+    ttl: float | None = None
+    """The `ttl` of a cron function."""
     skips: bool = False
     """Whether it is a cron function with `skip_if_running`."""
     state: str | None = None

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from openmessaging.app.run import cron
+from openmessaging.app.declare.listener import CRON_PREFIX
 from openmessaging.model.destination import DEFAULT_NAMESPACE
 from openmessaging.model.errors import (
     OMSDestinationException,
@@ -79,7 +79,7 @@ async def _provide_schedules(app: Declared, access_point: AccessPoint) -> None:
     declared = []
     for name, (queue, body, settings) in app.schedules.items():
         # Schedules have no namespace, but functions of one name in two namespaces need one each.
-        apart = name == queue and name.startswith(cron.PREFIX) and access_point.namespace != DEFAULT_NAMESPACE
+        apart = name == queue and name.startswith(CRON_PREFIX) and access_point.namespace != DEFAULT_NAMESPACE
         declared.append(f"{access_point.namespace}.{name}" if apart else name)
         await manager.create_schedule(declared[-1], queue, body, replace=True, **settings)
 

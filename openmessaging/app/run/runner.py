@@ -17,8 +17,7 @@ from openmessaging.app.declare.listener import Listener, job_queue
 from openmessaging.app.declare.selection import Selection
 from openmessaging.app.declare.service import Service
 from openmessaging.app.describe import checking
-from openmessaging.app.run.cron import PREFIX as CRON_PREFIX
-from openmessaging.app.run.cron import Serve, skipping
+from openmessaging.app.run.cron import CronRunner
 from openmessaging.app.run.handler import handler, with_rules
 from openmessaging.app.run.health import Health as Health
 from openmessaging.app.run.limits import OTHER_TASKS, Limits
@@ -181,7 +180,7 @@ class AppResources(Connection):
             await relay.start()
             self._stack.push_async_callback(relay.stop)
         for listener in chosen.listeners:
-            if self._is_cron(listener):
+            if listener.is_cron:
                 await self._postponed.run(f"the cron function {listener.name}", partial(self._start_cron, listener))
                 continue
 
@@ -198,9 +197,6 @@ class AppResources(Connection):
         if Capability.PAUSE in self.access_point.capabilities:
             with suppress(OMSRuntimeException):  # only a hint
                 await self._warn_of_held_groups()
-
-    def _is_cron(self, listener: Listener) -> bool:
-        return any(queue.startswith(CRON_PREFIX) and queue in self._app.schedules for queue in listener.queues)
 
     async def _start_cron(self, listener: Listener) -> None:
         """Start a cron function's consumer. A failed attempt leaves nothing behind, so it can be repeated."""
@@ -377,11 +373,21 @@ class AppResources(Connection):
             return
         has_no_result = listener.sends_to is None and listener.signature.result is NoneType and not any(rules)
         serve = handle if has_no_result else self._replying(listener, call)
-        if listener.skips:
-            serve = skipping(serve, listener.name, driver, self.producer)
+        if listener.is_cron:
+            serve = await self._cron_handler(consumer, listener, serve)
         await consumer.bind_queue(listener.queues, serve, batch=listener.takes_batches)
 
-    def _replying(self, listener: Listener, call: Callable[[Any, ListenerContext], Awaitable[Any]]) -> Serve:
+    async def _cron_handler(self, consumer: PushConsumer, listener: Listener, call: Handler) -> Handler:
+        runner = CronRunner(listener, call, await self.access_point.get_driver(), self.producer)
+        queue = self.access_point.full(listener.queues[0])
+
+        tracker = await runner.track(await self.jobs.store(), queue, self._app.tasks.defaults.keep_results)
+        if tracker is not None:
+            self._stack.push_async_callback(tracker.stop)
+            consumer.add_interceptor(tracker)
+        return runner.serve
+
+    def _replying(self, listener: Listener, call: Callable[[Any, ListenerContext], Awaitable[Any]]) -> Handler:
         """Wrap a call to send its result, atomically with the acknowledgement if the system has transactions."""
 
         async def serve(message: Any, context: ListenerContext) -> None:

@@ -19,9 +19,8 @@ from openmessaging.runtime.listener import ListenerContext, Refusal
 from openmessaging.runtime.sending import is_pending
 
 if TYPE_CHECKING:
-    from openmessaging.app.declare.callee import Call
+    from openmessaging.app.declare.callee import Call, Handler
     from openmessaging.app.declare.listener import Listener
-    from openmessaging.app.run.cron import Serve
     from openmessaging.runtime.aio.access_point import AccessPoint
     from openmessaging.runtime.aio.producing.producer import Producer
 
@@ -94,7 +93,7 @@ class StateKeeper:
             await provide_table(self._table._driver, self._table.queue)
             return await self._table.get(key)
 
-    def dropping(self, handle: Serve) -> Serve:
+    def dropping(self, handle: Handler) -> Handler:
         """Drop a call's change if middleware raises, even if an error rule handles that."""
 
         async def handle_or_drop(message: ReceivedMessage, context: ListenerContext) -> Any:
@@ -106,7 +105,7 @@ class StateKeeper:
 
         return handle_or_drop
 
-    def committing(self, call: Serve) -> Serve:
+    def committing(self, call: Handler) -> Handler:
         """Wrap a call to commit its change and its results with the acknowledgement."""
 
         async def serve(message: ReceivedMessage, context: ListenerContext) -> None:

@@ -89,6 +89,14 @@ class Tracker(ConsumerInterceptor):
         self._runs: set[_Run] = set()
         self._watcher: asyncio.Task[None] | None = None
 
+    @property
+    def _task_name(self) -> str:
+        return self._listener.name
+
+    @property
+    def _uses_transactions(self) -> bool:
+        return Capability.TRANSACTIONS in self._capabilities
+
     async def serve(self, given: Any, context: ListenerContext) -> None:
         """The push consumer's listener."""
         messages = given if self._listener.takes_batches else [given]
@@ -197,7 +205,7 @@ class Tracker(ConsumerInterceptor):
         replies: list[Message],
         records: list[Message],
     ) -> None:
-        if Capability.TRANSACTIONS in self._capabilities and (replies or records):
+        if self._uses_transactions and (replies or records):
             await send_result(context, partial(send_and_ack, self._producer, messages, [*replies, *records]))
             return
         if replies:
@@ -266,7 +274,7 @@ class Tracker(ConsumerInterceptor):
                 message.offset,
                 how,
                 expires_ms=message.get_header("expireTime") or 0,
-                task=listener.name,
+                task=self._task_name,
                 enqueued_ms=message.get_header("bornTimestamp") or 0,
                 **more,
             )

@@ -18,11 +18,14 @@ from openmessaging.model import key_value
 from openmessaging.model.batch import KEYED, PRODUCER_BITS, SEQUENCE_BITS, Batch, encode, encode_shared
 from openmessaging.model.destination import check_name
 from openmessaging.model.driver.schedule import (
+    BORN_HOST,
     MAX_BODY_BYTES,
     MAX_CATCH_UP,
     MAX_GROWTH,
     MIN_EVERY_MS,
     MIN_GROWTH,
+    NAME_PROPERTY,
+    TIME_PROPERTY,
     ScheduleSpec,
 )
 from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, bad_argument, error
@@ -33,14 +36,13 @@ from openmessaging.model.spi import OutgoingBatch
 if TYPE_CHECKING:
     from openmessaging.broker.engine import Engine
 
-PREFIX = "schedule."
-"""Prefix of the added properties `schedule.name` and `schedule.time` (the occurrence, in ms)."""
 _AT_ONCE = 500
 """Maximum messages that one entry sends."""
 _AT_ONCE_BYTES = 1 << 20
 RETRY_MS = 10_000
 """Retry delay for a schedule that could not send."""
-_SHARED = encode_shared({"bornHost": "schedule"})
+_SHARED = encode_shared({"bornHost": BORN_HOST})
+_SHARED_BY_EXTRAS = encode_shared({"bornHost": "manual"})
 
 
 def decide_create(engine: Engine, now_ms: int, spec: ScheduleSpec, replace: bool, drawn: float) -> Entry | None:
@@ -177,7 +179,7 @@ def occurrences(schedule: Schedule, now_ms: int, room: int) -> tuple[Batch, Sche
 
 def extra_occurrence(spec: ScheduleSpec, now_ms: int, producer_id: int) -> Batch:
     """Encode a schedule's message for a run outside its timetable."""
-    return _batch(Schedule(spec, producer_id, now_ms), [now_ms], now_ms)
+    return _batch(Schedule(spec, producer_id, now_ms), [now_ms], now_ms, _SHARED_BY_EXTRAS)
 
 
 def addressed(spec: ScheduleSpec, batch: Batch, partitions: int) -> OutgoingBatch:
@@ -187,19 +189,17 @@ def addressed(spec: ScheduleSpec, batch: Batch, partitions: int) -> OutgoingBatc
     return OutgoingBatch(spec.queue, number, batch, (spec.record.headers or {}).get("priority"))
 
 
-def _batch(schedule: Schedule, times: list[int], now_ms: int) -> Batch:
+def _batch(schedule: Schedule, times: list[int], now_ms: int, shared: bytes = _SHARED) -> Batch:
     """The messages of some occurrences."""
     record = schedule.spec.record
     given = record.properties or {}
     name = schedule.spec.name
     return encode(
         [
-            Record(
-                record.data, record.message_key, {**given, f"{PREFIX}name": name, f"{PREFIX}time": time}, record.headers
-            )
+            Record(record.data, record.message_key, {**given, NAME_PROPERTY: name, TIME_PROPERTY: time}, record.headers)
             for time in times
         ],
-        shared=_SHARED,
+        shared=shared,
         born_ms=now_ms,
         producer_id=schedule.producer_id,
         first_sequence=schedule.sent & ((1 << SEQUENCE_BITS) - 1),

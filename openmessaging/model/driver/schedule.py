@@ -13,6 +13,11 @@ MIN_EVERY_MS = 100
 MAX_STEP_MS = 86_400_000
 """Upper limit of a growing interval: one day."""
 MIN_GROWTH, MAX_GROWTH = 1.1, 1_000.0
+NAME_PROPERTY = "schedule.name"
+TIME_PROPERTY = "schedule.time"
+"""The property with the time at which a scheduled message was due, in ms."""
+BORN_HOST = "schedule"
+"""The `bornHost` of an occurrence. The sequence number in its id counts the schedule's earlier occurrences."""
 
 
 class ScheduleSpec(msgspec.Struct, frozen=True, array_like=True):

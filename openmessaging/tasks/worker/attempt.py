@@ -48,6 +48,7 @@ from openmessaging.tasks.restriction import forbidden_step
 from openmessaging.tasks.store.changes import Changes, CompletedGroup, NewJob, StepOutcome
 from openmessaging.tasks.store.interface import JobQueue, JobStore
 from openmessaging.tasks.worker import policy
+from openmessaging.tasks.worker.catch_up import CatchUp
 from openmessaging.tasks.worker.claimed import ClaimedJob, read_job
 from openmessaging.tasks.worker.execution import Execution, Executions, TaskHandler
 from openmessaging.tasks.worker.gathering import Gathering
@@ -77,6 +78,7 @@ class WorkerServices:
     executions: Executions
     heartbeats: Heartbeats
     outages: Outages
+    catch_up: CatchUp
     log: JobLog
     metrics: JobMetrics
     worker_name: str
@@ -158,6 +160,8 @@ class JobAttempt:
             raise Refusal(job.defect)
         elif job.task == JOIN:
             await self._join(job)
+        elif await self._services.catch_up.skips(job):
+            await self._finish(job, JobOutcome(JobState.CANCELLED))
         elif policy.has_expired(job, now_ms()):
             await self._finish(job, JobOutcome(JobState.FAILED, error=EXPIRED))
         elif job.call.version > 1:

@@ -29,6 +29,7 @@ from openmessaging.tasks.client import JobClient
 from openmessaging.tasks.definition import GROUP_RETRY, TaskDefinition, TaskRegistry
 from openmessaging.tasks.store.interface import LEASE_SECONDS
 from openmessaging.tasks.worker.attempt import JobAttempt, WorkerServices
+from openmessaging.tasks.worker.catch_up import CatchUp
 from openmessaging.tasks.worker.execution import Executions, TaskHandler
 from openmessaging.tasks.worker.gathering import Gathering
 from openmessaging.tasks.worker.heartbeats import Heartbeats
@@ -254,6 +255,7 @@ class Worker(Consumer):
             executions=self._executions,
             heartbeats=Heartbeats(store, self._queue, self._subscription, self._executions),
             outages=Outages(self._queue, intervals.retry),
+            catch_up=CatchUp(self._access_point),
             log=JobLog(self._queue, intervals.log_summary),
             metrics=self.metrics,
             worker_name=process_name(),

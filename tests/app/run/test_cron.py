@@ -2,11 +2,13 @@
 
 import asyncio
 from datetime import datetime
+from unittest import mock
 from zoneinfo import ZoneInfo
 
 import pytest
 
 import openmessaging as oms
+from openmessaging.model.errors import Code, error
 from openmessaging.testing import TestApp
 from tests.waiting import until_async
 
@@ -116,3 +118,38 @@ async def test_a_function_keeps_its_defaults_and_its_late_runs_are_dropped():
         assert [(call.message.offset, call.result) for call in test.calls(clean)] == [(2, (int, {}))]
     with pytest.raises(oms.OMSRuntimeException, match="more than 0"):
         app.cron(every=60, ttl=0)
+
+
+async def test_a_run_whose_retry_is_overtaken_ends_as_failed():
+    app = oms.App("memory://never-opened")
+
+    @app.cron(every=60, skip_if_running=True, retry=oms.Backoff(90, jitter=0))
+    async def backup():
+        raise oms.Retry
+
+    async with TestApp(app) as test:
+        await test.advance(160)
+        job = await app.job(test.calls(backup)[0].message.message_id, queue="cron.backup")
+        assert (job.state, job.error) == ("failed", "a newer run has replaced its retry")
+
+
+async def test_each_run_is_made_once_although_the_store_refuses_its_records(caplog):
+    app = oms.App("memory://never-opened")
+
+    @app.cron(every=60)
+    async def backup(): ...
+
+    async with TestApp(app) as test:
+        await app.access_point.resource_manager().delete_queue("cron.backup.default.job-cancellations")
+        with mock.patch("openmessaging.app.run.tracker.send_in_order", side_effect=error(Code.FORBIDDEN, "no right")):
+            await test.advance(130)
+        assert len(test.calls(backup)) == 2
+    assert "was not stored" in caplog.text
+
+
+async def test_an_app_without_results_records_no_runs(tmp_path):
+    app = oms.App(tmp_path, tasks={"keep_results": None})
+    app.cron(every=60, name="backup")(lambda: None)
+
+    async with app:
+        assert not [name for name in await app.access_point.resource_manager().list_queues() if ".job-" in name]

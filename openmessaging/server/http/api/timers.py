@@ -8,10 +8,10 @@ from typing import Annotated, Any
 import msgspec
 from msgspec import Meta
 
-from openmessaging.broker.timers.schedules import PREFIX, addressed, extra_occurrence
+from openmessaging.broker.timers.schedules import addressed, extra_occurrence
 from openmessaging.model.batch import PRODUCER_BITS
 from openmessaging.model.destination import check_name, full_name
-from openmessaging.model.driver.schedule import MAX_CATCH_UP, ScheduleInfo, ScheduleSpec
+from openmessaging.model.driver.schedule import MAX_CATCH_UP, NAME_PROPERTY, TIME_PROPERTY, ScheduleInfo, ScheduleSpec
 from openmessaging.model.errors import bad_argument
 from openmessaging.model.jobs.call import TASK
 from openmessaging.model.message import Message, Record
@@ -188,7 +188,7 @@ async def run_schedule(request: Request) -> Sent:
     if is_task and request.app.node.driver.clients_send_schedules:
         return await _send_task(request.driver, spec)
 
-    properties = {**(spec.record.properties or {}), f"{PREFIX}name": spec.name, f"{PREFIX}time": now_ms()}
+    properties = {**(spec.record.properties or {}), NAME_PROPERTY: spec.name, TIME_PROPERTY: now_ms()}
     record = Record(spec.record.data, spec.record.message_key, properties, dict(spec.record.headers or {}) or None)
     producer = await request.app.node.jobs.producer(request.driver)
     return sent_view(await producer.send(Message(record, spec.queue)))

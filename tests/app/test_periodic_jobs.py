@@ -1,0 +1,100 @@
+"""The runs of cron functions and scheduled tasks, on our own store, PostgreSQL and Redis."""
+
+import pytest
+
+import openmessaging as oms
+from openmessaging.jobs import JobState
+from openmessaging.tasks.catalog import Catalog
+from openmessaging.tasks.store.interface import JobFilter
+from openmessaging.testing.servers.plugin import serve
+from tests.waiting import until_async
+
+ONCE = oms.Backoff(max_delivery=1)
+SERVERS = [pytest.param(name, marks=pytest.mark.system(name)) for name in ("postgresql", "redis")]
+
+
+@pytest.fixture(params=["directory", *SERVERS])
+def url(request, tmp_path):
+    if request.param == "directory":
+        yield str(tmp_path)
+        return
+
+    for server in serve(request, request.param):
+        yield server.url
+
+
+async def jobs_of(app, state=None):
+    listing = await Catalog(app._job_client()).page(None, JobFilter(state))
+    return listing.jobs
+
+
+def shop_on(url, runs):
+    """Return a new app, as another process would import it, and its task."""
+    app = oms.App(url)
+
+    @app.task(name="digest")
+    async def digest(user: str) -> None:
+        runs.append(user)
+
+    return app, digest
+
+
+@pytest.mark.parametrize("skips", [False, True])
+async def test_a_failed_cron_run_is_listed_and_can_be_retried(url, skips):
+    app = oms.App(url)
+    failures = [OSError("the disk is full")]
+
+    @app.cron(every=0.3, retry=ONCE, skip_if_running=skips)
+    async def backup():
+        if failures:
+            raise failures.pop()
+        return object()  # A result that cannot be stored fails no run.
+
+    async with app:
+        [failed] = await until_async(lambda: jobs_of(app, JobState.FAILED), lambda jobs: jobs and jobs[0].task)
+        assert (failed.task, failed.error) == ("cron.backup", "OSError: the disk is full")
+        await app.access_point.resource_manager().pause_schedule("cron.backup")
+
+        catalog = Catalog(app._job_client())
+        queue, job = await catalog.find(failed.id, None, None)
+        assert "in backup" in job.attempts[0].traceback
+
+        await until_async(lambda: catalog.retry(queue, failed.id))
+        jobs = await until_async(lambda: jobs_of(app), lambda jobs: {job.state for job in jobs} == {"done"})
+        assert failed.id in [job.id for job in jobs]
+        assert {job.task for job in jobs} == {"cron.backup"}
+
+
+@pytest.mark.parametrize("catch_up", [1, 3])
+async def test_a_worker_runs_only_the_newest_of_the_jobs_that_it_has_missed(url, catch_up):
+    runs = []
+    app, digest = shop_on(url, runs)
+    app.schedule("often", digest.step("ann"), every=0.1, count=6, catch_up=catch_up)
+
+    async with oms.connect(url) as mq:  # It keeps the schedule going, as a server does.
+        await app.provide(mq)
+        await until_async(lambda: mq.resource_manager().describe_schedule("often"), lambda info: info.over)
+
+    async with app:
+        expected = ["cancelled"] * (6 - catch_up) + ["done"] * catch_up
+
+        async def states():
+            return [job.state for job in sorted(await jobs_of(app), key=lambda job: job.id)]
+
+        await until_async(states, lambda found: found == expected)
+    assert len(runs) == catch_up
+
+
+async def test_a_worker_that_is_behind_skips_nothing(tmp_path):
+    runs = []
+    app, digest = shop_on(tmp_path, runs)
+
+    async with app:
+        manager = app.access_point.resource_manager()
+        await manager.pause_group("tasks", "default")
+        app.schedule("often", digest.step("ann"), every=0.1, count=3, catch_up=1)
+        await app.provide(app.access_point)
+        await until_async(lambda: manager.describe_schedule("often"), lambda info: info.over)
+
+        await manager.resume_group("tasks", "default")
+        await until_async(lambda: len(runs) == 3)
