@@ -29,8 +29,8 @@ Declaration = tuple[int, Mapping[str, Any]]
 _CACHED_FOR = 5.0
 _MAX_CACHED = 10_000
 _CALLS = """
-    SELECT json_agg(ARRAY[queue, encode(call, 'hex')] ORDER BY enqueued_ms, ctid)::text FROM "{schema}".job_rows
-    WHERE task = $1 AND message_id IS NOT NULL AND state <> 'unknown'
+    SELECT json_agg(ARRAY[queue, encode(newest_call, 'hex')] ORDER BY enqueued_ms, row_id)::text
+    FROM "{schema}".job_calls WHERE task = $1 AND message_id IS NOT NULL AND state <> 'unknown'
 """
 
 

@@ -10,12 +10,12 @@ import msgspec
 from openmessaging.drivers.postgresql.codec import DEFAULT_PRIORITY, Batch, to_json, to_message
 from openmessaging.drivers.postgresql.sender import checked_size
 from openmessaging.model.destination import DEAD_LETTER_SUFFIX
-from openmessaging.model.errors import bad_argument
-from openmessaging.model.jobs.call import JOB_ID, TASK
+from openmessaging.model.errors import Code, bad_argument, error
+from openmessaging.model.jobs.call import JOB_ID, TASK, TaskCall
 from openmessaging.model.jobs.operations import JobConditions
 from openmessaging.model.jobs.records import NOTES, waiting_key
 from openmessaging.model.jobs.table import Conflict, JobUpdate, JobWrites, MessageWrite, NoteWrite, RecordWrite
-from openmessaging.model.jobs.types import JobState
+from openmessaging.model.jobs.types import JobState, TaskLimits
 
 _LONGEST_ID = 255
 
@@ -52,6 +52,8 @@ class _Request(msgspec.Struct, omit_defaults=True):
     id_queues: list[str] = []
     unique: tuple[str, str | None] | None = None
     """The digest of a unique key, and the id of the job that takes it, or None if it is only to be checked."""
+    newest_call: bytes | None = None
+    newest_due_ms: int | None = None
 
 
 class _Update(msgspec.Struct, omit_defaults=True):
@@ -64,6 +66,8 @@ class _Update(msgspec.Struct, omit_defaults=True):
     partition: int | None = None
     message_offset: int | None = None
     token: int | None = None
+    checkpoint: bytes | None = None
+    skipped: bool = False
 
 
 def to_enqueue(
@@ -79,6 +83,10 @@ def to_enqueue(
     if conditions.unique_key:
         job_id = writes[0].notes[0].key.partition("/")[2] if writes else None
         request.unique = conditions.unique_key, job_id
+
+    if conditions.newest_call:
+        request.newest_call = conditions.newest_call
+        request.newest_due_ms = msgspec.json.decode(conditions.newest_call, type=TaskCall).due_ms or None
     return to_json(request)
 
 
@@ -110,8 +118,10 @@ def to_updates(updates: Sequence[JobUpdate], group: str, create: int | None) -> 
         writes = None if update.writes is None else _to_writes([update.writes], create)
         receipt = cast("JobReceipt | None", update.receipt) or ()
         encoded = _Update(number, job_id, update.action, update.attempts, update.delay_ms, writes, *receipt)
+        encoded.checkpoint = update.checkpoint or None
+        encoded.skipped = update.skipped
 
-        if _is_plain_success(update) and job_id not in successes:
+        if _is_plain_success(update) and not update.skipped and job_id not in successes:
             successes[job_id] = encoded
         else:
             others.append(encoded)
@@ -128,11 +138,21 @@ def _is_plain_success(update: JobUpdate) -> bool:
     return False
 
 
+def to_limits(limits: TaskLimits) -> str:
+    """Encode the limits that a worker declares, with all their fields."""
+    return to_json({to_text(task): limit and msgspec.structs.asdict(limit) for task, limit in limits.items()})
+
+
 def to_conflict(text: str | None) -> Conflict | None:
-    """Decode the answer to an enqueue. Raises OMSRuntimeException 1418 if its conditions could not be checked."""
+    """Decode the answer to an enqueue.
+
+    Raises OMSRuntimeException 1418 if its conditions could not be checked, and 1502 if a burst cannot end yet.
+    """
     answer = msgspec.json.decode(text or "null")
     if answer is None:
         return None
+    if "is_busy" in answer:
+        raise error(Code.STORAGE_SERVICE_BUSY, answer["reason"], next_step=answer["next_step"])
     if "reason" in answer:
         raise bad_argument(answer["reason"], next_step=answer["next_step"])
     return msgspec.convert(answer, Conflict)

@@ -13,11 +13,11 @@ import asyncpg
 from openmessaging.drivers.polling import Poller
 from openmessaging.drivers.postgresql.codec import to_json, to_record
 from openmessaging.drivers.postgresql.connection import Pool
-from openmessaging.drivers.postgresql.jobs.codec import JobReceipt, to_updates
+from openmessaging.drivers.postgresql.jobs.codec import JobReceipt, to_limits, to_updates
 from openmessaging.drivers.postgresql.source import CLOSE_TIMEOUT, MAX_LEASED
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.jobs.table import GRACE_SHARE, JobUpdate, LeasedJob
-from openmessaging.model.jobs.types import ClaimStatus
+from openmessaging.model.jobs.types import ClaimStatus, TaskLimits
 from openmessaging.model.spi import SubscriptionSpec
 
 
@@ -42,6 +42,10 @@ class PostgresJobSource:
         self._claims = 0
         self._unanswered: int | None = None
         """The token of a claim that may have leased jobs, although they have not reached the worker."""
+
+    async def declare_limits(self, limits: TaskLimits) -> None:
+        """See `JobSource.declare_limits`."""
+        await self._pool.call("declare_limits", self._queue, self._group, to_limits(limits))
 
     async def wait_for_jobs(self) -> None:
         """See `JobSource.wait_for_jobs`."""

@@ -16,7 +16,7 @@ from openmessaging.drivers.postgresql.jobs.source import PostgresJobSource
 from openmessaging.drivers.queues import END
 from openmessaging.model.jobs.operations import JobConditions
 from openmessaging.model.jobs.table import Adoption, Conflict, JobWrites, StoredJob
-from openmessaging.model.jobs.types import ENDED, JobCount, JobState
+from openmessaging.model.jobs.types import ENDED, JobCount, JobState, LimitUsage
 from openmessaging.model.message import Record
 from openmessaging.model.spi import SubscriptionSpec
 
@@ -83,6 +83,15 @@ class PostgresJobTable:
         """See `JobTable.subscribe`."""
         spec = await self._join_group(spec)
         return PostgresJobSource(self._pool, self._poller, spec, self._changed, self._create)
+
+    async def limit_usage(self, queue: str, task: str, key: str) -> LimitUsage | None:
+        """See `JobTable.limit_usage`."""
+        usage = await self._pool.value("limit_usage", queue, to_text(task), to_text(key))
+        return None if usage is None else msgspec.json.decode(usage, type=LimitUsage)
+
+    async def checkpoint(self, queue: str, job_id: str) -> bytes:
+        """See `JobTable.checkpoint`."""
+        return await self._pool.value("read_checkpoint", queue, to_text(job_id)) or b""
 
     async def release_delayed(self, queue: str) -> None:
         """Do nothing, since every fetch releases the delayed messages that are due."""

@@ -32,6 +32,8 @@ CREATE TABLE job_rows (
     is_cancelled boolean NOT NULL DEFAULT false,
     is_awaited boolean NOT NULL DEFAULT false,
     call bytea,
+    call_number bigint, -- from job_newest_calls, if debouncing has replaced the call
+    checkpoint bytea,
     encoding text,
     value bytea, -- the progress or the result
     secrets jsonb,
@@ -61,6 +63,25 @@ CREATE TABLE job_locks (
     PRIMARY KEY (queue, digest)
 );
 CREATE INDEX ON job_locks (job_id);
+
+-- The calls with which debounced jobs were enqueued again, until they are moved into the rows of those jobs.
+CREATE TABLE job_newest_calls (
+    job_id text COLLATE "C",
+    queue text COLLATE "C",
+    number bigint GENERATED ALWAYS AS IDENTITY,
+    due_ms bigint,
+    call bytea NOT NULL,
+    PRIMARY KEY (job_id, queue, number)
+);
+
+-- The rows of jobs, each with the newest call that the current transaction sees.
+CREATE VIEW job_calls AS SELECT
+    job.*, job.ctid AS row_id,
+    coalesce(newest.call, job.call) AS newest_call, coalesce(newest.due_ms, job.due_ms) AS newest_due_ms
+FROM job_rows job LEFT JOIN LATERAL (
+    SELECT call, due_ms FROM job_newest_calls
+    WHERE job_id = job.id AND queue = job.queue AND number > coalesce(call_number, 0) ORDER BY number DESC LIMIT 1
+) newest ON true;
 
 -- The plan of each group of steps, and the outcomes of its members.
 CREATE TABLE job_group_entries (

@@ -43,8 +43,10 @@ BEGIN
         state = CASE WHEN is_cancelled THEN 'cancelled' ELSE 'waiting' END,
         attempts = CASE WHEN has_open_attempt THEN attempts - -1 ELSE attempts END,
         enqueued_ms = coalesce(nullif(enqueued_ms, 0), _job.enqueued_ms),
-        task = _job.task, call = _call, message_id = _job.message_id, redrives = _job.redrives,
-        since_ms = _at, due_ms = _due_ms, attempt = 0, has_open_attempt = false,
+        call = CASE WHEN call_number IS NULL THEN _call ELSE call END,
+        due_ms = CASE WHEN call_number IS NULL THEN _due_ms ELSE due_ms END,
+        task = _job.task, message_id = _job.message_id, redrives = _job.redrives,
+        since_ms = _at, attempt = 0, has_open_attempt = false,
         expires_ms = NULL, error = NULL, moved_to = NULL, letter_queue_id = NULL
     WHERE queue = _queue AND id = _job.id AND state <> 'done' AND (
         message_id IS NULL AND attempt = 0
@@ -95,6 +97,9 @@ BEGIN
     IF NOT FOUND THEN
         RETURN false;
     END IF;
+
+    -- A transaction with an older snapshot would still take this job for the holder of its key.
+    PERFORM free_key(_queue, _id);
 
     IF _job.state = 'running' THEN
         PERFORM pg_notify(current_schema, _queue || ' cancellations');
@@ -225,6 +230,7 @@ BEGIN
             since_ms = CASE WHEN (state, attempt) = (_state, _report.attempt) THEN since_ms ELSE _at END,
             expires_ms = CASE WHEN is_live(_report.state) THEN expires_ms ELSE _at + _lasts_ms END,
             leased_until_ms = CASE _state WHEN 'running' THEN _at + _lasts_ms END,
+            checkpoint = CASE WHEN _state NOT IN ('done', 'cancelled') THEN checkpoint END,
             state = _state, redrives = _report.redrives, attempt = _report.attempt, keep_ms = _lasts_ms,
             attempts = _history.attempts, has_open_attempt = _history.has_open_attempt, call = coalesce(_call, call),
             encoding = _report.body, value = CASE WHEN _report.body <> '' THEN _body END, secrets = _report.secrets,
@@ -280,12 +286,14 @@ BEGIN
     END LOOP;
 END $$;
 
--- A lock that an application's transaction is replacing is skipped, so that no worker waits for that.
+-- Frees one of a job's unique keys, or without _digest all of them.
+-- A lock that an application's transaction is using is skipped, so that no worker waits for that.
 -- The concatenation keeps the planner from searching by the queue.
-CREATE FUNCTION free_key(_queue text, _id text) RETURNS void LANGUAGE plpgsql AS $$
+CREATE FUNCTION free_key(_queue text, _id text, _digest text = NULL) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
     DELETE FROM job_locks WHERE ctid = ANY (ARRAY(
-        SELECT ctid FROM job_locks WHERE job_id = _id AND queue || '' = _queue FOR UPDATE SKIP LOCKED
+        SELECT ctid FROM job_locks WHERE job_id = _id AND queue || '' = _queue AND digest = coalesce(_digest, digest)
+        FOR UPDATE SKIP LOCKED
     ));
 END $$;
 
@@ -327,7 +335,7 @@ BEGIN
     ELSIF _kind = 'unique' AND _body <> '' THEN
         PERFORM take_key(_queue, _subject, _name, _at);
     ELSIF _kind = 'unique' THEN
-        PERFORM free_key(_queue, _name);
+        PERFORM free_key(_queue, _name, _subject);
     ELSIF _kind = 'job' AND _body <> '' THEN
         PERFORM apply_call(_queue, (_subject, _task, NULL, 0, _at, NULL, false)::job_identity, _body, NULL, _at);
     ELSIF _kind = 'job' THEN

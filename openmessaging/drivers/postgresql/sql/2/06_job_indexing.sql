@@ -190,7 +190,8 @@ BEGIN
         WHERE queue = _name AND state IN ('waiting', 'cancelled') AND since_ms >= 0 AND attempt = 0
         AND expires_ms IS NULL
     ), purged_locks AS (
-        DELETE FROM job_locks WHERE queue = _name
+        DELETE FROM job_locks
+        WHERE ctid = ANY (ARRAY(SELECT ctid FROM job_locks WHERE queue = _name FOR UPDATE SKIP LOCKED))
     ), purged_groups AS (
         DELETE FROM job_group_entries WHERE queue = _name
     )

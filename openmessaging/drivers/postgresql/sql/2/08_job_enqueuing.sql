@@ -203,6 +203,23 @@ BEGIN
     RETURN take_ids_and_key(_request);
 END $$;
 
+-- Returns as take_ids_and_key, but also lets a request join or end the burst of a debounced job.
+CREATE FUNCTION apply_conditions(_request jsonb, _is_joined boolean) RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    _conflict jsonb;
+BEGIN
+    IF _request->'writes' ? 'deleted_notes' AND NOT _request->'writes' ? 'batches' AND _request ? 'unique' THEN
+        RETURN end_burst(_request);
+    END IF;
+
+    LOOP
+        _conflict = CASE WHEN _is_joined THEN take_ids_and_key(_request) ELSE try_ids_and_key(_request) END;
+        EXIT WHEN _conflict IS NULL OR _conflict ? 'state' OR NOT _request ? 'newest_call';
+        EXIT WHEN join_burst(_request, _conflict->>'job_id', _is_joined);
+    END LOOP;
+    RETURN _conflict;
+END $$;
+
 -- Stores a request's writes if its conditions hold, and otherwise returns a Conflict or the reason of a refusal.
 CREATE FUNCTION store_request(_request jsonb, _is_joined boolean) RETURNS jsonb LANGUAGE plpgsql AS $$
 DECLARE
@@ -223,7 +240,7 @@ BEGIN
                     'If another group runs the queue too, enqueue after the commit'
             );
         END IF;
-        _conflict = CASE WHEN _is_joined THEN take_ids_and_key(_request) ELSE try_ids_and_key(_request) END;
+        _conflict = apply_conditions(_request, _is_joined);
     END IF;
 
     IF _conflict IS NULL THEN

@@ -168,7 +168,9 @@ BEGIN
     PERFORM store_record(jsonb_build_object(
         'queue', _group.queue,
         'id', job.id,
-        'body', CASE WHEN _report ? 'worker' THEN encode(body, 'base64') ELSE '' END,
+        'body', CASE WHEN _report ? 'worker' THEN encode(coalesce(
+            (SELECT call FROM job_rows WHERE queue = _group.queue AND id = job.id AND call_number IS NOT NULL), body
+        ), 'base64') ELSE '' END,
         'report', (_report || jsonb_build_object(
             'task', task, 'redrives', redrives, 'enqueued_ms', enqueued_ms,
             'attempt', attempt, 'partition', d.partition, 'offset', d.message_offset

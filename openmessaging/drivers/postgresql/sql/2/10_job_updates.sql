@@ -1,7 +1,7 @@
 -- Storing a worker's heartbeats and outcomes.
 
 CREATE TYPE job_update AS (
-    number int, id text, action text, attempts int, delay_ms bigint, writes jsonb,
+    number int, id text, action text, attempts int, delay_ms bigint, writes jsonb, checkpoint text, skipped boolean,
     partition int, message_offset bigint, token bigint
 );
 
@@ -60,7 +60,7 @@ BEGIN
         ON CONFLICT (queue, id) DO UPDATE SET
             state = 'done', since_ms = _now, expires_ms = excluded.expires_ms, attempt = excluded.attempt,
             encoding = excluded.encoding, value = excluded.value, secrets = excluded.secrets,
-            has_open_attempt = false, letter_queue_id = NULL, attempts = CASE
+            has_open_attempt = false, letter_queue_id = NULL, checkpoint = NULL, attempts = CASE
                 WHEN known.has_open_attempt THEN with_ending(known.attempts, _ending) ELSE known.attempts
             END
         RETURNING CASE WHEN is_awaited THEN wake_waiters(queue, id)::text END
@@ -76,6 +76,11 @@ DECLARE
 BEGIN
     IF _update.token IS NOT NULL AND NOT update_delivery(_group, _update, now_ms() + _lease_ms - _grace_ms) THEN
         RETURN 'lost';
+    END IF;
+
+    IF _update.checkpoint IS NOT NULL THEN
+        UPDATE job_rows SET checkpoint = decode(_update.checkpoint, 'base64')
+        WHERE queue = _group.queue AND id = _update.id AND state <> 'done';
     END IF;
 
     PERFORM store_writes(_update.writes, _group.name, false, _group.queue, _route);
@@ -126,4 +131,10 @@ BEGIN
     END IF;
 END $$;
 
-PERFORM configure_entry_points('update_jobs');
+-- See JobTable.checkpoint.
+CREATE FUNCTION read_checkpoint(_queue text, _id text) RETURNS bytea LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN (SELECT checkpoint FROM job_rows WHERE queue = _queue AND id = _id AND is_kept(expires_ms, now_ms()));
+END $$;
+
+PERFORM configure_entry_points('update_jobs', 'read_checkpoint');

@@ -28,6 +28,8 @@ END $$;
 
 CREATE FUNCTION get_job(_queue text, _id text) RETURNS TABLE (job jsonb, call bytea, value bytea) LANGUAGE plpgsql AS $$
 BEGIN
+    PERFORM apply_newest_call(_queue, _id);
+
     RETURN QUERY SELECT * FROM read_job(_queue, _id);
     IF FOUND THEN
         RETURN;

@@ -117,6 +117,7 @@ DECLARE
 BEGIN
     DELETE FROM job_rows WHERE ctid = ANY (_expired);
     DELETE FROM job_graces WHERE visible_ms < _now - 86400000;
+    PERFORM sweep_newest_calls(_step_size);
     RETURN cardinality(_expired) = _step_size;
 END $$;
 

@@ -6,8 +6,9 @@ CREATE VIEW jobs AS SELECT
     task,
     shown_state(state, leased_until_ms, is_cancelled, now_ms) AS state,
     CASE state WHEN 'waiting' THEN greatest(attempt - 1, 0) ELSE attempt END AS attempt,
-    (SELECT coalesce(c->'args', '[]') FROM body_as_json(call) c WHERE NOT c @? '$.secret_args.*[*]') AS args,
-    (SELECT coalesce(c->'kwargs', '{}') FROM body_as_json(call) c WHERE NOT c @? '$.secret_kwargs.*[*]') AS kwargs,
+    (SELECT coalesce(c->'args', '[]') FROM body_as_json(newest_call) c WHERE NOT c @? '$.secret_args.*[*]') AS args,
+    (SELECT coalesce(c->'kwargs', '{}') FROM body_as_json(newest_call) c WHERE NOT c @? '$.secret_kwargs.*[*]')
+        AS kwargs,
     CASE WHEN state = 'running' THEN
         CASE encoding WHEN 'text' THEN to_jsonb(body_as_text(value)) ELSE body_as_json(value) END
     END AS progress,
@@ -15,11 +16,11 @@ CREATE VIEW jobs AS SELECT
     error,
     attempts->-1->>'worker' AS worker,
     to_timestamp(nullif(enqueued_ms, 0) / 1000.0) AS enqueued_at,
-    to_timestamp(due_ms / 1000.0) AS due_at,
+    to_timestamp(newest_due_ms / 1000.0) AS due_at,
     to_timestamp((attempts->-1->'started_ms')::bigint / 1000.0) AS started_at,
     CASE WHEN NOT is_live(state) THEN to_timestamp(since_ms / 1000.0) END AS ended_at,
     attempts
-FROM job_rows, (SELECT (date_part('epoch', statement_timestamp()) * 1000)::bigint) clock (now_ms)
+FROM job_calls, (SELECT (date_part('epoch', statement_timestamp()) * 1000)::bigint) clock (now_ms)
 WHERE state <> 'unknown' AND is_kept(expires_ms, now_ms);
 
 COMMENT ON VIEW jobs IS 'One row for each job. Arguments and results that hold secrets are null.';
