@@ -5,16 +5,19 @@ from openmessaging.app.state import KeyState
 from openmessaging.tasks.context import JobContext, current_job
 from openmessaging.tasks.handle import JobHandle
 from openmessaging.tasks.job import Attempt, Job, JobState
+from openmessaging.tasks.limits import Debounce, Limit
 from openmessaging.tasks.steps import Step, group
 from openmessaging.tasks.task import Task
 
 __all__ = [
     "Attempt",
+    "Debounce",
     "Job",
     "JobContext",
     "JobHandle",
     "JobState",
     "KeyState",
+    "Limit",
     "Module",
     "Step",
     "Task",

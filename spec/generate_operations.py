@@ -157,6 +157,7 @@ CALLS: list[tuple[str, list[Any], Any]] = [
     ("enqueue_jobs", [*WORKERS, [OUTGOING | {"destination": WORKERS[0]}], {"unique_key": DIGEST}, 0], "job-1"),
     ("heartbeat_jobs", [*WORKERS, [{"claim": CLAIM, "worker": "host:7", "call": b"{}"}]], ["held"]),
     ("finish_jobs", [*WORKERS, [{"claim": CLAIM, "outcome": {"state": "done", "result": VALUE}}]], ["held"]),
+    ("get_job_checkpoint", [*WORKERS, "job-1"], b"120"),
     ("get_job", [*WORKERS, "job-1", 5.0], DONE | {"attempt": 1, "task": "add", "call": b"{}", "value": VALUE}),
     ("list_jobs", [*WORKERS, "done", None, 50, ""], {"jobs": [JOB_ROW], "more": False}),
     ("count_jobs", WORKERS, [{"task": "add", "state": "done", "count": 1}]),

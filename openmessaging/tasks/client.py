@@ -7,24 +7,24 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import lru_cache, partial
 from typing import TYPE_CHECKING
 
+import msgspec
 from msgspec.structs import replace
 
 from openmessaging.model.errors import bad_argument
 from openmessaging.model.headers import DEFAULT_PRIORITY
 from openmessaging.model.jobs.call import GroupStep, Steps, TaskStep
 from openmessaging.model.jobs.operations import JobConditions
-from openmessaging.model.jobs.records import unique_lock_key
 from openmessaging.model.jobs.types import ENDED, JobRecord, JobState
 from openmessaging.model.message import Message
 from openmessaging.model.spi import Capability
 from openmessaging.runtime.clock import now_ms
 from openmessaging.runtime.requirements import require
 from openmessaging.tasks.definition import TaskRegistry
-from openmessaging.tasks.request import EnqueueRequest
+from openmessaging.tasks.request import EnqueueRequest, with_lock
 from openmessaging.tasks.store.broker import open_store
 from openmessaging.tasks.store.changes import Changes, GroupEntry, StepOutcome
 from openmessaging.tasks.store.interface import JobQueue, JobStore
-from openmessaging.tasks.store.queues import task_capabilities
+from openmessaging.tasks.store.queues import has_job_store, needs_job_store, task_capabilities
 from openmessaging.tasks.workflow import Workflow, jobs_in
 
 if TYPE_CHECKING:
@@ -44,6 +44,7 @@ class JobClient:
         """What the system can do with jobs, once the store is open. Any thread may read them."""
         self._producer = producer
         self._enabled_by: Mapping[Capability, str] = {}
+        self._is_emulated = False
         self._store: JobStore | None = None
 
     async def store(self) -> JobStore:
@@ -52,6 +53,7 @@ class JobClient:
             driver = await self.access_point.get_driver()
             self._enabled_by = driver.enabled_by
             self.capabilities = task_capabilities(driver.capabilities, has_job_table=driver.job_table is not None)
+            self._is_emulated = driver.job_table is None and not has_job_store(self.access_point, driver)
             self._store = self._store or open_store(self.access_point, driver, self._producer)
         return self._store
 
@@ -72,7 +74,7 @@ class JobClient:
         """
         store = await self.store()
         queue, changes = self._begin(tasks, request)
-        return await store.enqueue(queue, changes, self._conditions(tasks, request))
+        return await store.enqueue(queue, changes, self._conditions(tasks, request, changes))
 
     def enqueue_directly(self, tasks: TaskRegistry, request: EnqueueRequest) -> bool:
         """Store the jobs of a request on this thread. Returns False if that takes the event loop."""
@@ -97,7 +99,7 @@ class JobClient:
         from openmessaging.tasks.store.native.writes import holder_of, refusal_for, writes_of
 
         queue, changes = self._changes_of(tasks, request)
-        conditions = self._conditions(tasks, request)
+        conditions = self._conditions(tasks, request, changes)
         draft = writes_of(queue, changes, conditions)
 
         def store() -> Exchange[str | None]:
@@ -109,7 +111,7 @@ class JobClient:
             conflict = yield from database.enqueue(queue.name, queue.group_name, writes, conditions)
             return holder_of(conflict)
 
-        return intercepted(self._producer._interceptors, draft.messages, store(), refusal_for)
+        return intercepted(self._producer._interceptors, draft.messages, store(), partial(refusal_for, conditions))
 
     def check_unconnected(self, tasks: TaskRegistry, request: EnqueueRequest) -> bool:
         """Check a request without a connection, of which a pooler may have none. Returns False if it takes one."""
@@ -128,7 +130,7 @@ class JobClient:
         store = await self.store()
         queue, changes = self._begin(tasks, request)
         if request.chosen_ids:
-            await store.enqueue(queue, Changes(), self._conditions(tasks, replace(request, unique="")))
+            await store.enqueue(queue, Changes(), self._conditions(tasks, replace(request, unique=""), changes))
         return await store.messages(queue, changes)
 
     async def enqueue_once(
@@ -147,19 +149,21 @@ class JobClient:
         if not (found and found.keys):
             changes.group_entries.append(GroupEntry(queue.name, mark, StepOutcome(JobState.DONE)))
             request = replace(request, chosen_ids=request.chosen_ids | {last_job.id})  # This refuses a concurrent call.
-            await store.enqueue(queue, changes, self._conditions(tasks, request))
+            await store.enqueue(queue, changes, self._conditions(tasks, request, changes))
 
         return partial(store.enqueue, queue, Changes(freed=[(queue.name, mark)]), JobConditions())
 
     def _begin(self, tasks: TaskRegistry, request: EnqueueRequest) -> tuple[JobQueue, Changes]:
+        if request.max_wait and self._is_emulated:
+            raise needs_job_store("debounce")
+
         self._require_features(request.steps)
         return self._changes_of(tasks, request)
 
     def _changes_of(self, tasks: TaskRegistry, request: EnqueueRequest) -> tuple[JobQueue, Changes]:
         first, *later = request.steps
         if request.unique and isinstance(first, TaskStep):
-            lock = unique_lock_key(request.unique, first.id)
-            first = replace(first, call=replace(first.call, notes=[lock]))
+            first = with_lock(first, request, now_ms())
 
         workflow = self.workflow(tasks)
         workflow.begin([first, *later])
@@ -177,7 +181,9 @@ class JobClient:
                 if step.priority not in (None, DEFAULT_PRIORITY):
                     require(self.capabilities, Capability.PRIORITY, self._enabled_by)
 
-    def _conditions(self, tasks: TaskRegistry, request: EnqueueRequest) -> JobConditions:
+    def _conditions(self, tasks: TaskRegistry, request: EnqueueRequest, changes: Changes) -> JobConditions:
+        if request.max_wait:
+            return JobConditions(request.unique, newest_call=msgspec.json.encode(changes.jobs[0].call))
         if not request.chosen_ids:
             return JobConditions(request.unique)
 

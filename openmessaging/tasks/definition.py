@@ -14,9 +14,11 @@ import msgspec
 from openmessaging.model.arguments.conversion import shown
 from openmessaging.model.errors import bad_argument
 from openmessaging.model.jobs.call import id_prefix
+from openmessaging.model.jobs.types import TaskLimits
 from openmessaging.model.spi import Backoff
 from openmessaging.runtime.listener import function_of, name_of
 from openmessaging.tasks.arguments.parameters import Parameters
+from openmessaging.tasks.limits import check_key, stored_limit
 from openmessaging.tasks.options import Options
 from openmessaging.tasks.store.interface import LEASE_SECONDS
 from openmessaging.tasks.store.queues import retention_for
@@ -66,6 +68,7 @@ class TaskRegistry:
 
     def add(self, task: TaskDefinition) -> None:
         """Add a task, or replace it if its module was loaded again. Raises OMSRuntimeException 1418."""
+        check_limits(task, task.options)
         for other in self.by_name.values():
             _check_compatible(task, other)
         self.by_name[task.name] = task
@@ -80,9 +83,39 @@ class TaskRegistry:
         task = self.by_name.get(name)
         return self.defaults if task is None else task.options
 
+    def limits_in(self, queue: str, full_name: Callable[[str], str]) -> TaskLimits:
+        """Return what the workers of a queue declare. A task's limit is kept in its first queue."""
+        limits: TaskLimits = dict.fromkeys(self.by_name)
+        for task in self.by_name.values():
+            if task.options.limit is not None and full_name(task.queues[0]) == queue:
+                limits[task.name] = stored_limit(task.options.limit)
+        return limits
+
     def queue_of(self, job_id: str) -> str | None:
         """Return the queue for which a random id was made, or None for any other id."""
         return next((queue for queue in self.queues if job_id.startswith(id_prefix(queue))), None)
+
+
+def check_limits(task: TaskDefinition, options: Options) -> None:
+    """Raise OMSRuntimeException 1418 if a limit or a debounce does not fit a task, or its other options."""
+    if options.limit is not None:
+        check_key(task.name, task.parameters, options.limit.key)
+        if options.queue[0] != task.queues[0]:
+            text = f"the limit of {task.name} is kept in the queue {task.queues[0]}, so its jobs cannot go to another"
+            raise bad_argument(text, next_step="To let a job overtake others, give it a priority", field="queue")
+
+    if options.debounce is None:
+        return
+
+    check_key(task.name, task.parameters, options.debounce.key)
+    if options.keep_results is None:
+        text = f"debounce needs the state of jobs, which {task.name} does not keep"
+        raise bad_argument(text, next_step="Remove its keep_results=None", field="keep_results")
+
+    for name in ("unique", "job_id", "delay", "deliver_at"):
+        if getattr(options, name):
+            step = "Remove one of them. For a single job, write task.using(debounce=None, …)"
+            raise bad_argument(f"{task.name} cannot have both debounce and {name}", next_step=step, field=name)
 
 
 def _check_compatible(task: TaskDefinition, other: TaskDefinition) -> None:
@@ -95,7 +128,8 @@ def _check_compatible(task: TaskDefinition, other: TaskDefinition) -> None:
     shared = set(other.queues) & set(task.queues)
     if shared and other.options.rate_limit != task.options.rate_limit:
         text = f"{task.name} and {other.name} share the queue {min(shared)}, which has one rate limit"
-        raise bad_argument(text, next_step="Give the limited task a queue= of its own", field="rate_limit")
+        step = "Write limit=oms.jobs.Limit(rate=…) instead, or give the limited task a queue= of its own"
+        raise bad_argument(text, next_step=step, field="rate_limit")
 
 
 def task_name(function: Callable[..., Any], given: object) -> str:

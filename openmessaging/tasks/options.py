@@ -5,10 +5,12 @@
 
 from __future__ import annotations
 
+import logging
 import math
 import re
 from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime
+from functools import cache
 from types import NoneType
 from typing import Annotated, Any, Literal, TypedDict, get_args, get_type_hints
 from uuid import UUID
@@ -25,6 +27,9 @@ from openmessaging.model.spi import Backoff
 from openmessaging.model.timing import Seconds, check_nack_delay, seconds
 from openmessaging.runtime.arguments import backoff_of
 from openmessaging.runtime.timing import delay_ms_of, ms_of
+from openmessaging.tasks.limits import Debounce, Limit
+
+logger = logging.getLogger("openmessaging.app")
 
 KEEP_RESULTS = 86_400.0
 _MAX_KEEP = 100 * 365 * 86_400.0
@@ -39,6 +44,7 @@ class _Common(TypedDict, total=False):
     retry: Backoff
     max_processing: Seconds | None
     unique: bool | str
+    debounce: Debounce | None
     on_commit: bool | str
 
 
@@ -47,6 +53,7 @@ class TaskOptions(_Common, total=False):
 
     queue: str | Sequence[str]
     keep_results: Seconds | None
+    limit: Limit | None
     rate_limit: float | str | None
     run_in: Literal["process", "thread"]
 
@@ -79,6 +86,8 @@ class Options(msgspec.Struct, frozen=True):
     keep_results: Annotated[float | None, kept_for] = KEEP_RESULTS
     rate_limit: Annotated[float | None, _rate] = None
     run_in: Annotated[Literal["process", "thread"], _process_or_thread] = "process"
+    limit: Annotated[Limit | None, _limit] = None
+    debounce: Annotated[Debounce | None, _debounce] = None
 
 
 def checked(call: str, given: Mapping[str, Any], known: Collection[str]) -> dict[str, Any]:
@@ -118,11 +127,33 @@ def kept_for(given: Seconds | None, field: str = "keep_results") -> float | None
 
 def retry_of(given: Any, field: str) -> Backoff:
     """Check a task's retries, which no broker does. Raises OMSRuntimeException 1418."""
+    if given is None:
+        _warn_of_retry_none()
+
     retry = backoff_of(given, field)
     if not (retry.max_delivery >= 1 and retry.initial >= 0 and retry.factor >= 1 and 0 <= retry.jitter <= 1):
         raise _wrong(field, retry, "a max_delivery and a factor of at least 1, and a jitter from 0 to 1")
     check_nack_delay(retry.maximum * (1 + retry.jitter))
     return retry
+
+
+@cache
+def _warn_of_retry_none() -> None:
+    # This is logged, because `warnings.warn` would make released programs fail under `-W error`.
+    text = "retry=None means the default of %d attempts. To turn retries off, write retry=oms.Backoff(max_delivery=1)"
+    logger.warning(text, Backoff().max_delivery)
+
+
+def _limit(given: Any, field: str) -> Limit:
+    if not isinstance(given, Limit):
+        raise _wrong(field, given, "a limit such as oms.jobs.Limit(concurrency=2)")
+    return given
+
+
+def _debounce(given: Any, field: str) -> Debounce:
+    if not isinstance(given, Debounce):
+        raise _wrong(field, given, "its seconds as oms.jobs.Debounce(5)")
+    return given
 
 
 def _queues(given: Any, field: str) -> tuple[str, ...]:

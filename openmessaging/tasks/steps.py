@@ -12,7 +12,7 @@ from openmessaging.model.arguments.other_words import explains_attributes
 from openmessaging.model.errors import bad_argument
 from openmessaging.model.jobs.call import GroupStep, Steps, TaskCall, TaskStep
 from openmessaging.tasks.handle import JobHandle, new_handle
-from openmessaging.tasks.request import EnqueueRequest, new_id, task_step, unique_digest
+from openmessaging.tasks.request import EnqueueRequest, debounced_request, new_id, task_step, unique_digest, with_key
 from openmessaging.tasks.restriction import forbidden_step
 from openmessaging.tasks.submission import Submission
 from openmessaging.tasks.workflow import jobs_in
@@ -48,7 +48,12 @@ class Invocation(NamedTuple):
 
     def to_step(self) -> TaskStep:
         """Return the step that enqueues a new job for it."""
-        step = task_step(self.task.name, self.arguments, self.task._options, self.task._using)
+        task = self.task
+        arguments = self.arguments
+        if not self.takes_result:  # Otherwise an argument is still missing, and the job's worker adds the key.
+            arguments = with_key(arguments, task._parameters, task._options)
+
+        step = task_step(task.name, arguments, task._options, task._using)
         return replace(step, takes_result=self.takes_result, on_failure=self.on_failure)
 
 
@@ -113,6 +118,8 @@ class Step(Generic[R_co]):
         unique = unique_digest(first.name, first._parameters, options[0].unique, calls[0].arguments)
         chosen_ids = [each.job_id for each in options if each.job_id]
         request = EnqueueRequest(steps, frozenset(chosen_ids), unique)
+        if options[0].debounce is not None and isinstance(last, TaskStep):
+            request = debounced_request(last, first._parameters, options[0].debounce)
 
         typed = self._typed() if options[0].keep_results else None
         handle = new_handle(first._owner, last.id, last.queue, typed, [(job.id, job.queue) for job in earlier])
@@ -194,6 +201,8 @@ def _check_as_step(task: Task[..., Any], first: Task[..., Any], *, may_be_unique
         why, step = "keeps no results", "Remove its keep_results=None"
     elif task._options.unique and not may_be_unique:
         why, step = "is unique, so it might be left out", "Write task.using(unique=False).step(…)"
+    elif task._options.debounce is not None:
+        why, step = "is debounced, so it might be left out", "Write task.using(debounce=None).step(…)"
     else:
         return
     raise bad_argument(f"{task.name} cannot be a step: it {why}", next_step=step)

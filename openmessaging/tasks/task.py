@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from openmessaging.model.arguments.other_words import explains_attributes
 from openmessaging.model.errors import bad_argument
 from openmessaging.tasks.arguments.parameters import Parameters
-from openmessaging.tasks.definition import TaskDefinition, TaskRegistry
+from openmessaging.tasks.definition import TaskDefinition, TaskRegistry, check_limits
 from openmessaging.tasks.handle import JobHandle, new_handle
 from openmessaging.tasks.job import Job
 from openmessaging.tasks.options import Options, SendOptions, checked
@@ -83,8 +83,9 @@ class Task(Generic[P, R_co]):
         """Return this task with other options for its sends: `welcome.using(delay=60).enqueue(7)`.
 
         Args:
-            **options: `queue`, `delay`, `ttl`, `priority`, `retry`, `max_processing`, `unique` and `on_commit` as for
-                `App.task`. The queue must be one that a task of the app names; with `restrict_tasks`, this task.
+            **options: `queue`, `delay`, `ttl`, `priority`, `retry`, `max_processing`, `unique`, `debounce` and
+                `on_commit` as for `App.task`.
+                The queue must be one that a task of the app names; with `restrict_tasks`, this task.
                 Also `deliver_at`, a datetime in place of `delay`; `job_id`, a UUID or a text that no known job has;
                 and `connection`, a database connection or session whose transaction the job joins, as for `App.send`.
                 That holds for all steps that are enqueued with it, replaces `on_commit`, and cannot be combined with
@@ -156,6 +157,8 @@ def _check_options(tasks: TaskRegistry, task: TaskDefinition, options: Options) 
     if options.keep_results is None and (options.unique or options.job_id):
         text = f"unique and job_id need the state of jobs, which {task.name} does not keep"
         raise bad_argument(text, next_step="Remove its keep_results=None", field="keep_results")
+
+    check_limits(task, options)
 
 
 def new_task(owner: TaskOwner, function: Callable[P, R_co], name: str, parameters: Parameters) -> Task[P, R_co]:

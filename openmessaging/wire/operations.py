@@ -216,6 +216,7 @@ JOB_STORE_OPERATIONS = {
     "enqueue_jobs": Operation(writes=True, idempotent=True, errors=(1404, 1405, 1406, 1411, 1412, 1416)),
     "heartbeat_jobs": Operation(writes=True, idempotent=True, errors=(1404,)),
     "finish_jobs": Operation(writes=True, idempotent=True, errors=(1404, 1405, 1411, 1412, 1416)),
+    "get_job_checkpoint": Operation(writes=True, idempotent=True, errors=(1404,)),
     "get_job": Operation(errors=(1404,)),
     "list_jobs": Operation(errors=(1404,)),
     "count_jobs": Operation(errors=(1404,)),

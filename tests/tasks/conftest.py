@@ -1,8 +1,12 @@
+import uuid
+
 import pytest
 
 import openmessaging as oms
 from openmessaging.tasks.store.emulated.store import EmulatedJobStore
 from tests.app.conftest import django_project as django_project
+
+JOB_TABLES = ("postgresql", "redis")
 
 
 @pytest.fixture
@@ -22,3 +26,16 @@ def each_job_store(request):
     if request.param == "emulated":
         request.getfixturevalue("emulated_jobs")
     return request.param
+
+
+@pytest.fixture(params=["directory", *(pytest.param(name, marks=pytest.mark.system(name)) for name in JOB_TABLES)])
+def new_app(request, tmp_path):
+    """Make apps that share a fresh queue, on each store that knows jobs."""
+    url = request.getfixturevalue(f"{request.param}_server").url if request.param in JOB_TABLES else str(tmp_path)
+    queue = f"tasks-{uuid.uuid4().hex[:8]}"
+
+    def make(**settings):
+        return oms.App(url, tasks={"queue": queue, "retry": oms.Backoff(max_delivery=1)}, **settings)
+
+    make.queue = queue
+    return make

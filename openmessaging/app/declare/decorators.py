@@ -100,6 +100,8 @@ class Declarations(JobMethods):
                 - `delay`: the seconds before the first attempt.
                 - `ttl`: the seconds from then after which no attempt begins.
                 - `priority`: from 1 (lowest) to 10; 5.
+                - `limit`: an `oms.jobs.Limit` on how many jobs run or start, for the whole task or for each key.
+                - `debounce`: an `oms.jobs.Debounce`, which turns a burst of enqueues into one job.
                 - `rate_limit`: as for `listener`. It holds for the queue, so all its tasks must have the same.
                 - `unique`: while a job with the same arguments (True) or this key (a text) waits or runs in the queue,
                   `enqueue` returns that job.

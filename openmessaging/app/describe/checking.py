@@ -70,6 +70,8 @@ async def missing_features(
     lacks = [lack_of_support(each, access_point) for each in chosen.listeners]
     keeping = any(each.has_tasks and each.keep_results for each in chosen.listeners)
     lacks += [job_queues.obstacle_to_tasks(access_point)] if keeping else []
+    if not has_job_table and not job_queues.has_job_store(access_point, driver):
+        lacks += _refusals_of_emulation(_tasks(app, chosen))
     found += [Problem(each.reason, each.next_step) for each in lacks if each is not None]
     if Capability.MAILBOX not in has and not {Capability.ADMIN, Capability.BROWSE} <= has:
         step = "Use a system that has request and reply; see the table of systems"
@@ -111,6 +113,12 @@ def _of_steps(access_point: AccessPoint, for_transactions: str) -> list[Problem]
 def _tasks(app: Declared, chosen: Selection) -> list[TaskDefinition]:
     queues = {each.queues[0] for each in chosen.listeners if each.has_tasks}
     return [each for each in app.tasks.by_name.values() if not queues.isdisjoint(each.queues)]
+
+
+def _refusals_of_emulation(tasks: Sequence[TaskDefinition]) -> Iterator[OMSUnsupportException]:
+    for option in ("limit", "debounce"):
+        if names := [each.name for each in tasks if getattr(each.options, option)]:
+            yield job_queues.needs_job_store(option, f"the {option} of {', '.join(names)}")
 
 
 def _needs_of_tasks(tasks: Sequence[TaskDefinition]) -> Iterator[tuple[str, Capability]]:

@@ -45,6 +45,9 @@ def written(step: Step[R]) -> tuple[bytes, dict[str, Any], JobHandle[R]]:
     task = next(step._invocations()).task
     order = submission.request
     handle = submission.handle
+    if order.max_wait:
+        text = f"{task.name} is debounced, so the id of its job cannot be known in the transaction"
+        raise bad_argument(text, next_step="Write task.using(debounce=None).step(…)", field="debounce")
     if order.unique:
         text = f"{task.name} is unique, so the id of its job cannot be known in the transaction"
         raise bad_argument(text, next_step="Write task.using(unique=False).step(…)", field="unique")

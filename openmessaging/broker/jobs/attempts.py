@@ -12,6 +12,7 @@ from openmessaging.broker.draft import Draft
 from openmessaging.broker.entry import Entry, Retry, Settle
 from openmessaging.broker.full_disk import Write
 from openmessaging.broker.group import HeldLease
+from openmessaging.broker.jobs.checkpoints import Checkpoints
 from openmessaging.broker.jobs.first_attempts import FirstAttempt
 from openmessaging.broker.jobs.index import IndexBehind
 from openmessaging.broker.jobs.indexer import STEP
@@ -25,6 +26,8 @@ from openmessaging.model.errors import ErrorKind, OMSRuntimeException, bad_argum
 from openmessaging.model.jobs.operations import FinishedJob
 from openmessaging.model.jobs.records import heartbeat_record, outcome_record
 from openmessaging.model.jobs.types import ENDED, ClaimStatus, JobClaim, JobHeartbeat, JobOutcome, JobState
+from openmessaging.model.limits import MAX_BODY_BYTES
+from openmessaging.model.message import body_too_large
 from openmessaging.model.spi import GroupConfig
 from openmessaging.model.timing import check_nack_delay
 
@@ -36,6 +39,7 @@ class Attempts:
     """
 
     def __init__(self, runner: Runner) -> None:
+        self.checkpoints = Checkpoints(runner)
         self._runner = runner
         self._engine = runner.engine
         self._reader = MessageReader(runner.contents)
@@ -43,12 +47,13 @@ class Attempts:
         """By the id of a partition of cancellations."""
 
     def heartbeat_locked(self, queue: str, group: str, heartbeats: Sequence[JobHeartbeat]) -> list[ClaimStatus]:
-        """Record that jobs run. The records share a later sync, and lack of space is no error."""
+        """Record that jobs run, in a later sync. Lack of space is an error only for a checkpoint."""
         now_ms = self._runner.tick_locked()
         queues = JobQueues(self._engine, queue, group)
 
         statuses = []
         running = []
+        saving = []
         for heartbeat in heartbeats:
             claim = heartbeat.claim
             if claim.lease_id and self._lease_of(queues, claim) is None:
@@ -59,7 +64,11 @@ class Attempts:
                 statuses.append(ClaimStatus.HELD)
                 if claim.keep is not None:
                     running.append(heartbeat)
+                if heartbeat.checkpoint:
+                    saving.append(heartbeat)
 
+        if saving:
+            self.checkpoints.save(queues, saving, now_ms)
         if running:
             self._record_running(queues, running, now_ms)
         return statuses
@@ -147,6 +156,8 @@ class Attempts:
     def _add_consequences(self, draft: Draft, queues: JobQueues, job: FinishedJob) -> None:
         for batch in job.batches:
             draft.send(batch)
+        if self.checkpoints.in_use:
+            self.checkpoints.end_attempt(draft, queues, job)
 
         # The next worker of a job that was moved looks for its cancellation here.
         has_ended = job.outcome.state in ENDED and not job.outcome.moved_to
@@ -165,7 +176,7 @@ class Attempts:
 
         if outcome.state is JobState.FAILED and outcome.exception:
             reason = job.reason or outcome.error or ""
-            if add_dead_letters(draft, self._engine.contents, lease, offsets, reason).damaged:
+            if add_dead_letters(draft, self._engine.contents, lease, offsets, reason, outcome.call).damaged:
                 draft.operations.append(Retry(lease.id, offsets, draft.now_ms + UNREADABLE_MS))
                 return
 
@@ -215,6 +226,8 @@ class _CancelledIds:
 
 def _check_outcome(job: FinishedJob) -> None:
     check_nack_delay(job.outcome.delay)
+    if len(job.outcome.call) > MAX_BODY_BYTES:
+        raise body_too_large(len(job.outcome.call), MAX_BODY_BYTES)
     if job.outcome.state in (JobState.RUNNING, JobState.UNKNOWN):
         raise bad_argument(f"an attempt cannot end as {job.outcome.state}", field="state")
     if job.claim.keep is not None and not 0 <= job.claim.keep < math.inf:

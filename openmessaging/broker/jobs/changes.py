@@ -9,6 +9,7 @@ import msgspec
 from openmessaging.broker.draft import Draft, original
 from openmessaging.broker.entry import CreateGroup, Skip
 from openmessaging.broker.full_disk import Write
+from openmessaging.broker.jobs.checkpoints import delete_checkpoint
 from openmessaging.broker.jobs.indexer import GroupIndex
 from openmessaging.broker.jobs.lookups import list_notes
 from openmessaging.broker.jobs.queues import REDRIVE_GROUP, JobQueues, partition_for
@@ -18,10 +19,11 @@ from openmessaging.model import dead_letter
 from openmessaging.model.batch import encode_own
 from openmessaging.model.errors import Code, error
 from openmessaging.model.jobs.call import stored_ms
-from openmessaging.model.jobs.operations import JobConditions, id_in_use, key_in_use
+from openmessaging.model.jobs.operations import JobConditions, exchanges_keys, id_in_use, key_in_use
 from openmessaging.model.jobs.records import (
     LOCK_SECONDS,
     NO_TIME,
+    NOTES,
     Report,
     digest_of,
     new_record,
@@ -49,12 +51,17 @@ def enqueue(
             _free_id(draft, each, job_id)
 
     if conditions.unique_key and (holder := _free_key(draft, index, conditions.unique_key)):
-        return holder
+        if batches and conditions.newest_call:
+            index.queues.put_note(draft, waiting_key(holder.id), conditions.newest_call, holder.task)
+            runner.stage_locked(draft.entry(), reserved=False)
+        return holder.id
 
     if batches:
         for batch in batches:
             draft.send(batch)
-        runner.stage_locked(draft.entry(), reserved=False)
+
+        lets_job_run = exchanges_keys(index.queues.stem + NOTES, batches, conditions)
+        runner.stage_locked(draft.entry(), reserved=False, write=Write.OUTCOME if lets_job_run else None)
     return None
 
 
@@ -119,6 +126,7 @@ def delete(runner: Runner, job_id: str, index: GroupIndex) -> None:
 
     draft = _draft(runner, index)
     _settle_letters(runner, draft, index.queues, job)
+    delete_checkpoint(draft, index, job_id)
     if job.note:
         index.queues.delete_note(draft, waiting_key(job_id))
 
@@ -154,14 +162,15 @@ def _free_id(draft: Draft, index: GroupIndex, job_id: str) -> None:
         if _is_cancelled(index, job):
             index.queues.set_cancelled(draft, job_id, False)
 
+    delete_checkpoint(draft, index, job_id)
     for key, is_fresh in _locks(index, f"id:{job_id}"):
         if is_fresh:
             raise KeyLocked
         index.queues.delete_note(draft, key)
 
 
-def _free_key(draft: Draft, index: GroupIndex, digest: str) -> str | None:
-    """Delete the stale locks on a unique key. Returns the id of the job that holds it, if one does."""
+def _free_key(draft: Draft, index: GroupIndex, digest: str) -> IndexedJob | None:
+    """Delete the stale locks on a unique key. Returns the job that holds it, if one does."""
     for key, is_fresh in _locks(index, f"unique:{digest}"):
         found = index.find(key.rpartition("/")[2])
         if found is None and is_fresh:
@@ -170,7 +179,7 @@ def _free_key(draft: Draft, index: GroupIndex, digest: str) -> str | None:
         if found is not None:
             job, status = found
             if status.state in _LIVE and not _is_cancelled(index, job):
-                return job.id
+                return job
         index.queues.delete_note(draft, key)
     return None
 
@@ -179,7 +188,7 @@ def _take_key_back(draft: Draft, index: GroupIndex, job_id: str, body: bytes) ->
     """Have a failed job hold its unique key again, if it had one. Raises 1406 if another job has that now."""
     for lock in unique_locks_of(body):
         if holder := _free_key(draft, index, digest_of(lock)):
-            raise key_in_use(job_id, holder)
+            raise key_in_use(job_id, holder.id)
         index.queues.put_note(draft, lock, b"{}")
 
 

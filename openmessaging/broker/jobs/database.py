@@ -196,6 +196,12 @@ class Database:
         found = self._rows(_NOTES, query, _subject(owner, partition_id, subject), min(after, LARGEST), limit)
         return {key: offset for offset, key in sorted(found)}
 
+    def note(self, owner: int, partition_id: int, key: str) -> int | None:
+        """The offset of the note with a key, if there is one."""
+        query = "SELECT data FROM notes INDEXED BY by_key WHERE owner = ? AND partition_id = ? AND key = ?"
+        found = self._rows(_NOTES, query, owner, partition_id, _digest(key))
+        return next((offset for offset, found_key in found if found_key == key), None)
+
     def count_notes(self, owner: int, partition_id: int, subject: str) -> int:
         """How many notes a subject has."""
         return self._value("SELECT total FROM subjects WHERE subject = ?", _subject(owner, partition_id, subject)) or 0

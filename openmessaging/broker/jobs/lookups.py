@@ -48,6 +48,9 @@ def describe_job(index: GroupIndex, job: IndexedJob, status: Status) -> JobRecor
             if message := _read(index, pointer):
                 add_message(found, message)
                 break
+
+    if newest := _read(index, job.newest_call):
+        found.call = newest.data
     return found
 
 

@@ -15,6 +15,7 @@ from openmessaging.broker.timers.delayed_partition import DelayedPartition
 from openmessaging.model import dead_letter
 from openmessaging.model.batch import KEYED, encode, encode_shared
 from openmessaging.model.errors import Code, error
+from openmessaging.model.jobs.call import TASK
 from openmessaging.model.jobs.records import CANCELLATIONS, NOTES, STATES, subject_of
 from openmessaging.model.keys import partition_of_key
 from openmessaging.model.limits import MAX_BODY_BYTES
@@ -56,6 +57,12 @@ class JobQueues:
             text = f"the group {self.group_name} of {self.queue_name} keeps no results"
             raise error(Code.DESTINATION_NOT_FOUND, text, next_step="Give its listener keep_results=, and start it")
         return self.states
+
+    def require_notes(self) -> None:
+        """Raise OMSDestinationException 1404 if the group has no queue of notes."""
+        if self.notes is None:
+            text = f"there is no queue {self.stem}{NOTES}"
+            raise error(Code.DESTINATION_NOT_FOUND, text, next_step="Restart a worker, which creates it")
 
     def consumed_partitions(self) -> list[Partition]:
         """The partitions whose messages get settled: those of the jobs, and of their dead letters."""
@@ -156,10 +163,14 @@ class JobQueues:
             raise error(Code.DESTINATION_NOT_FOUND, text, next_step="Restart a worker, which creates it")
         _add(draft, partition_for(self.cancellations, job_id), [Record(b"1" if is_cancelled else b"", job_id)])
 
-    def put_note(self, draft: Draft, key: str, body: bytes) -> None:
-        """Add a note to an entry."""
+    def put_note(self, draft: Draft, key: str, body: bytes, task: str | None = None) -> None:
+        """Add a note to an entry. Raises OMSMessageFormatException 1413 if it is too large."""
+        if len(body) > MAX_BODY_BYTES:
+            raise body_too_large(len(body), MAX_BODY_BYTES)
+
         if self.notes:
-            _add(draft, partition_for(self.notes, subject_of(key)), [Record(body, key)])
+            note = Record(body, key, {TASK: task} if task else None)
+            _add(draft, partition_for(self.notes, subject_of(key)), [note])
 
     def delete_note(self, draft: Draft, key: str) -> None:
         """Add the deletion of a note to an entry."""

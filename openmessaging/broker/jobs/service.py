@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
+from operator import attrgetter
 from typing import TypeVar
 
 from openmessaging.broker.atomic.resends import ResendSearch
@@ -26,6 +27,7 @@ from openmessaging.system.threads import in_thread
 T = TypeVar("T")
 _LOCK_PAUSE = 0.02
 """Seconds between two looks at a lock that a sender of 0.4.0 holds."""
+_checkpoint_of = attrgetter("checkpoint")
 
 
 class JobService:
@@ -48,7 +50,8 @@ class JobService:
             except IndexBehind:
                 await asyncio.sleep(0)
 
-        if ClaimStatus.CANCELLED in statuses:  # A job must not be stopped for a cancellation that a crash can undo.
+        # A job must not be stopped for a cancellation, or rely on a checkpoint, that a crash can undo.
+        if ClaimStatus.CANCELLED in statuses or any(map(_checkpoint_of, heartbeats)):
             await self._commit(self._has_staged_locked)
         return statuses
 
@@ -69,6 +72,10 @@ class JobService:
             if statuses is not None:
                 return statuses
             await asyncio.sleep(0)
+
+    async def get_job_checkpoint(self, queue: str, group: str, job_id: str) -> bytes:
+        """Return a job's checkpoint."""
+        return await self._answer(queue, group, partial(self._attempts.checkpoints.load, job_id))
 
     # ---- lookups -----------------------------------------------------------------------------------------------------
 

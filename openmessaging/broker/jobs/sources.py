@@ -12,7 +12,7 @@ from openmessaging.broker.jobs.states import IndexedJob, Pointer, still_unsettle
 from openmessaging.broker.queue import Partition
 from openmessaging.broker.receiving import reserved
 from openmessaging.model import timing
-from openmessaging.model.jobs.call import JOIN, job_id_of, read_call, redrives_of, task_name_of
+from openmessaging.model.jobs.call import JOIN, TaskCall, job_id_of, read_call, redrives_of, task_name_of
 from openmessaging.model.jobs.records import apply_report, report_of, subject_of, waiting_key
 from openmessaging.model.jobs.types import ENDED
 from openmessaging.model.message import Message
@@ -20,6 +20,7 @@ from openmessaging.model.message import Message
 _MAX_COPIES = 8
 """How many messages with one id a row points to: the newest, and the oldest ones."""
 _MAX_NAME = 255
+_NO_CALL = TaskCall()
 _LARGEST = 1 << 47
 """No real time or count is as large."""
 
@@ -68,7 +69,8 @@ class _Calls(Source):
         due_ms, expires_ms = _times_of(message)
         pointer = Pointer(self._partition.id, offset, stored_ms, _bounded(redrives_of(message)), expires_ms)
         job.messages = _with_copy(job.messages, pointer, self._queues)
-        job.due_ms = _due_ms_of_call(message) or due_ms
+        if job.newest_call is None:
+            job.due_ms = _bounded(_delayed_call(message).due_ms) or due_ms
         _set_task(job, task_name_of(message))
 
 
@@ -125,9 +127,16 @@ class _Notes(Source):
 
     def add(self, job: IndexedJob, offset: int, stored_ms: int, message: Message) -> None:
         # A delayed job has a note too. Its message is the better witness, since that can be purged or cancelled.
-        is_pending_step = message.data and not _due_ms_of_call(message)
+        call = _delayed_call(message)
+        due_ms = _bounded(call.due_ms)
+        is_pending_step = message.data and not due_ms
         job.note = Pointer(self._partition.id, offset, stored_ms) if is_pending_step else None
         _set_task(job, task_name_of(message))
+
+        job.newest_call = None
+        if call.burst is not None:
+            job.newest_call = Pointer(self._partition.id, offset, stored_ms)
+            job.due_ms = due_ms
 
 
 def _id_of(message: Message) -> str | None:
@@ -161,14 +170,15 @@ def _times_of(message: Message) -> tuple[int, int]:
         return 0, 0
 
 
-def _due_ms_of_call(message: Message) -> int:
+def _delayed_call(message: Message) -> TaskCall:
+    """Decode the call of a delayed job. For any other message, return an empty call."""
     if b'"due_ms"' not in message.record.data or task_name_of(message) is None:
-        return 0
+        return _NO_CALL
 
     try:
-        return _bounded(read_call(message.data).due_ms)
+        return read_call(message.data)
     except (msgspec.DecodeError, ValueError, RecursionError):
-        return 0
+        return _NO_CALL
 
 
 def _bounded(number: int) -> int:

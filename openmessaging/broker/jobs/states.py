@@ -52,6 +52,8 @@ class IndexedJob(msgspec.Struct, array_like=True, gc=False):
     """The partition number and the offset of the message that this record names."""
     worker: str | None = None
     started_ms: int = 0
+    newest_call: Pointer | None = None
+    """The note of a debounced job, which each further enqueue replaces."""
 
 
 class Unsettled(msgspec.Struct, frozen=True, gc=False):

@@ -34,10 +34,10 @@ class DeadLettered(NamedTuple):
 
 
 def add_dead_letters(
-    draft: Draft, contents: Contents, lease: HeldLease, spans: list[tuple[int, int]], reason: str
+    draft: Draft, contents: Contents, lease: HeldLease, spans: list[tuple[int, int]], reason: str, body: bytes = b""
 ) -> DeadLettered:
     """Add leased messages to the draft as dead letters, in order, as many as fit and at least one. Creates the
-    dead-letter queue if missing."""
+    dead-letter queue if missing. A `body` replaces their own."""
     partition = lease.cursor.partition
     records: list[Record] = []
     done: list[int] = []
@@ -68,6 +68,7 @@ def add_dead_letters(
                 reason, lease.group.queue.name, lease.group.name, partition.number, lease.attempt, draft.now_ms, offset
             )
             record.properties = {**(record.properties or {}), **facts}
+            record.data = body or record.data
             records.append(record)
             room -= size_of(record)
             ranges.extend(done, offset, at)

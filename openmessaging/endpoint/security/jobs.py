@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from openmessaging.broker.jobs.queues import DEFAULT_GROUP, REDRIVE_GROUP
 from openmessaging.endpoint.security.operations import BROWSE, RECEIVE, SEND
 from openmessaging.model import dead_letter
-from openmessaging.model.jobs.operations import FinishedJob, JobConditions, JobOperations, NotePage
+from openmessaging.model.jobs.operations import FinishedJob, JobConditions, JobOperations, NotePage, exchanges_keys
 from openmessaging.model.jobs.records import CANCELLATIONS, NOTES, STATES
 from openmessaging.model.jobs.types import ClaimStatus, JobClaim, JobCount, JobHeartbeat, JobPage, JobRecord, JobState
 from openmessaging.model.spi import OutgoingBatch
@@ -41,19 +41,26 @@ class GuardedJobs:
             for each in conditions.queues:
                 self._need_to_see("enqueue_jobs", each, group)
 
-        if batches:
+        notes = f"{queue}.{group}{NOTES}"
+        ends_burst = exchanges_keys(notes, batches, conditions)
+        if ends_burst or conditions.newest_call:
+            self._guard.need("enqueue_jobs", SEND, notes)
+        if batches and not ends_burst:  # A backlog that has used up a quota must still be worked off.
             await self._guard.admit("enqueue_jobs", batches)
         return await self._inner.enqueue_jobs(queue, group, batches, conditions, since_ms)
 
     async def heartbeat_jobs(self, queue: str, group: str, heartbeats: list[JobHeartbeat]) -> list[ClaimStatus]:
-        """Needs a worker's rights. Beyond a quota, only starts are recorded, and without their calls."""
+        """Needs a worker's rights. Beyond a quota, only checkpoints and starts are stored, without calls."""
         self._need_to_work("heartbeat_jobs", queue, group, [each.claim for each in heartbeats])
+        if any(each.checkpoint for each in heartbeats):
+            self._guard.need("heartbeat_jobs", SEND, f"{queue}.{group}{NOTES}")
 
         usage = self._usage
         if usage is not None and usage.counts:
             if usage.is_full() or usage.wait():
                 heartbeats = [_shortened(each) for each in heartbeats]
             sizes = [len(each.call or each.progress.data) for each in heartbeats if each.claim.keep is not None]
+            sizes += [len(each.checkpoint) for each in heartbeats if each.checkpoint]
             usage.take(len(sizes), sum(sizes))
         return await self._inner.heartbeat_jobs(queue, group, heartbeats)
 
@@ -80,6 +87,11 @@ class GuardedJobs:
             outcomes = [each.outcome for each in finished if each.claim.keep is not None]
             usage.take(len(outcomes), sum(len(each.result.data or each.traceback) for each in outcomes))
         return await self._inner.finish_jobs(queue, group, finished)
+
+    async def get_job_checkpoint(self, queue: str, group: str, job_id: str) -> bytes:
+        """Needs the right to receive the job."""
+        self._need_to_work("get_job_checkpoint", queue, group, [])
+        return await self._inner.get_job_checkpoint(queue, group, job_id)
 
     async def get_job(self, queue: str, group: str | None, job_id: str, wait: float = 0.0) -> JobRecord:
         """Needs `browse`, also at the end of the wait."""
@@ -143,4 +155,4 @@ class GuardedJobs:
 def _shortened(heartbeat: JobHeartbeat) -> JobHeartbeat:
     if heartbeat.worker:
         return JobHeartbeat(heartbeat.claim, heartbeat.worker)
-    return JobHeartbeat(replace(heartbeat.claim, keep=None))
+    return JobHeartbeat(replace(heartbeat.claim, keep=None), checkpoint=heartbeat.checkpoint)

@@ -1,8 +1,9 @@
-"""Parses and formats a consumer group's rate limit, such as `50/s`."""
+"""Parses and formats the rate limits of consumer groups and tasks, such as `50/s`."""
 
 from __future__ import annotations
 
 import math
+import re
 from contextlib import suppress
 
 from openmessaging.model.arguments.conversion import shown
@@ -42,6 +43,19 @@ def per_second(rate_limit: float | str | None) -> float | None:
         what = f"is not between one a year and {MAX_RATE:,.0f} a second"
         step = "To stop a group, pause it. For no limit, give None (`none` on the command line)"
     raise bad_argument(f"rate_limit: {shown(rate_limit)} {what}", next_step=step, field="rate_limit")
+
+
+def starts_per_period(rate: object) -> tuple[int, int]:
+    """Return the count and the seconds of a text such as `100/h` or `5/10s`. Raises OMSRuntimeException 1418."""
+    parts = re.fullmatch(r"\s*(\d{1,9})\s*/\s*(\d{0,9})\s*([a-z]+)\s*", str(rate).lower())
+    if parts is not None:
+        count, length, unit = parts.groups()
+        period = int(length or 1) * _UNITS.get(_WORDS.get(unit.removesuffix("s"), unit), 0)
+        if int(count) and 0 < period <= 1 / MIN_RATE:
+            return int(count), period
+
+    step = "Give a whole number and a period from a second to a year, such as '100/h', '500/d' or '5/10s'"
+    raise bad_argument(f"rate: {shown(rate)} is not a number of starts in a period", next_step=step, field="rate")
 
 
 def rate_text(rate: float) -> str:

@@ -26,6 +26,8 @@ JOIN = "oms.join"
 """The task of a message that is no job, but asks a worker whether a group is complete."""
 DEFAULT_QUEUE = "tasks"
 """The queue of a task that declares none."""
+NEWEST_VERSION = 2
+"""The format of a debounced call, which earlier workers would run with its oldest arguments. Others have format 1."""
 SecretPaths = list[list[str | int]]
 """Where the JSON of a value has secrets, as the names and indexes that lead to each. An empty path is all of it."""
 
@@ -41,6 +43,17 @@ class Routing(StrEnum):
     """The sender named no queue, and may lack the right to the task's own. A worker rejects the job."""
     MOVED = "moved"
     """A worker has moved it here from the default queue."""
+
+
+class Burst(msgspec.Struct, frozen=True):
+    """What a debounced job knows of the enqueues that it stands for."""
+
+    key: str
+    """The digest of the unique key that the job holds while further enqueues can join it."""
+    run_key: str
+    """The digest of the one that it holds from then until its end."""
+    until_ms: int
+    """When the job is due at the latest."""
 
 
 class TaskCall(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -67,6 +80,8 @@ class TaskCall(msgspec.Struct, frozen=True, omit_defaults=True):
     secret_kwargs: dict[str, SecretPaths] = {}
     key: str = ""
     """The key of its task's limit. The message repeats it as a property, where a store reads it."""
+    burst: Burst | None = None
+    """Set if the job is debounced."""
 
 
 class TaskStep(msgspec.Struct, frozen=True, omit_defaults=True, tag="run", tag_field="step"):
@@ -110,6 +125,11 @@ def task_name_of(message: Message) -> str | None:
     """The name of the task that a message calls, if it calls one."""
     name = (message.record.properties or {}).get(TASK)
     return name if isinstance(name, str) else None
+
+
+def is_key(value: object) -> bool:
+    """Whether a value can be the key of a limit."""
+    return isinstance(value, str) and 0 < len(value) <= MAX_KEY_LENGTH and value.isprintable()
 
 
 def job_id_of(message: Message) -> str:

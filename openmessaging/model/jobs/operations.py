@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Protocol
 
 import msgspec
@@ -23,6 +24,7 @@ LONGEST_WAIT = 60.0
 """Seconds after which a call that waits for a job is answered at the latest."""
 LARGEST_PAGE = 1_000
 """The most jobs or notes in one answer."""
+_TWO_LOCKS_BYTES = 4_096
 
 
 class JobConditions(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -83,6 +85,9 @@ class JobOperations(Protocol):
         All of that is one atomic change, which is durable when this returns. If this raises, nothing has changed.
         """
 
+    async def get_job_checkpoint(self, queue: str, group: str, job_id: str) -> bytes:
+        """Return the checkpoint that a heartbeat has last stored for a job. It is empty if there is none."""
+
     async def get_job(self, queue: str, group: str | None, job_id: str, wait: float = 0.0) -> JobRecord:
         """Return a job, after up to `wait` seconds (at most 60) for its end. An unknown job is not waited for."""
 
@@ -105,6 +110,15 @@ class JobOperations(Protocol):
 
     async def list_job_notes(self, queue: str, group: str, subject: str, after: int = -1) -> NotePage:
         """List up to 1,000 of a subject's notes whose offsets are greater than `after`."""
+
+
+def exchanges_keys(notes: str, batches: Sequence[OutgoingBatch], conditions: JobConditions) -> bool:
+    """Whether an enqueue only changes locks in this queue of notes, as that of a worker which ends a burst does."""
+    if not batches or not conditions.unique_key or conditions.newest_call:
+        return False
+
+    is_small = sum(each.batch.size for each in batches) <= _TWO_LOCKS_BYTES
+    return is_small and all(each.destination == notes for each in batches)
 
 
 def id_in_use(job_id: str, state: str) -> OMSRuntimeException:

@@ -193,3 +193,10 @@ class JobOutcome(msgspec.Struct, frozen=True, omit_defaults=True):
     """With `failed`, the full name of the queue in which the job goes on."""
     skipped: bool = False
     """Whether the task was never called, so that the claim does not count against its rate."""
+    call: bytes = b""
+    """The body of its dead letter, if that is not the body of its message."""
+
+    @property
+    def parks(self) -> bool:
+        """Whether the job is to wait for another worker, because this one cannot run it."""
+        return self.state is JobState.WAITING and self.delay > 0 and self.error is not None

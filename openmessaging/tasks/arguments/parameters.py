@@ -59,6 +59,11 @@ class Parameters:
         typed = [each.replace(annotation=self._resolved(each.annotation)) for each in written.parameters.values()]
         return written.replace(parameters=typed, return_annotation=self._resolved(written.return_annotation))
 
+    @property
+    def names(self) -> list[str]:
+        """The names of the parameters, in order."""
+        return list(self._signature.parameters)
+
     def write(self, args: Sequence[Any], kwargs: Mapping[str, Any], ahead: int = 0) -> TaskCall:
         """Encode the arguments that follow `ahead` others. Raises TypeError for what would not arrive as it is."""
         names = self._places(ahead + len(args), *kwargs)[ahead:]
@@ -109,6 +114,13 @@ class Parameters:
         count = len(call.args)
         found = list(map(self._read, self._places(count, *call.kwargs), (*call.args, *call.kwargs.values())))
         return Arguments(tuple(found[:count]), dict(zip(call.kwargs, found[count:], strict=True)))
+
+    def bind(self, call: TaskCall) -> inspect.BoundArguments:
+        """Decode the arguments of a call, and add the defaults. Raises as `read`."""
+        args, kwargs = self.read(call)
+        bound = self._signature.bind(*args, **kwargs)
+        bound.apply_defaults()
+        return bound
 
     def by_name(self, call: TaskCall) -> dict[str, Any]:
         """The written arguments of a call, the same whether they were given by place, by name or by default."""

@@ -24,6 +24,7 @@ from openmessaging.model.jobs.call import (
     read_call,
     requeues_of,
 )
+from openmessaging.model.jobs.operations import JobConditions
 from openmessaging.model.jobs.records import CANCELLATIONS, NOTES, STATES, Report, new_record, subject_of, waiting_key
 from openmessaging.model.jobs.types import (
     ENDED,
@@ -186,7 +187,7 @@ class QueueJobStore(ABC):
         """See `JobStore.heartbeat`."""
         is_start = heartbeat.worker is not None
         if is_start and is_parked(message):
-            await self._requeue(queue, message, heartbeat.claim)
+            await self.requeue(queue, message, heartbeat.claim)
             return ClaimStatus.LOST
 
         if not queue.retention:
@@ -197,9 +198,8 @@ class QueueJobStore(ABC):
         self, queue: JobQueue, message: ReceivedMessage, claim: JobClaim, outcome: JobOutcome, changes: Changes
     ) -> ClaimStatus:
         """See `JobStore.finish`."""
-        is_put_off = outcome.state is JobState.WAITING and outcome.delay > 0
-        if is_put_off and not is_parked(message):
-            return await self._requeue(queue, message, claim)
+        if outcome.parks and not is_parked(message):
+            return await self.requeue(queue, message, claim, parks=True)
 
         if outcome.delay and claim.keep is not None:
             await extend_retention(self._driver, queue, outcome.delay + 2 * LEASE_SECONDS)
@@ -207,9 +207,13 @@ class QueueJobStore(ABC):
         following = await self.messages(queue, changes) if changes else []
         return await self._finish(queue, message, claim, outcome, following)
 
-    async def _requeue(self, queue: JobQueue, message: ReceivedMessage, claim: JobClaim) -> ClaimStatus:
-        copy = requeued_copy(self._producer, queue, message, claim.job_id)
-        return await self._finish(queue, message, replace(claim, keep=None), JobOutcome(JobState.DONE), [copy])
+    async def requeue(
+        self, queue: JobQueue, message: ReceivedMessage, claim: JobClaim, *, parks: bool = False
+    ) -> ClaimStatus:
+        """See `JobStore.requeue`, and `requeued_copy`."""
+        copy = requeued_copy(self._producer, queue, message, claim.job_id, parks=parks)
+        outcome = JobOutcome(JobState.DONE, skipped=True)
+        return await self._finish(queue, message, replace(claim, keep=None), outcome, [copy])
 
     @abstractmethod
     async def _heartbeat(self, queue: JobQueue, message: ReceivedMessage, heartbeat: JobHeartbeat) -> ClaimStatus:
@@ -238,19 +242,28 @@ def job_message(job: NewJob) -> Message:
     return message
 
 
-def requeued_copy(producer: Producer, queue: JobQueue, message: Message, job_id: str) -> Message:
-    """Return the copy that replaces a job's message to park it, or to end its parking. Its deliveries count from 1.
+def drops_duplicate(changes: Changes, conditions: JobConditions) -> bool:
+    """Whether an enqueue has a job that is dropped if another holds its unique key."""
+    return bool(changes.jobs and conditions.unique_key and not conditions.newest_call)
+
+
+def requeued_copy(producer: Producer, queue: JobQueue, message: Message, job_id: str, *, parks: bool) -> Message:
+    """Return the copy that replaces a job's message, and is marked as parked or not. Its deliveries count from 1.
 
     A job that its worker cannot run waits as a marked copy, whose age tells for how long it has done so. The worker
     that can run it replaces that with a fresh one, because most systems count every delivery.
     """
+    requeues = requeues_of(message) + (2 if parks == is_parked(message) else 1)
+    properties = {**message.properties, JOB_ID: job_id, REQUEUES: requeues}
+
     body = message.data
     with suppress(ValueError):  # A call of a later format is left as it is.
         call = read_call(body)
+        if call.key:
+            properties[KEY] = call.key
         if call.ttl and call.version == 1:
             body = _encode(replace(call, due_ms=due_ms_of(message, call)))
 
-    properties = {**message.properties, JOB_ID: job_id, REQUEUES: requeues_of(message) + 1}
     copy = producer.create_message(queue.name, body, properties=properties)
     copy.set_header("priority", priority_of(message))
     return copy

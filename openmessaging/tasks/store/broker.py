@@ -35,7 +35,7 @@ from openmessaging.model.spi import Driver
 from openmessaging.runtime.direct import call_direct, send_direct
 from openmessaging.runtime.positions import messages_of
 from openmessaging.runtime.sending import send_in_order
-from openmessaging.tasks.store.base import QueueJobStore, dead_letter_traceback, wait_for_end
+from openmessaging.tasks.store.base import QueueJobStore, dead_letter_traceback, drops_duplicate, wait_for_end
 from openmessaging.tasks.store.batching import Batcher
 from openmessaging.tasks.store.changes import Changes, CompletedGroup
 from openmessaging.tasks.store.groups import GroupReader
@@ -106,6 +106,7 @@ class BrokerJobStore(QueueJobStore):
         self._emulate_until = 0.0
 
         self._heartbeats = cache(partial(self._batcher, self._broker.heartbeat_jobs))
+        self._checkpoints = cache(partial(self._batcher, self._broker.heartbeat_jobs))
         self._outcomes = cache(partial(self._batcher, self._broker.finish_jobs))
         self._groups = cache(lambda queue: GroupReader(partial(self._read_note, queue)))
         self._group_entries: dict[tuple[JobQueue, str], dict[str, int]] = {}
@@ -126,13 +127,13 @@ class BrokerJobStore(QueueJobStore):
 
         for name in conditions.queues:
             await self.prepare(queue.beside(name))
-        if conditions.unique_key:
+        if conditions.unique_key and changes.jobs:
             lock = unique_lock_key(conditions.unique_key, changes.jobs[0].id or "")
             changes = replace(changes, locks=[(queue.name, lock)])
 
         messages = await self.messages(queue, changes)
         # Interceptors would see a duplicate as a failed send, so they are spared it where possible.
-        may_be_duplicate = conditions.unique_key and self._producer._interceptors
+        may_be_duplicate = drops_duplicate(changes, conditions) and self._producer._interceptors
         if may_be_duplicate and (
             holder := await self._broker.enqueue_jobs(queue.name, queue.group_name, [], conditions)
         ):
@@ -140,7 +141,7 @@ class BrokerJobStore(QueueJobStore):
 
         with await self._producer._pack(messages) as packed:
             holder = await self._broker.enqueue_jobs(queue.name, queue.group_name, packed.batches, conditions)
-            if holder is not None:
+            if holder is not None and may_be_duplicate:
                 packed.refuse(error(Code.DESTINATION_ALREADY_EXISTS, f"the job {holder} has the same unique key"))
         return holder
 
@@ -154,6 +155,9 @@ class BrokerJobStore(QueueJobStore):
 
     @_emulated_on_old_brokers
     async def _heartbeat(self, queue: JobQueue, message: ReceivedMessage, heartbeat: JobHeartbeat) -> ClaimStatus:
+        if heartbeat.checkpoint:  # It waits for a sync and for free space, which must not hold up the other heartbeats.
+            return await self._checkpoints(queue).submit(heartbeat, len(heartbeat.checkpoint))
+
         size = len(heartbeat.call) + len(heartbeat.progress.data)
         return await self._heartbeats(queue).submit(heartbeat, size, gather=_came_with_others(message))
 
@@ -201,6 +205,11 @@ class BrokerJobStore(QueueJobStore):
             return await operation(queue.name, queue.group, items)
 
         return Batcher(call)
+
+    @_emulated_on_old_brokers
+    async def checkpoint(self, queue: JobQueue, job_id: str) -> bytes:
+        """See `JobStore.checkpoint`."""
+        return await self._broker.get_job_checkpoint(queue.name, queue.group_name, job_id)
 
     @_emulated_on_old_brokers
     async def completed_group(self, queue: JobQueue, key: str) -> CompletedGroup | None:

@@ -120,7 +120,9 @@ class JobStore(Protocol):
     async def enqueue(self, queue: JobQueue, changes: Changes, conditions: JobConditions) -> str | None:
         """Store new jobs. Returns None, or else the id of the job that holds their unique key in `queue`.
 
-        Without changes, this only checks the conditions. Raises OMSDestinationException 1406 for an id in use.
+        Without changes, this only checks the conditions. Without new jobs, the first lock is on the unique key.
+
+        Raises OMSDestinationException 1406 for an id in use.
         """
 
     async def messages(self, queue: JobQueue, changes: Changes) -> list[Message] | None:
@@ -144,6 +146,9 @@ class JobStore(Protocol):
 
         Nothing is stored if the claim is lost.
         """
+
+    async def requeue(self, queue: JobQueue, message: ReceivedMessage, claim: JobClaim) -> ClaimStatus:
+        """Replace the stored message of a job that has not run with a copy of `message`, at the end of the queue."""
 
     async def checkpoint(self, queue: JobQueue, job_id: str) -> bytes:
         """Return what a heartbeat has last stored as a job's checkpoint, which is empty if none has.

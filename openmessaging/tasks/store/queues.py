@@ -54,6 +54,13 @@ def has_job_store(access_point: AccessPoint, driver: Driver) -> bool:
     return access_point.is_own and hasattr(driver, "finish_jobs")
 
 
+def needs_job_store(feature: str, subject: str = "") -> OMSUnsupportException:
+    """Return the error for `limit`, `debounce` or `checkpoint` where the job store is emulated."""
+    text = f"{subject or feature} needs a store that knows jobs, but here they are kept as plain messages"
+    step = "Use a directory, `oms serve` 0.5.0 or later, PostgreSQL or Redis, with one consumer group on the queue"
+    return OMSUnsupportException(Code.BAD_REQUEST, text, next_step=step, field=feature)
+
+
 def driver_for_jobs(access_point: AccessPoint, driver: Driver) -> Driver:
     """Return a driver that finds every job of a queue, also those whose sender has emulated a delay or a priority."""
     if access_point.is_own:

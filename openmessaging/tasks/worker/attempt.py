@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from random import SystemRandom
@@ -14,8 +15,19 @@ import msgspec
 from msgspec.structs import replace
 
 from openmessaging.model.errors import OMSMessageFormatException, OMSRuntimeException
-from openmessaging.model.jobs.call import DEFAULT_QUEUE, JOIN, Routing, due_ms_of, is_parked, priority_of
+from openmessaging.model.jobs.call import (
+    DEFAULT_QUEUE,
+    JOIN,
+    NEWEST_VERSION,
+    Burst,
+    Routing,
+    due_ms_of,
+    is_parked,
+    priority_of,
+    read_call,
+)
 from openmessaging.model.jobs.operations import JobConditions
+from openmessaging.model.jobs.records import unique_lock_key
 from openmessaging.model.jobs.types import (
     ENDED,
     EXPIRED,
@@ -44,10 +56,12 @@ from openmessaging.runtime.sending import is_pending
 from openmessaging.tasks.arguments.parameters import ArgumentMismatch, TaskResult
 from openmessaging.tasks.client import JobClient
 from openmessaging.tasks.definition import TaskDefinition, TaskRegistry
+from openmessaging.tasks.request import with_key
 from openmessaging.tasks.restriction import forbidden_step
 from openmessaging.tasks.store.changes import Changes, CompletedGroup, NewJob, StepOutcome
 from openmessaging.tasks.store.interface import JobQueue, JobStore
 from openmessaging.tasks.worker import policy
+from openmessaging.tasks.worker.bursts import end_burst, take_newest_call
 from openmessaging.tasks.worker.catch_up import CatchUp
 from openmessaging.tasks.worker.claimed import ClaimedJob, read_job
 from openmessaging.tasks.worker.execution import Execution, Executions, TaskHandler
@@ -97,6 +111,7 @@ class JobAttempt:
         self._free_slot: Callable[[JobAttempt], None] | None = free_slot
         self._job: ClaimedJob | None = None
         self._execution: Execution | None = None
+        self._has_called_task = False
         self._report = AttemptReport()
 
     async def run(self, interceptors: Sequence[ConsumerInterceptor]) -> None:
@@ -154,6 +169,9 @@ class JobAttempt:
 
     async def _work(self, job: ClaimedJob, attributes: dict[str, Any]) -> BaseException | None:
         """Run a job, or do what takes the place of that. Returns what its task has raised, if anything."""
+        if job.call.burst is not None and not await self._end_burst(job, job.call.burst):
+            return None
+
         if job.defect and policy.is_for_celery(job.message):
             await self._leave_to_celery(job)
         elif job.defect:
@@ -164,21 +182,23 @@ class JobAttempt:
             await self._finish(job, JobOutcome(JobState.CANCELLED))
         elif policy.has_expired(job, now_ms()):
             await self._finish(job, JobOutcome(JobState.FAILED, error=EXPIRED))
-        elif job.call.version > 1:
+        elif job.call.version > NEWEST_VERSION:
             await self._put_off(job, f"this worker has no task {job.task} in format {job.call.version}")
         elif job.definition is None:
             await self._put_off(job, f"this worker has no task {job.task}")
-        elif job.is_misplaced:
+        elif job.is_misplaced or job.evades_limit:
             await self._move(job, job.definition)
         elif mismatch := self._certain_mismatch(job, job.definition):
             await self._put_off(job, mismatch)
+        elif job.lacks_key:
+            await self._add_key(job, job.definition)
         else:
             return await self._run_task(job, job.definition, attributes)
         return None
 
     def _certain_mismatch(self, job: ClaimedJob, task: TaskDefinition) -> str | None:
         """Say why a job's arguments do not fit, unless middleware has yet to get its chance to adapt them."""
-        if self._services.has_middleware and not is_parked(job.message):
+        if self._services.has_middleware and not is_parked(job.message) and not job.lacks_key:
             return None
         return task.parameters.mismatch(job.call)
 
@@ -198,6 +218,7 @@ class JobAttempt:
         try:
             await self._start(job, task, execution)
             services.log.started(job)
+            self._has_called_task = not execution.cancelled
             await execution.run(services.handler_of(task))
             self._report.measure(job, execution)
         finally:
@@ -271,6 +292,11 @@ class JobAttempt:
 
     async def _fail(self, job: ClaimedJob, failure: BaseException) -> None:
         outcome = policy.outcome_of_failure(job, failure, _random())
+        if job.call.burst is not None and outcome.state is JobState.FAILED:
+            with suppress(OMSRuntimeException, ValueError):  # The failure may be that it cannot be read.
+                await self._services.outages.outlast(take_newest_call, self._store, self._queue, job)
+            outcome = replace(outcome, call=job.body)
+
         for simpler_job in policy.with_ever_fewer_steps(job):
             try:
                 await self._finish(simpler_job, outcome)
@@ -290,6 +316,8 @@ class JobAttempt:
             changes = None
         if changes is None:
             changes = self._next_steps(job, outcome)
+        if not self._has_called_task:
+            outcome = replace(outcome, skipped=True)
 
         finish = partial(self._store.finish, self._queue, job.message, job.claim(), outcome, changes)
         if await self._services.outages.outlast(finish) is ClaimStatus.LOST:
@@ -309,12 +337,40 @@ class JobAttempt:
         workflow = self._workflow()
         workflow.follow(job.call.then, ending)
         workflow.free(self._queue.name, job.call.notes)
+        if job.call.burst is not None and not self._has_called_task:
+            workflow.free(self._queue.name, [unique_lock_key(job.call.burst.key, job.id)])
         return workflow.changes
 
     def _workflow(self) -> Workflow:
         return self._services.client.workflow(self._services.tasks)
 
     # ---- jobs that do not run here -----------------------------------------------------------------------------------
+
+    async def give_back(self, delay: float = 0.0) -> None:
+        """Return the job to its queue without using an attempt, or a start of its task's rate."""
+        claim = replace(self._read_job().claim(), keep=None)
+        outcome = JobOutcome(JobState.WAITING, delay=delay, skipped=True)
+        await self._services.outages.outlast(self._store.finish, self._queue, self.message, claim, outcome, Changes())
+
+    async def _end_burst(self, job: ClaimedJob, burst: Burst) -> bool:
+        """Return whether a debounced job goes on now. Otherwise it was cancelled, or waits in its queue again."""
+        if await self._finish_if_cancelled(job):
+            return False
+
+        delay = await self._services.outages.outlast(end_burst, self._store, self._queue, job, burst)
+        if delay:
+            await self.give_back(delay)
+        return not delay
+
+    async def _add_key(self, job: ClaimedJob, task: TaskDefinition) -> None:
+        """Send a job again with the key of its limit. Raises Refusal if its arguments yield none."""
+        job.set_call(read_call(task.parameters.mark_secrets(job.body) or b"{}"))
+        try:
+            job.set_call(with_key(job.call, task.parameters, task.options))
+        except Exception as failure:
+            raise Refusal(f"the key of {task.name} cannot be taken from the job: {reason_of(failure)}") from failure
+
+        await self._services.outages.outlast(self._store.requeue, self._queue, job.message, job.claim())
 
     async def _put_off(self, job: ClaimedJob, reason: str) -> None:
         """Keep a job for a worker that can run it, such as one of the next deploy, without using up its attempts."""
@@ -344,7 +400,8 @@ class JobAttempt:
     async def _move(self, job: ClaimedJob, task: TaskDefinition) -> None:
         """Move a job to its task's own queue. Raises Refusal unless its sender could have sent it there."""
         # Any sender can claim that a job is movable, so a restricted app does not believe it.
-        if self._services.tasks.restricted or job.call.routing is not Routing.MOVABLE:
+        is_movable = job.call.routing is Routing.MOVABLE and not self._services.tasks.restricted
+        if job.is_misplaced and not is_movable:
             raise Refusal(f"{task.name} does not run in {self._queue.name}. Send the job to the queue {task.queues[0]}")
         if await self._finish_if_cancelled(job):
             return

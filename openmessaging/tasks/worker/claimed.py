@@ -10,9 +10,12 @@ from openmessaging.model.dead_letter import REDRIVES
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.jobs.call import (
     JOIN,
+    KEY,
+    NEWEST_VERSION,
     TASK,
     Routing,
     TaskCall,
+    is_key,
     is_parked,
     job_id_of,
     read_call,
@@ -53,6 +56,10 @@ class ClaimedJob(msgspec.Struct):
     """None if this worker does not know its task."""
     is_misplaced: bool = False
     """Whether its task must not run in this queue."""
+    evades_limit: bool = False
+    """Whether its task has a limit, which is kept in another queue."""
+    lacks_key: bool = False
+    """Whether its task is limited by a key that the sender has not given, so that the store could not apply that."""
     defect: str = ""
     """Why no worker will ever run it. Its steps are then not taken either."""
 
@@ -83,6 +90,14 @@ class ClaimedJob(msgspec.Struct):
     def was_redriven(self) -> bool:
         """Whether someone has sent it back from the dead letters."""
         return REDRIVES in (self.message.record.properties or {})
+
+    def set_call(self, call: TaskCall) -> None:
+        """Replace the job's call, also in this worker's copy of its message."""
+        self.call = call
+        self.body = msgspec.json.encode(call)
+        self.message.data = self.body
+        if self.definition is not None:
+            self.retry = call.retry or self.definition.options.retry
 
     def claim(self) -> JobClaim:
         """Return what the store needs to know of this attempt."""
@@ -132,7 +147,7 @@ def read_job(message: ReceivedMessage, tasks: TaskRegistry, full_name: Callable[
 
     job.call = call
     task = tasks.by_name.get(name)
-    if task is None or call.version > 1:
+    if task is None or call.version > NEWEST_VERSION:
         return job
 
     job.definition = task
@@ -141,12 +156,16 @@ def read_job(message: ReceivedMessage, tasks: TaskRegistry, full_name: Callable[
 
     may_run_anywhere = not tasks.restricted and call.routing in (Routing.CHOSEN, Routing.MOVED)
     job.is_misplaced = not may_run_anywhere and message.destination not in map(full_name, task.queues)
+
+    if (limit := task.options.limit) is not None:
+        job.lacks_key = limit.key is not None and not is_key(message.properties.get(KEY))
+        job.evades_limit = call.routing is not Routing.MOVED and message.destination != full_name(task.queues[0])
     return job
 
 
 def _read_call(task: str, body: bytes) -> TaskCall:
     """Decode a call. Of one in a later format, only the version is read."""
-    if b'"version"' in body and (version := _read_version(body).version) > 1 and task != JOIN:
+    if b'"version"' in body and (version := _read_version(body).version) > NEWEST_VERSION and task != JOIN:
         return TaskCall(version=version)
 
     call = read_call(body or b"{}")

@@ -9,12 +9,13 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Callable, Collection, Container
+from collections.abc import Awaitable, Callable, Collection, Container
 from contextlib import suppress
 from contextvars import copy_context
-from functools import cache
+from functools import cache, partial
 
 from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.model.jobs.call import task_name_of
 from openmessaging.model.spi import GroupConfig
 from openmessaging.runtime.aio.consuming.consumer import Consumer
 from openmessaging.runtime.aio.consuming.message import ReceivedMessage, release
@@ -76,6 +77,7 @@ class Worker(Consumer):
         self._client = client
         self._tasks = tasks
         self._queue = client.queue(tasks, queue)
+        self._limits = tasks.limits_in(self._queue.name, client.full_name)
         self._handler_of = cache(handler_of)
         self._slots = slots
         self._grace = grace
@@ -141,13 +143,16 @@ class Worker(Consumer):
         while self._claimed and self._share.take():
             attempt = JobAttempt(self._claimed.popleft(), self._services, self._free_slot)
             self._slots_taken += 1
-            self._attempts[attempt] = self._loop.create_task(self._work(attempt), context=self._context.copy())
+            self._spawn(attempt, partial(attempt.run, self._interceptors))
             started.append(attempt)
         return started
 
-    async def _work(self, attempt: JobAttempt) -> None:
+    def _spawn(self, attempt: JobAttempt, work: Callable[[], Awaitable[None]]) -> None:
+        self._attempts[attempt] = self._loop.create_task(self._work(attempt, work), context=self._context.copy())
+
+    async def _work(self, attempt: JobAttempt, work: Callable[[], Awaitable[None]]) -> None:
         try:
-            await attempt.run(self._interceptors)
+            await work()
         except Exception:
             logger.exception("a job of %s could not be finished, and will be delivered again", self._queue.name)
             count_failures("job-attempt")
@@ -201,12 +206,18 @@ class Worker(Consumer):
         messages = [
             each for each in self._claimed if partitions is None or each.arrival.delivery.partition in partitions
         ]
+        unlimited = []
         for message in messages:
             self._claimed.remove(message)
+            if self._limits.get(task_name_of(message) or "") is None:
+                unlimited.append(message)
+            else:  # A plain release would use up a start of its rate.
+                attempt = JobAttempt(message, self._services, self._free_slot)
+                self._spawn(attempt, attempt.give_back)
 
         self._changed.set()
         with suppress(OMSRuntimeException):  # Their leases expire instead.
-            release(messages)
+            release(unlimited)
 
     # ---- leases ------------------------------------------------------------------------------------------------------
 
@@ -236,6 +247,13 @@ class Worker(Consumer):
         store = await self._client.store()
         intervals = self._access_point.intervals
         self._subscription = await store.subscribe(self._queue, self._membership.spec(self._queue.name))
+        try:
+            if any(self._limits.values()):
+                await self._subscription.declare_limits(self._limits)
+        except BaseException:
+            await self._subscription.close()
+            raise
+
         self._subscription.on_lost(self._stop_lost)
         self._subscription.on_revoke(self._release_claimed)
 

@@ -104,6 +104,7 @@ NEEDS = {
     "enqueue_jobs": ({"send", "browse"}, [], JobConditions("k")),
     "heartbeat_jobs": ({"send", "receive"}, [JobHeartbeat(CLAIM)]),
     "finish_jobs": ({"send", "receive"}, [FinishedJob(CLAIM, DONE)]),
+    "get_job_checkpoint": ({"receive"}, "a"),
     "get_job": ({"browse"}, "a"),
     "list_jobs": ({"browse"}, None, None, 5),
     "count_jobs": ({"browse"},),

@@ -24,6 +24,7 @@ from openmessaging.model.jobs.types import (
     JobPage,
     JobRecord,
     JobState,
+    LimitUsage,
 )
 from openmessaging.model.message import Message
 from openmessaging.model.spi import Capability, Driver, SubscriptionSpec
@@ -38,7 +39,7 @@ from openmessaging.tasks.store.emulated.lookup import JobLookup, locate, state_o
 from openmessaging.tasks.store.emulated.streams import add_streams
 from openmessaging.tasks.store.groups import GroupReader
 from openmessaging.tasks.store.interface import LEASE_SECONDS, SCAN, JobFilter, JobQueue, JobSubscription
-from openmessaging.tasks.store.queues import driver_for_jobs
+from openmessaging.tasks.store.queues import driver_for_jobs, needs_job_store
 
 if TYPE_CHECKING:
     from openmessaging.runtime.aio.access_point import AccessPoint
@@ -101,6 +102,10 @@ class EmulatedJobStore(QueueJobStore):
 
     async def enqueue(self, queue: JobQueue, changes: Changes, conditions: JobConditions) -> str | None:
         """See `JobStore.enqueue`."""
+        ends_burst = conditions.unique_key and not changes.jobs
+        if conditions.newest_call or ends_burst:
+            raise needs_job_store("debounce")
+
         async with AsyncExitStack() as stack:
             if conditions.ids and changes:
                 await self._check_notes(queue)
@@ -141,6 +146,9 @@ class EmulatedJobStore(QueueJobStore):
     # ---- working -----------------------------------------------------------------------------------------------------
 
     async def _heartbeat(self, queue: JobQueue, _message: ReceivedMessage, heartbeat: JobHeartbeat) -> ClaimStatus:
+        if heartbeat.checkpoint:
+            raise needs_job_store("checkpoint")
+
         lookup = await self._lookup(queue)
 
         # In this order, either the one who cancels sees that the job runs, or the worker sees that it is cancelled.
@@ -180,6 +188,10 @@ class EmulatedJobStore(QueueJobStore):
         await self._send(messages)
         if is_pending(message):
             await message.ack()
+
+    async def checkpoint(self, queue: JobQueue, job_id: str) -> bytes:  # noqa: ARG002
+        """Raise OMSUnsupportException, since nothing here could keep a lost worker from overwriting a checkpoint."""
+        raise needs_job_store("checkpoint")
 
     async def completed_group(self, queue: JobQueue, key: str) -> CompletedGroup | None:
         """See `JobStore.completed_group`."""
@@ -226,6 +238,10 @@ class EmulatedJobStore(QueueJobStore):
 
         counts = Counter((job.task, job.state) for job in page.jobs)
         return [JobCount(task, state, count) for (task, state), count in counts.items()]
+
+    async def limit_usage(self, queue: JobQueue, task: str, key: str) -> LimitUsage | None:  # noqa: ARG002
+        """Return None, since no task has a limit here."""
+        return None
 
     async def cancel(self, queue: JobQueue, job_id: str) -> bool:
         """See `JobStore.cancel`."""

@@ -73,12 +73,13 @@ class JobLease(HeldJob):
 
         is_start = heartbeat.worker is not None
         if is_start and not self._has_started:
-            if heartbeat.call != self.job.record.data:  # Secrets were marked in it.
+            if heartbeat.call != self.job.record.data:  # Secrets were marked in it, or it is debounced.
                 self._unstored_start = heartbeat
             return ClaimStatus.HELD
 
         is_recorded = heartbeat.claim.keep is not None and self._is_counted
-        return await self._renew(heartbeat.claim, [self._running(heartbeat)] if is_recorded else [])
+        records = [self._running(heartbeat)] if is_recorded else []
+        return await self._renew(heartbeat.claim, records, heartbeat.checkpoint)
 
     async def take_back_attempt(self) -> None:
         """Stop counting the attempt of a job that has not started."""
@@ -118,7 +119,7 @@ class JobLease(HeldJob):
         writes.records += records
 
         if claim.lease_id and outcome.state is JobState.FAILED and outcome.exception:
-            writes.messages.append(self._dead_letter((outcome.error or "") + traceback))
+            writes.messages.append(self._dead_letter((outcome.error or "") + traceback, outcome.call))
         return await self.settle(claim, outcome.state, outcome.delay, writes)
 
     async def settle(self, claim: JobClaim, state: JobState, delay: float, writes: JobWrites | None) -> ClaimStatus:
@@ -127,16 +128,18 @@ class JobLease(HeldJob):
 
         action = LeaseAction.ACKNOWLEDGE if state in ENDED else LeaseAction.REDELIVER
         attempts = self._attempts(is_counted=state is not JobState.WAITING)
-        update = JobUpdate(claim.job_id, self._receipt(claim), action, attempts, round(delay * 1000), writes)
+        receipt = self._receipt(claim)
+        delay_ms = round(delay * 1000)
+        update = JobUpdate(claim.job_id, receipt, action, attempts, delay_ms, writes, skipped=not self._has_started)
         status = await self._subscription.update(update)
 
         self.reported = None  # This ends a reference cycle, so that the job's arguments are freed now.
         return status
 
-    async def _renew(self, claim: JobClaim, records: list[RecordWrite]) -> ClaimStatus:
+    async def _renew(self, claim: JobClaim, records: list[RecordWrite], checkpoint: bytes = b"") -> ClaimStatus:
         writes = JobWrites(records=records) if records else None
         attempts = self._attempts(is_counted=self._is_counted)
-        update = JobUpdate(claim.job_id, self._receipt(claim), LeaseAction.RENEW, attempts, writes=writes)
+        update = JobUpdate(claim.job_id, self._receipt(claim), LeaseAction.RENEW, attempts, 0, writes, checkpoint)
 
         status = await self._subscription.update(update)
         if status is ClaimStatus.LOST and self.is_in_transaction:
@@ -167,7 +170,7 @@ class JobLease(HeldJob):
         claim = replace(claim, attempt=self.job.attempt, keep=claim.keep or NO_TIME)
         return [RecordWrite(self.spec.destination, claim.job_id, *outcome_report(claim, outcome))]
 
-    def _dead_letter(self, reason: str) -> MessageWrite:
+    def _dead_letter(self, reason: str, call: bytes = b"") -> MessageWrite:
         job = self.job
         queue = self.spec.destination
         group = self.spec.group
@@ -175,7 +178,7 @@ class JobLease(HeldJob):
         offset = (job.record.headers or {}).get("offset")
         gained = dead_letter.gained(reason, queue, group, job.partition, job.attempt, now_ms(), offset)
         properties = {**(job.record.properties or {}), **gained}
-        letter = Record(job.record.data, job.record.message_key, properties, job.record.headers)
+        letter = Record(call or job.record.data, job.record.message_key, properties, job.record.headers)
         return MessageWrite(dead_letter.queue_of(queue, group), letter)
 
     # ---- as the settler of a message, for the worker and for middleware ----------------------------------------------

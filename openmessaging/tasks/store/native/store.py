@@ -34,6 +34,7 @@ from openmessaging.model.jobs.types import (
     JobPage,
     JobRecord,
     JobState,
+    LimitUsage,
 )
 from openmessaging.model.message import Message, Record, body_too_large
 from openmessaging.model.spi import Capability, Driver, SubscriptionSpec
@@ -41,7 +42,13 @@ from openmessaging.runtime.direct import runs_in_another_thread
 from openmessaging.runtime.interceptor import SendHooks
 from openmessaging.system.loops import block_on
 from openmessaging.system.supervisor import supervise
-from openmessaging.tasks.store.base import dead_letter_traceback, job_message, requeued_copy, wait_for_end
+from openmessaging.tasks.store.base import (
+    dead_letter_traceback,
+    drops_duplicate,
+    job_message,
+    requeued_copy,
+    wait_for_end,
+)
 from openmessaging.tasks.store.batching import Batcher
 from openmessaging.tasks.store.changes import Changes, CompletedGroup
 from openmessaging.tasks.store.groups import GroupReader
@@ -126,7 +133,7 @@ class NativeJobStore:
         await self._prepare_queues(queue, draft, conditions.queues)
 
         # Interceptors would see a duplicate as a failed send, so they are spared it where possible.
-        if conditions.unique_key and self._producer._interceptors:
+        if drops_duplicate(changes, conditions) and self._producer._interceptors:
             conflict = await self._table.enqueue(queue.name, queue.group_name, [], conditions)
             if conflict is not None:
                 return holder_of(conflict)
@@ -144,7 +151,7 @@ class NativeJobStore:
             hooks.finish(failure)
             raise
 
-        hooks.finish(refusal_for(holder))
+        hooks.finish(refusal_for(conditions, holder))
         return holder
 
     async def _enqueue_batch(self, queue: JobQueue, batch: list[JobWrites]) -> list[None]:
@@ -227,7 +234,7 @@ class NativeJobStore:
 
         is_start = heartbeat.worker is not None
         if is_start and is_parked(message):
-            await self._requeue(queue, message, lease, heartbeat.claim)
+            await self.requeue(queue, message, heartbeat.claim)
             return ClaimStatus.LOST
         return await lease.heartbeat(heartbeat)
 
@@ -239,9 +246,8 @@ class NativeJobStore:
         if lease is None:
             return await self._emulation.finish(queue, message, claim, outcome, changes)
 
-        is_put_off = outcome.state is JobState.WAITING and outcome.delay > 0
-        if is_put_off and not is_parked(message):
-            return await self._requeue(queue, message, lease, claim)
+        if outcome.parks and not is_parked(message):
+            return await self.requeue(queue, message, claim, parks=True)
 
         max_body = self._driver.max_body_bytes
         if len(outcome.result.data) > max_body:
@@ -259,15 +265,25 @@ class NativeJobStore:
         message.lease.settled((message.leased_offset,))
         return status
 
-    async def _requeue(
-        self, queue: JobQueue, message: ReceivedMessage, lease: JobLease, claim: JobClaim
+    async def requeue(
+        self, queue: JobQueue, message: ReceivedMessage, claim: JobClaim, *, parks: bool = False
     ) -> ClaimStatus:
-        draft = Draft([requeued_copy(self._producer, queue, message, claim.job_id)], JobWrites())
+        """See `JobStore.requeue`, and `requeued_copy`."""
+        lease = self._lease_of(queue, message)
+        if lease is None:
+            return await self._emulation.requeue(queue, message, claim)
+
+        draft = Draft([requeued_copy(self._producer, queue, message, claim.job_id, parks=parks)], JobWrites())
         with SendHooks(self._producer._interceptors, draft.messages):
             status = await lease.settle(claim, JobState.DONE, 0.0, draft.finish(self._driver.max_body_bytes))
 
         message.lease.settled((message.leased_offset,))
         return status
+
+    @_emulated_without_rows
+    async def checkpoint(self, queue: JobQueue, job_id: str) -> bytes:
+        """See `JobStore.checkpoint`."""
+        return await self._table.checkpoint(queue.name, job_id)
 
     @_emulated_without_rows
     async def completed_group(self, queue: JobQueue, key: str) -> CompletedGroup | None:
@@ -331,6 +347,11 @@ class NativeJobStore:
     async def count(self, queue: JobQueue) -> list[JobCount]:
         """See `JobStore.count`."""
         return await self._table.count(queue.name)
+
+    @_emulated_without_rows
+    async def limit_usage(self, queue: JobQueue, task: str, key: str) -> LimitUsage | None:
+        """See `JobStore.limit_usage`."""
+        return await self._table.limit_usage(queue.name, task, key)
 
     @_emulated_without_rows
     async def cancel(self, queue: JobQueue, job_id: str) -> bool:

@@ -46,6 +46,7 @@ class TableSubscription:
         self.spec = spec
         self.worker = process_name()
         self.outages = Outages(queue, intervals.retry)
+        self.declare_limits = lambda limits: source.declare_limits(limits)
         self.wait_for_cancellation = source.wait_for_cancellation
 
         self._source = source
@@ -148,7 +149,8 @@ class TableSubscription:
 
     async def update(self, update: JobUpdate) -> ClaimStatus:
         """Store an update in one call with those of other jobs, and in the order in which they were made."""
-        return await self._updates.submit(update, size_of(update.writes), gather=self._has_claimed_several)
+        size = size_of(update.writes) + len(update.checkpoint)
+        return await self._updates.submit(update, size, gather=self._has_claimed_several)
 
     def stop_watching(self, lease: JobLease) -> None:
         """Take note that a claimed job has started, or has ended without that."""

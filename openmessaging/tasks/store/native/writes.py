@@ -46,7 +46,7 @@ class Draft(msgspec.Struct):
 def writes_of(queue: JobQueue, changes: Changes, conditions: JobConditions) -> Draft:
     """Return the writes that make changes. With a unique key, the first job takes the lock on it."""
     writes = JobWrites()
-    if conditions.unique_key:
+    if conditions.unique_key and changes.jobs:
         lock = unique_lock_key(conditions.unique_key, changes.jobs[0].id or "")
         writes.notes.append(NoteWrite(queue.name, lock, b"{}"))
 
@@ -74,9 +74,9 @@ def holder_of(conflict: Conflict | None) -> str | None:
     return conflict.job_id
 
 
-def refusal_for(holder: str | None) -> Exception | None:
+def refusal_for(conditions: JobConditions, holder: str | None) -> Exception | None:
     """Return what interceptors are told if another job holds the unique key."""
-    if holder is None:
+    if holder is None or conditions.newest_call:
         return None
     return error(Code.DESTINATION_ALREADY_EXISTS, f"the job {holder} has the same unique key")
 
