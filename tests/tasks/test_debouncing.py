@@ -93,7 +93,7 @@ async def test_a_job_that_is_gone_swallows_no_enqueue(new_app, how):
     index, calls, _ = indexer(app)
     async with app:
         first = await index.using(debounce=Debounce(ENDLESS, key="page")).aenqueue(1, "a")
-        await (first.acancel() if how == "cancel" else app.access_point.resource_manager().purge(new_app.queue))
+        await (first.acancel() if how == "cancel" else app.access_point.resource_manager().purge_queue(new_app.queue))
         assert await (await index.aenqueue(1, "b")).aresult(PATIENCE) == "b"
 
     assert calls == [(1, "b")]
@@ -105,7 +105,8 @@ async def test_under_races_each_enqueue_is_seen_and_runs_never_overlap(new_app, 
     running, seen = set(), defaultdict(list)
 
     async def index(page: int, version: int) -> int:
-        assert page not in running and current_job().attempt == 1
+        assert page not in running
+        assert current_job().attempt == 1
         running.add(page)
         seen[page].append(version)
         await asyncio.sleep(chance.uniform(0, 0.01))  # This is the length of the work.
@@ -180,7 +181,8 @@ async def test_other_systems_refuse_limits_and_debouncing_by_name(nats_server):
     index, _, _ = indexer(app, limit=Limit(concurrency=1))
 
     problems = " ".join(str(each) for each in await app.check() if each.fatal)
-    assert "the limit of index" in problems and "the debounce of index" in problems
+    assert "the limit of index" in problems
+    assert "the debounce of index" in problems
     async with app.sending():
         with pytest.raises(oms.OMSUnsupportException, match="debounce needs"):
             await index.aenqueue(1)
