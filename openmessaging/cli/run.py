@@ -23,7 +23,7 @@ from typing import NamedTuple
 import click
 
 from openmessaging.cli.failure import report
-from openmessaging.cli.options import address, app_url_option, load_app
+from openmessaging.cli.options import address, app_url_option, duration, load_app
 from openmessaging.system.logs import EscapingFormatter, escape_for_terminal
 from openmessaging.system.supervisor import detach_thread
 
@@ -55,6 +55,10 @@ def _size(_: click.Context, __: click.Parameter, text: str | None) -> int | None
     return int(size)
 
 
+def _grace(_: click.Context, __: click.Parameter, text: str | None) -> float | None:
+    return None if text is None else duration(text)
+
+
 @click.command("run")
 @click.argument("target", metavar="MODULE:APP")
 @app_url_option
@@ -65,6 +69,12 @@ def _size(_: click.Context, __: click.Parameter, text: str | None) -> int | None
 @click.option("--concurrency", type=click.IntRange(1), metavar="N", help="The most jobs that a worker runs at once.")
 @click.option("--max-jobs", type=click.IntRange(1), metavar="N", help="Replace a child process after this many jobs.")
 @click.option("--max-memory", callback=_size, metavar="SIZE", help="Replace a child process above this, such as 500MB.")
+@click.option(
+    "--grace",
+    callback=_grace,
+    metavar="SECONDS",
+    help="How long running jobs may go on after SIGTERM; the app's, or 30.",
+)
 @click.option(
     "--health", callback=address, metavar="[HOST:]PORT", help="Answer /health/live, /health/ready, /metrics, /docs."
 )
@@ -84,7 +94,7 @@ def command(
     exclude: tuple[str, ...],
     quiet: bool,
     line: int | None,
-    **limits: int | None,
+    **limits: float | None,
 ) -> int:
     """Run an app until SIGTERM or Ctrl-C. Running calls then finish, and prefetched messages are released.
 
@@ -140,13 +150,14 @@ def _work(
     target: str,
     url: str | None,
     choice: Choice,
-    limits: dict[str, int],
+    limits: dict[str, float],
     workers: int,
     once: bool,
     quiet: bool,
 ) -> int:
     from openmessaging.app.declare.selection import select
     from openmessaging.app.run.channel import Refused, printable
+    from openmessaging.app.run.debugger import BreakpointHook
     from openmessaging.app.run.pool import entry
     from openmessaging.app.run.supervisor_channel import open_channel
     from openmessaging.app.run.worker import attach, runs_users_code
@@ -176,6 +187,7 @@ def _work(
     if app.lifespan is None:  # now, so that children inherit it
         settle_logging()
     attach(app, chosen, line, settle_logging)
+    sys.breakpointhook = BreakpointHook()
 
     has_sent_on_import = bool(app._standalone)
     if not has_sent_on_import:  # or each child that imports it would send again

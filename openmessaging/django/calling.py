@@ -27,7 +27,7 @@ from openmessaging.runtime.clock import now_ms
 from openmessaging.runtime.failures import class_and_traceback
 from openmessaging.runtime.listener import Reject, Retry
 from openmessaging.tasks.arguments.annotations import LAZILY
-from openmessaging.tasks.context import current_job
+from openmessaging.tasks.context import current_job, is_suspension
 from openmessaging.tasks.job import Attempt, Job, time_of
 from openmessaging.tasks.steps import Step
 
@@ -116,6 +116,8 @@ class Adapter:
 
     def _fail(self, job: Job[Any], failure: BaseException) -> None:
         """Send `task_finished` unless another attempt follows."""
+        if is_suspension(failure):
+            return
         if job.attempt < self.options.retry.max_delivery and not self._is_final(failure):
             return
         exception, traceback = class_and_traceback(failure)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Mapping
 from copy import copy
-from functools import update_wrapper
+from functools import partial, update_wrapper
 from typing import Any, Generic, ParamSpec, Self, TypeVar, Unpack, overload
 from uuid import UUID
 
@@ -46,7 +46,10 @@ class Task(Generic[P, R_co]):
 
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R_co:
         """Call the function."""
-        return self.__wrapped__(*args, **kwargs)
+        from openmessaging.tasks.direct import DirectCall  # A process that only enqueues does not need it.
+
+        result: R_co = DirectCall(partial(self.__wrapped__, *args, **kwargs)).run()
+        return result
 
     def __repr__(self) -> str:
         return f"<Task {self.name}>"

@@ -145,7 +145,7 @@ class Parameters:
         may_have_model = type(value) not in values.PLAIN and "pydantic" in sys.modules
         if may_have_model and self._signature.return_annotation is not self._signature.empty:
             with suppress(ValueError):  # whoever reads it is told
-                if change := _change(value, self.result(values.read(data)), needs_class=False):
+                if change := describe_change(value, self.result(values.read(data)), needs_class=False):
                     raise TypeError(change)
         return TaskResult(data, self._result_secrets(value, data))
 
@@ -179,7 +179,7 @@ class Parameters:
             arrived = self._read(name, data)
         except ValueError as cause:
             raise TypeError(str(cause)) from None
-        if change := _change(value, arrived):
+        if change := describe_change(value, arrived):
             raise TypeError(f"{self._place(name)}: {change}. Name its class in the annotation, or convert it")
 
         # The annotation may make a secret of a plain string, or the reverse.
@@ -227,7 +227,7 @@ class Parameters:
         return resolved(annotation, {**module, **self._names})
 
 
-def _change(sent: Any, arrived: Any, *, needs_class: bool = True, in_model: bool = False) -> str:
+def describe_change(sent: Any, arrived: Any, *, needs_class: bool = True, in_model: bool = False) -> str:
     """Say which object in a value would arrive without its class, or which model with other content; or nothing."""
     if type(sent) in values.PLAIN and (not in_model or sent == arrived):
         return ""
@@ -255,7 +255,7 @@ def _change(sent: Any, arrived: Any, *, needs_class: bool = True, in_model: bool
         and isinstance(arrived, list | tuple | deque)
         and len(sent) == len(arrived)
     ):
-        compare = partial(_change, needs_class=needs_class, in_model=in_model or is_validated)
+        compare = partial(describe_change, needs_class=needs_class, in_model=in_model or is_validated)
         return next(filter(None, map(compare, sent, arrived)), "")
     return "its value would change" if in_model and _differs(sent, arrived) else ""
 
@@ -263,7 +263,7 @@ def _change(sent: Any, arrived: Any, *, needs_class: bool = True, in_model: bool
 def _change_of_model(sent: Any, arrived: Any) -> str:
     before, after = models.values_of(sent), models.values_of(arrived)
     for name, value in before.items():
-        change = _change(value, after.get(name), in_model=True)
+        change = describe_change(value, after.get(name), in_model=True)
         if not change and name != "root" and (name in sent.model_fields_set) != (name in arrived.model_fields_set):
             change = "whether it was set would be lost"
         if change:

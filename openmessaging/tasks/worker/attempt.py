@@ -67,6 +67,7 @@ from openmessaging.tasks.worker.claimed import ClaimedJob, read_job
 from openmessaging.tasks.worker.execution import Execution, Executions, TaskHandler
 from openmessaging.tasks.worker.gathering import Gathering
 from openmessaging.tasks.worker.heartbeats import Heartbeats
+from openmessaging.tasks.worker.link import ExecutionLink
 from openmessaging.tasks.worker.log import JobLog
 from openmessaging.tasks.worker.metrics import JobMetrics
 from openmessaging.tasks.worker.outages import Outages
@@ -261,7 +262,7 @@ class JobAttempt:
             execution.cancel()
             return
 
-        services.heartbeats.watch(execution)
+        services.heartbeats.watch(execution, ExecutionLink(execution, services))
         heartbeat = JobHeartbeat(job.claim(), services.worker_name, task.parameters.mark_secrets(job.body))
         execution.heed(await services.outages.outlast(self._store.heartbeat, self._queue, job.message, heartbeat))
         if execution.cancelled:

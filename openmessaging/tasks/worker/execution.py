@@ -20,13 +20,16 @@ from openmessaging.system.fork import exit_if_forked
 from openmessaging.system.loops import settle
 from openmessaging.system.user_threads import ThreadCall, left_running, still_running
 from openmessaging.tasks.arguments.parameters import TaskResult
-from openmessaging.tasks.context import ATTRIBUTE
+from openmessaging.tasks.context import ATTRIBUTE, NO_NEW_CHECKPOINT, is_suspension
 from openmessaging.tasks.worker.claimed import ClaimedJob
 
 logger = logging.getLogger("openmessaging.app")
 
 TaskHandler = Callable[[ReceivedMessage, "Execution"], Awaitable[TaskResult]]
 """Calls a task, in this process or in a child, inside the app's middleware and rules."""
+
+_STOPPING_FROM = 0.8
+"""The part of its time limit after which a job is told to stop."""
 
 _current: ContextVar[Execution | None] = ContextVar("execution", default=None)
 
@@ -48,6 +51,10 @@ class Execution(Call):
         self.result: TaskResult | None = None
         self.is_lost = False
         self.is_given_back = False
+        self.is_shutting_down = False
+        self.has_new_checkpoint = False
+        self.on_stopping: Callable[[], object] | None = None
+        """Called once `is_stopping` is true, to tell a child process."""
 
         self.progress = EncodedValue()
         self.has_new_progress = False
@@ -72,9 +79,9 @@ class Execution(Call):
         left_running.set(self._threads)
         try:
             runs_here = self.job.definition is None or not self.job.definition.runs_in_child
-            if runs_here and not self._is_stopped():
+            if runs_here and not self.is_stopped():
                 await self.count_attempt()
-            if not self._is_stopped():
+            if not self.is_stopped():
                 self.awaited = handler(self.job.message, self)
                 self.result = await self.awaited
         except BaseException as failure:
@@ -82,17 +89,28 @@ class Execution(Call):
             if is_interrupt(failure):
                 self.is_lost = True  # The attempt counts, since the job may be why the user has ended the worker.
                 raise
-            if not self._is_stopped():
-                self.failure = failure
+            if not self.is_stopped():
+                self.failure = self._failure_of_suspension() if is_suspension(failure) else failure
         finally:
             self.awaited = None
             settle(self.ended, None, None)
+
+    def _failure_of_suspension(self) -> Exception | None:
+        """Return why a suspension counts as a failed attempt, if it does. Such a job could otherwise run for ever."""
+        if self.has_new_checkpoint or self.is_shutting_down:
+            return None
+        return RuntimeError(NO_NEW_CHECKPOINT)
 
     def count_attempt(self) -> Awaitable[None]:
         """Have a crash of the worker count as an attempt from now on. A pool calls this once it has a child."""
         return begin([self.job.message])
 
-    def _is_stopped(self) -> bool:
+    def is_stopping(self) -> bool:
+        """Whether its worker shuts down, or its time limit is near. Any thread may ask."""
+        return self.is_shutting_down or (self.is_timed and self.now() >= self.since + self.limit * _STOPPING_FROM)
+
+    def is_stopped(self) -> bool:
+        """Whether it was told to end, so that its outcome no longer counts."""
         return self._cancelled or self.is_given_back
 
     @property
@@ -126,7 +144,7 @@ class Execution(Call):
         if self.ended.done():
             return math.inf
         if self._task is None or self.awaited is None:  # It has not begun, and will not if it is stopped.
-            return now + self.limit
+            return now + self.limit * _STOPPING_FROM
         if now >= self.give_up_at:
             self.ended.set_result(None)
             return math.inf
@@ -136,14 +154,23 @@ class Execution(Call):
         elif not self._cancelled and now >= self.since + self.limit:
             self.time_out(self.limit, threading.get_ident(), f"the task {self.job.task}")
 
-        if not self._is_stopped():
-            return self.since + self.limit
+        if not self.is_stopped():
+            return self._announce_stop()
 
         if not self.was_interrupted:
             shortest, longest = CLEANUP
             self.give_up_at = now + (shortest if self.is_given_back else min(max(self.limit, shortest), longest))
             self._task.cancel()
         return self.give_up_at
+
+    def _announce_stop(self) -> float:
+        """Call `on_stopping` if that is due. Returns when to look again."""
+        if not self.is_stopping():
+            return self.since + self.limit * _STOPPING_FROM
+
+        if self.on_stopping is not None:
+            self.on_stopping()
+        return self.since + self.limit
 
     def still_runs(self) -> bool:
         """Whether its code goes on although it was interrupted."""
@@ -171,6 +198,7 @@ class Executions:
 
     def __init__(self) -> None:
         self._running: dict[tuple[str, int], Execution] = {}
+        self._is_shutting_down = False
         self._abandoned = Abandoned()
         self._left_behind: list[Execution] = []
         self._alarm = Alarm(self._enforce_limits)
@@ -195,8 +223,9 @@ class Executions:
         execution.now = self._alarm.now
         execution.since = execution.now()
         execution.wake = self._alarm.ring_soon
+        execution.is_shutting_down = self._is_shutting_down
         self._running[key] = execution
-        self._alarm.ring_by(execution.since + execution.limit)
+        self._alarm.ring_by(execution.since + execution.limit * _STOPPING_FROM)
 
     def remove(self, execution: Execution) -> None:
         """Forget an execution that has ended, or keep it on record if its code still runs."""
@@ -233,6 +262,13 @@ class Executions:
             if execution.job.message.lease.id in lease_ids and execution.has_pending():
                 execution.heed(ClaimStatus.LOST)
 
+    def announce_shutdown(self) -> None:
+        """Tell all jobs that the worker shuts down, including those that are about to start."""
+        self._is_shutting_down = True
+        for execution in self.running():
+            execution.is_shutting_down = True
+        self._alarm.ring_soon()
+
     def give_back(self) -> int:
         """Stop all but the caller's own, so that other workers get their jobs. Returns how many that are."""
         others = [execution for execution in self.running() if not execution.is_caller()]
@@ -243,7 +279,7 @@ class Executions:
     def any_overdue(self) -> bool:
         """Whether one is past its time limit. Any thread may ask."""
         now = self._alarm.now()
-        return any(execution.since + execution.limit < now for execution in self.running())
+        return any(execution.is_timed and execution.since + execution.limit < now for execution in self.running())
 
     def problems(self) -> list[str]:
         """Describe the calls that cannot be stopped."""

@@ -12,7 +12,7 @@ from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.jobs.types import ClaimStatus, EncodedValue, JobHeartbeat
 from openmessaging.runtime.aio.consuming.reception import is_outage
 from openmessaging.system.supervisor import detach, supervise
-from openmessaging.tasks.context import ATTRIBUTE, PROGRESS_INTERVAL, JobContext
+from openmessaging.tasks.context import ATTRIBUTE, PROGRESS_INTERVAL, JobContext, WorkerLink
 from openmessaging.tasks.store.interface import LEASE_SECONDS, JobQueue, JobStore, JobSubscription
 from openmessaging.tasks.worker.execution import Execution, Executions
 
@@ -35,11 +35,13 @@ class Heartbeats:
         self._watcher: asyncio.Task[None] | None = None
         self._tasks: set[asyncio.Task[None]] = set()
 
-    def watch(self, execution: Execution) -> None:
-        """Look after an execution until it ends, and give it the context through which its task reports progress."""
+    def watch(self, execution: Execution, link: WorkerLink) -> None:
+        """Look after an execution until it ends, and give it the context through which its task reaches the worker."""
         execution.last_heartbeat = self._loop.time()
         report = partial(self._on_progress, execution)
-        execution.attributes[ATTRIBUTE] = JobContext(execution.job.message, execution, report)
+        context = JobContext(execution.job.message, execution, report)
+        context._link = link
+        execution.attributes[ATTRIBUTE] = context
 
         is_watching = self._watcher is not None and not self._watcher.done()
         if self._queue.retention and not is_watching:

@@ -286,6 +286,7 @@ class Worker(Consumer):
     async def _close(self) -> None:
         self._access_point.detach(self)
         self._is_stopping = True
+        self._executions.announce_shutdown()
         self._share.close()
         self._subscription.interrupt()
         self._wake()

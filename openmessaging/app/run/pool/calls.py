@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import sys
 import threading
 from collections.abc import Callable
@@ -14,8 +15,19 @@ import msgspec
 from msgspec.structs import astuple, replace
 
 from openmessaging.app.declare.listener import Listener
-from openmessaging.app.run.pool.protocol import Frame, JobRequest, Progress, Request, Returned, Settle
-from openmessaging.app.run.pool.status import STOP, TIMED_OUT, Status
+from openmessaging.app.run.pool.protocol import (
+    AtBreakpoint,
+    Frame,
+    JobRequest,
+    Progress,
+    Question,
+    Reply,
+    Request,
+    Returned,
+    Settle,
+    read_reply,
+)
+from openmessaging.app.run.pool.status import STOP, STOPPING, TIMED_OUT, Status
 from openmessaging.app.run.results import is_to_send
 from openmessaging.model.headers import FIELDS
 from openmessaging.model.message import Message, Record
@@ -23,7 +35,8 @@ from openmessaging.runtime.aio.consuming.message import ReceivedMessage
 from openmessaging.runtime.interceptor import for_consumers
 from openmessaging.runtime.lease import MessageReceipt
 from openmessaging.runtime.listener import ListenerContext, Refusal, reason_of
-from openmessaging.tasks.context import JobContext
+from openmessaging.system.threads import in_thread
+from openmessaging.tasks.context import JobContext, Operation, WorkerLink
 from openmessaging.tasks.job import encode_value
 from openmessaging.tasks.worker.claimed import ClaimedJob
 
@@ -65,16 +78,56 @@ class ChildMessage(ReceivedMessage, eq=False, gc=False):
         return self.record
 
 
-class Reports:
-    """What a child tells its worker during one call. It is silent once the call is over."""
+class Reports(WorkerLink):
+    """What a child tells and asks its worker during one call. It is silent once the call is over."""
 
     _progress: Progress | None = None
     _reported = -inf
     _is_over = False
+    _unread_replies = 0
+    """One is left if a job's own signal handler has raised during a wait."""
 
-    def __init__(self, send: Callable[[Frame], object]) -> None:
+    def __init__(self, send: Callable[[Frame], object], receive: Callable[[], bytes], status: Status) -> None:
         self._send = send
+        self._receive = receive
+        self._flags = status.flags
         self._mutex = threading.RLock()
+        self._asking = threading.Lock()
+
+    def is_stopping(self) -> bool:
+        """See `WorkerLink.is_stopping`."""
+        return bool(self._flags[STOPPING])
+
+    def lift_time_limit(self) -> None:
+        """See `WorkerLink.lift_time_limit`."""
+        self.send(AtBreakpoint())
+
+    def call(self, operation: Operation, *arguments: Any) -> Any:
+        """See `WorkerLink.call`."""
+        with self._asking:
+            if self._is_over or self._flags[STOP]:
+                raise asyncio.CancelledError
+
+            self.send(Question(operation, arguments))
+            self._unread_replies += 1
+            reply = self._last_reply()
+
+        if reply.failure is not None:
+            raise reply.failure.exception()
+        return reply.value
+
+    def _last_reply(self) -> Reply:
+        try:
+            while self._unread_replies:
+                data = self._receive()
+                self._unread_replies -= 1
+        except ConnectionError:  # The worker closes its end when it interrupts the call.
+            raise asyncio.CancelledError from None
+        return read_reply(data)
+
+    async def acall(self, operation: Operation, *arguments: Any) -> Any:
+        """See `WorkerLink.acall`."""
+        return await in_thread(self.call, operation, *arguments)
 
     def send(self, frame: Frame) -> None:
         """Send a frame, unless the call is over."""
@@ -95,8 +148,10 @@ class Reports:
 
     def end(self) -> None:
         """End the call, so that nothing of it is taken for the next one's."""
-        with self._mutex:
+        with self._asking, self._mutex:
             self._is_over = True
+        if self._unread_replies and not self._flags[STOP]:
+            self._last_reply()
 
     def _report(self) -> None:
         with self._mutex, suppress(OSError):  # in a job's own fork
@@ -112,6 +167,7 @@ class ChildJob(JobContext):
         self.id = request.job_id
         self.attempt = request.attempt
         self._report = reports.progress
+        self._link = reports
         self._status = status
 
     @property

@@ -7,28 +7,35 @@ import logging
 import signal
 import socket
 import sys
+from concurrent.futures import Future
 from contextlib import ExitStack, suppress
+from functools import partial
 from typing import Any
 
 from openmessaging.app.run.pool import logs
 from openmessaging.app.run.pool.protocol import (
     LENGTH,
     Answer,
+    AtBreakpoint,
     Logged,
     Progress,
+    Question,
     Raised,
     Ready,
+    Reply,
     Settle,
     Setup,
     read_from_child,
 )
-from openmessaging.app.run.pool.status import BEGUN, CANCELLED, TIMED_OUT, Status
+from openmessaging.app.run.pool.status import BEGUN, CANCELLED, STOPPING, TIMED_OUT, Status
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.runtime.calls import Call
 from openmessaging.runtime.failures import raised_in_child, text_of
 from openmessaging.system.fork import keep_private
 from openmessaging.system.loops import settle
 from openmessaging.tasks.context import job_context
+from openmessaging.tasks.worker.execution import Execution
+from openmessaging.tasks.worker.link import ExecutionLink
 
 if sys.platform == "win32":
     from openmessaging.app.run.pool.windows import Launcher as Launcher
@@ -122,9 +129,12 @@ class Child(asyncio.Protocol):
         """Have it leave its lifespan and exit."""
         self.is_leaving = True
         if not self._gone.done():
-            with suppress(OSError, RuntimeError):  # it has just died
-                self._transport.write_eof()
+            self._hang_up()
             self._kill_in(EXIT_TIMEOUT)
+
+    def _hang_up(self) -> None:
+        with suppress(OSError, RuntimeError):  # it has just died
+            self._transport.write_eof()
 
     async def call(self, request: bytes, call: Call) -> Answer | None:
         """Make a call. Returns None if the child has died before it began; raises ChildProcessError if afterwards.
@@ -138,6 +148,10 @@ class Child(asyncio.Protocol):
         self._status.flags[BEGUN] = 0
         self._had_begun = True  # Unless `watch` finds otherwise, a second run is a second attempt.
         self.jobs += 1
+        if isinstance(call, Execution):
+            self._status.flags[STOPPING] = call.is_shutting_down
+            call.on_stopping = partial(self._announce_stop, self.jobs)
+
         self._transport.write(request)
         try:
             answer: Answer | None = await self._answer
@@ -150,11 +164,16 @@ class Child(asyncio.Protocol):
             raise self._located(ChildProcessError(f"the job's process {self.how}"))
         return answer
 
+    def _announce_stop(self, job_number: int) -> None:
+        if job_number == self.jobs and not self._gone.done():
+            self._status.flags[STOPPING] = True
+
     async def _interrupt(self, call: Call) -> None:
         self.is_leaving = self._is_interrupted = True
         call.give_up_at += CLEANUP + EXIT_TIMEOUT  # no retry may run beside it
         if not self._gone.done():
             self._process.interrupt(self._status, TIMED_OUT if call.timed_out else CANCELLED)
+            self._hang_up()  # This wakes any of its threads that waits for a reply.
             self._kill_in(CLEANUP if call.cancelled else CLEANUP / 2)  # a consumer that stops waits only a second
             await asyncio.wait([self._gone])
         if isinstance(call.failure, TimeoutError):
@@ -179,17 +198,37 @@ class Child(asyncio.Protocol):
                     self._process.kill()
             elif isinstance(frame, Logged):
                 logs.write(frame)
-            elif self._call is not None:
+            elif self._call is None:
+                continue
+            elif isinstance(frame, Question):
+                self._forward(frame, self._call)
+            else:
                 _apply(frame, self._call)
+
+    def _forward(self, question: Question, call: Call) -> None:
+        link = job_context(call)._link
+        assert isinstance(link, ExecutionLink)
+        link.submit(question.operation, *question.arguments).add_done_callback(self._reply)
+
+    def _reply(self, operation: Future[Any]) -> None:
+        if operation.cancelled() or self._transport.is_closing():  # The call is being interrupted.
+            return
+
+        failure = operation.exception()
+        reply = Reply(operation.result()) if failure is None else Reply(failure=Raised.of(failure))
+        with suppress(RuntimeError):  # This end is closed already.
+            self._transport.write(reply.framed())
 
     def connection_lost(self, _: Exception | None) -> None:
         """Note that it says no more."""
         settle(self._hung_up, None, None)
 
 
-def _apply(frame: Progress | Settle, call: Call) -> None:
+def _apply(frame: Progress | Settle | AtBreakpoint, call: Call) -> None:
     if isinstance(frame, Progress):
         job_context(call)._report(frame.how, frame.body)
+    elif isinstance(frame, AtBreakpoint):
+        call.is_timed = False
     elif frame.method == "cancel":
         call.cancel()
     else:

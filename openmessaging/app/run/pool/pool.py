@@ -19,7 +19,7 @@ from openmessaging.app.declare.listener import Listener
 from openmessaging.app.run.limits import Limits
 from openmessaging.app.run.pool.calls import job_request_of, request_of, result_of
 from openmessaging.app.run.pool.child import EXIT_TIMEOUT, Child, Launcher
-from openmessaging.app.run.pool.protocol import Raised, Returned, Setup, TaskReturned
+from openmessaging.app.run.pool.protocol import Raised, Returned, Setup, TaskReturned, TaskSuspended
 from openmessaging.app.run.pool.starting import StartMethod
 from openmessaging.drivers.embedded import driver as embedded
 from openmessaging.drivers.embedded.ownership import directory_of
@@ -33,7 +33,9 @@ from openmessaging.system.greenlets import is_patched
 from openmessaging.system.heap import keep_buffers_on_heap
 from openmessaging.system.loops import settle
 from openmessaging.system.supervisor import detach, supervise
+from openmessaging.system.terminal import input_terminal
 from openmessaging.system.threads import in_thread
+from openmessaging.tasks.context import Suspended
 from openmessaging.tasks.definition import TaskDefinition
 from openmessaging.tasks.worker.execution import Execution
 
@@ -147,6 +149,8 @@ class Pool:
                 raise answer.exception()
             if isinstance(answer, TaskReturned):
                 return answer.result
+            if isinstance(answer, TaskSuspended):
+                raise Suspended
             assert isinstance(answer, Returned)
             return result_of(answer, message)
 
@@ -277,7 +281,7 @@ class Pool:
         child = Child(launcher)
         try:
             async with asyncio.timeout(START_TIMEOUT) as timeout:
-                await child.start(Setup(self._url, self._limits.max_memory, recipe))
+                await child.start(Setup(self._url, self._limits.max_memory, recipe, input_terminal()))
         except BaseException:
             await child.close()
             if timeout.expired():

@@ -11,6 +11,7 @@ from openmessaging.model.message import Record
 from openmessaging.runtime.failures import class_and_traceback, raised_in_child, storable
 from openmessaging.runtime.listener import Refusal, Reject, Retry
 from openmessaging.tasks.arguments.parameters import ArgumentMismatch, TaskResult
+from openmessaging.tasks.context import Operation
 
 LENGTH = Struct("<I")
 _encode = msgspec.msgpack.Encoder().encode
@@ -32,6 +33,8 @@ class Setup(Frame):
     max_memory: int | None
     recipe: bytes
     """For a child that is no fork, see `importing.py`."""
+    terminal: str | None
+    """The path of the worker's terminal, for a debugger."""
 
 
 class Request(Frame):
@@ -72,6 +75,24 @@ class Settle(Frame):
     arguments: tuple[Any, ...]
 
 
+class Question(Frame):
+    """A call of `WorkerLink.call`. The child waits for the `Reply`."""
+
+    operation: Operation
+    arguments: tuple[Any, ...]
+
+
+class Reply(Frame):
+    """What the operation of a `Question` has returned or raised."""
+
+    value: Any = None
+    failure: Raised | None = None
+
+
+class AtBreakpoint(Frame):
+    """The call has entered a debugger."""
+
+
 class Logged(Frame):
     """A log record for the handlers that work only in the worker."""
 
@@ -100,6 +121,10 @@ class TaskReturned(Answer):
     """The result of a task."""
 
     result: TaskResult
+
+
+class TaskSuspended(Answer):
+    """The task has called `JobContext.suspend`."""
 
 
 class Raised(Answer):
@@ -141,4 +166,7 @@ _VERDICTS: dict[str, type[Exception]] = {
 }
 read_setup = msgspec.msgpack.Decoder(Setup).decode
 read_request = msgspec.msgpack.Decoder(Request | JobRequest).decode
-read_from_child = msgspec.msgpack.Decoder(Ready | Progress | Settle | Logged | Returned | TaskReturned | Raised).decode
+read_reply = msgspec.msgpack.Decoder(Reply).decode
+read_from_child = msgspec.msgpack.Decoder(
+    Ready | Progress | Settle | Question | AtBreakpoint | Logged | Returned | TaskReturned | TaskSuspended | Raised
+).decode

@@ -29,6 +29,7 @@ from openmessaging.app.declare.callee import Handler, unwatched
 from openmessaging.app.declare.declared import Declared
 from openmessaging.app.declare.listener import Listener
 from openmessaging.app.run import orm
+from openmessaging.app.run.debugger import BreakpointHook
 from openmessaging.app.run.handler import apply_rules, handler, with_rules
 from openmessaging.app.run.injection import own_thread
 from openmessaging.app.run.pool import importing, logs, windows
@@ -43,7 +44,9 @@ from openmessaging.app.run.pool.protocol import (
     Raised,
     Ready,
     Request,
+    Setup,
     TaskReturned,
+    TaskSuspended,
     read_request,
     read_setup,
 )
@@ -60,7 +63,7 @@ from openmessaging.system.machine import used_memory
 from openmessaging.system.pipes import write_utf8
 from openmessaging.system.signals import SIGNALS, Signals
 from openmessaging.system.threads import Job
-from openmessaging.tasks.context import ATTRIBUTE, JobContext, current
+from openmessaging.tasks.context import ATTRIBUTE, JobContext, current, is_suspension
 from openmessaging.tasks.definition import TaskDefinition
 
 logger = logging.getLogger("openmessaging.app")
@@ -106,11 +109,11 @@ def _run(connected: socket.socket, status: Status, app: Declared | None, _kept: 
         never_own(setup.url)
         if app is None:
             recipe = msgspec.msgpack.decode(setup.recipe, type=importing.Recipe)
-            server = _Server(importing.app_of(recipe), setup.url, channel, status)
+            server = _Server(importing.app_of(recipe), setup, channel, status)
             logs.after_import(channel.send, recipe.logging)
         else:
             logs.after_fork(channel.send)
-            server = _Server(app, setup.url, channel, status)
+            server = _Server(app, setup, channel, status)
     except BaseException as failure:
         with suppress(OSError):
             channel.send(Raised.of(failure))
@@ -168,14 +171,16 @@ class _Channel:
 class _Server:
     """An app in a child. Creating it enters the lifespan."""
 
-    def __init__(self, app: Declared, url: str, channel: _Channel, status: Status) -> None:
+    def __init__(self, app: Declared, setup: Setup, channel: _Channel, status: Status) -> None:
         self._app = app
         self._channel = channel
         self._status = status
         self._pid = os.getpid()
         self._functions = app._in_children()
         self._handler = cache(self._build)
-        self._connection = app._become_child(url)
+        self._connection = app._become_child(setup.url)
+        self._debugger = BreakpointHook(setup.terminal)
+        sys.breakpointhook = self._debugger
         self._closing = asyncio.Event()
         self._life: Future[None] | None = None
         if app.lifespan or app.middlewares or any(isinstance(each, Listener) for each in self._functions.values()):
@@ -222,7 +227,7 @@ class _Server:
             channel.send(answer)
 
     def _answer(self, request: Request | JobRequest) -> Answer:
-        reports = Reports(self._channel.send)
+        reports = Reports(self._channel.send, self._channel.receive, self._status)
         try:
             if request.trace:
                 _continue_trace(request.trace)
@@ -231,15 +236,24 @@ class _Server:
             return self._run_handler(request, reports)
         except BaseException as failure:
             exit_if_forked(self._pid, failure)
+            if is_suspension(failure):
+                return TaskSuspended(False)
+
+            self._debugger.explain(failure)
             return Raised.of(failure)
         finally:
+            if self._debugger.has_terminal:
+                self._debugger.release_terminal()
             reports.end()
 
     def _run_handler(self, request: Request, reports: Reports) -> Answer:
         """Call a function inside its middleware and rules."""
         callee = self._functions[request.function]
         context = ChildContext(request, reports, self._status)
-        context.attributes[ATTRIBUTE] = JobContext(context.message, context, reports.progress)
+        job = JobContext(context.message, context, reports.progress)
+        if isinstance(callee, TaskDefinition):
+            job._link = reports
+        context.attributes[ATTRIBUTE] = job
 
         result = _in_loop(lambda: self._handler(callee)(context.message, context))
         return returned(callee, result) if isinstance(callee, Listener) else TaskReturned(False, result)
@@ -307,3 +321,7 @@ def _flush_reports() -> None:
         sys.modules["sentry_sdk"].flush()
     with suppress(Exception):
         sys.modules["opentelemetry.trace"].get_tracer_provider().force_flush()
+    with suppress(Exception):
+        sys.modules["opentelemetry.metrics"].get_meter_provider().force_flush()
+    with suppress(Exception):
+        sys.modules["opentelemetry._logs"].get_logger_provider().force_flush()

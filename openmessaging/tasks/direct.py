@@ -1,0 +1,77 @@
+"""Calls a task as a plain function, with a checkpoint that lasts for that call."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, suppress
+from copy import copy
+from inspect import iscoroutine
+from typing import Any
+
+from openmessaging.model.message import Message, Record
+from openmessaging.runtime.listener import ListenerContext
+from openmessaging.tasks.context import NO_NEW_CHECKPOINT, JobContext, Operation, WorkerLink, current, is_suspension
+
+
+class _LocalLink(WorkerLink):
+    """Keeps a checkpoint in memory. `outer` is the link of the job that has called the task."""
+
+    def __init__(self, outer: WorkerLink) -> None:
+        self._outer = outer
+        self.checkpoint = b""
+
+    def lift_time_limit(self) -> None:
+        self._outer.lift_time_limit()
+
+    def call(self, operation: Operation, *arguments: Any) -> Any:
+        if operation == "save_checkpoint":
+            [self.checkpoint] = arguments
+        return self.checkpoint
+
+
+def job_without_worker() -> JobContext:
+    """Return the context for code that runs in no job."""
+    job = JobContext(Message(Record(b""), ""), ListenerContext((), {}), lambda *_: None)
+    job._link = _LocalLink(job._link)
+    return job
+
+
+class DirectCall:
+    """One call of a task's function, which is repeated at once whenever it suspends itself."""
+
+    def __init__(self, function: Callable[[], Any]) -> None:
+        self._function = function
+
+        # Inside another job it has that job's id and progress. With its checkpoint too, a second call would skip work.
+        self._job = copy(current.get(None) or job_without_worker())
+        self._link = _LocalLink(self._job._link)
+        self._job._link = self._link
+        self._job._checkpoint_class = None
+
+    def run(self) -> Any:
+        """Return the function's result, which for an `async def` is a coroutine."""
+        while True:
+            with self._until_suspended():
+                result = self._function()
+                return self._await(result) if iscoroutine(result) else result
+
+    async def _await(self, coroutine: Awaitable[Any]) -> Any:
+        while True:
+            with self._until_suspended():
+                return await coroutine
+            coroutine = self._function()
+
+    @contextmanager
+    def _until_suspended(self) -> Iterator[None]:
+        earlier = self._link.checkpoint
+        token = current.set(self._job)
+        try:
+            yield
+        except BaseException as failure:
+            if not is_suspension(failure):
+                raise
+            if self._link.checkpoint == earlier:
+                raise RuntimeError(NO_NEW_CHECKPOINT) from failure
+        finally:
+            with suppress(ValueError):  # The garbage collector closes a coroutine in another context.
+                current.reset(token)
