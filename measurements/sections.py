@@ -58,6 +58,7 @@ PROGRAMS = (
     Section("tasks", "Tasks beside other task queues"),
     Section("jobs", "Asking about one job in a million"),
     Section("job_tables", "Asking PostgreSQL and Redis about jobs"),
+    Section("job_limits", "Limits by key"),
     Section("postgresql", "Tasks on PostgreSQL"),
     Section("rate_limit", "A shared rate limit"),
     Section("cluster", "Fail-over and changes of a cluster"),

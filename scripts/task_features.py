@@ -81,6 +81,7 @@ FEATURES: dict[str, Callable[[System], str]] = {
     "Priorities": lambda system: system.needing(Capability.PRIORITY),
     "Cron": lambda system: system.needing(Capability.SCHEDULE),
     "Rate limit": lambda system: system.needing(Capability.RATE_LIMIT),
+    "Limits by key, debouncing, checkpoints": System.index,
     "Lookups by index": System.index,
     "Enqueue in a transaction": System.joins,
 }

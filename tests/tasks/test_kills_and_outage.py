@@ -1,12 +1,8 @@
 """Four workers with default settings go through twenty kills and a minute without their server."""
 
 import asyncio
-import os
 import random
 import runpy
-import signal
-import subprocess
-import sys
 import time
 from collections import defaultdict
 from itertools import pairwise
@@ -15,7 +11,7 @@ from typing import NamedTuple
 import pytest
 
 from openmessaging.testing.servers import SYSTEMS
-from openmessaging.testing.servers.oms import child_environment
+from tests.tasks.fleet import Fleet
 from tests.waiting import PATIENCE, until
 
 KILLS = 20
@@ -43,32 +39,12 @@ class Run(NamedTuple):
     started: float
 
 
-class Fleet:
-    """Workers by number, each with its children in a process group."""
-
-    def __init__(self, directory):
-        self.directory = directory
-        self.alive = {}
-        self.killed_at = {}
-
-    def add(self):
-        number = len(self.alive) + len(self.killed_at)
-        command = [sys.executable, "-m", "openmessaging.cli", "run", "jobs:app", "--concurrency", "4"]
-        environment = {**child_environment(), "WORKER": str(number)}
-        self.alive[number] = subprocess.Popen(command, cwd=self.directory, env=environment, start_new_session=True)
-
-    def kill(self, number):
-        with self.alive.pop(number) as process:
-            assert process.poll() is None, "a worker has ended by itself"
-            self.killed_at[number] = time.time()
-            os.killpg(process.pid, signal.SIGKILL)
-
-    def runs(self):
-        found = defaultdict(list)
-        for line in (self.directory / "runs").read_text().splitlines():
-            number, attempt, worker, started = line.split()
-            found[int(number)].append(Run(int(attempt), int(worker), float(started)))
-        return found
+def runs_of(fleet):
+    found = defaultdict(list)
+    for line in (fleet.directory / "runs").read_text().splitlines():
+        number, attempt, worker, started = line.split()
+        found[int(number)].append(Run(int(attempt), int(worker), float(started)))
+    return found
 
 
 @pytest.fixture(params=[pytest.param(name, marks=pytest.mark.system(name)) for name in ("postgresql", "redis")])
@@ -82,13 +58,8 @@ def fleet(server, tmp_path):
     (tmp_path / "jobs.py").write_text(JOBS.format(url=server.url))
     (tmp_path / "runs").touch()
 
-    fleet = Fleet(tmp_path)
-    for _ in range(4):
-        fleet.add()
-    yield fleet
-
-    for number in list(fleet.alive):
-        fleet.kill(number)
+    with Fleet(tmp_path) as fleet:
+        yield fleet
 
 
 def run_through_faults(work, server, fleet):
@@ -111,14 +82,14 @@ def run_through_faults(work, server, fleet):
     work_with_kills()
 
     # A worker that cannot connect as it starts gives up after 30 seconds, so all four must be at work first.
-    while not {run.worker for runs in fleet.runs().values() for run in runs} >= fleet.alive.keys():
+    while not {run.worker for runs in runs_of(fleet).values() for run in runs} >= fleet.alive.keys():
         enqueue(1.0)
         time.sleep(0.1)  # This too is the pace of the traffic.
 
     first_in_outage = len(handles)
     for seconds in [OUTAGE + 25] * 5 + [OUTAGE / 3] * 3:  # Some outlast the outage, and some end in it.
         enqueue(seconds)
-    until(lambda: fleet.runs().keys() >= set(range(first_in_outage, len(handles))))
+    until(lambda: runs_of(fleet).keys() >= set(range(first_in_outage, len(handles))))
     server.kill()
     time.sleep(OUTAGE)  # Its length is what is tested.
     server.start()
@@ -138,7 +109,7 @@ async def test_no_job_is_lost_doubled_or_charged_for_nothing(server, fleet, tmp_
         jobs = await asyncio.to_thread(run_through_faults, module["work"], server, fleet)
     assert [job.result for job in jobs] == list(range(len(jobs)))
 
-    runs = fleet.runs()
+    runs = runs_of(fleet)
     never_started = []
     for number, job in enumerate(jobs):
         for earlier, later in pairwise(runs[number]):
