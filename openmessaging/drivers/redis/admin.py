@@ -179,8 +179,9 @@ class Admin(Reader):
             floor = (names.offset_of(delivered.encode()) or 0) + 1
             oldest = names.time_of(first_left[0][0]) if first_left else None
         parked = sum(int(held) for name, held in consumers or () if name[:4] == b"oms-" and name.endswith(b"-waiting"))
-        in_lanes = sum(int(held) for name, held in consumers or () if name.startswith(names.LANE.encode()))
-        return behind + in_lanes, count - in_lanes, parked, floor, oldest
+        ready = sum(int(held) for name, held in consumers or () if name.startswith(names.READY.encode()))
+        due = min(behind + ready, length)  # Trimmed entries stay pending until their turn.
+        return due, count - ready, parked, floor, oldest
 
     async def _count(self, stream: str, after: str) -> int:
         total = 0

@@ -30,7 +30,7 @@ _IN_SCRIPTS = (
 """The commands that the scripts run on metadata keys, other than those that are tested on connecting."""
 FOR_JOBS = (
     *_IN_SCRIPTS,
-    *("HEXISTS ? f", "HSTRLEN ? f", "PERSIST ?", "SADD ? m", "SMEMBERS ?", "SREM ? m"),
+    *("HEXISTS ? f", "HKEYS ?", "HLEN ?", "HSTRLEN ? f", "PERSIST ?", "SADD ? m", "SMEMBERS ?", "SREM ? m"),
     *("ZCARD ?", "ZCOUNT ? 0 0", "ZLEXCOUNT ? - +", "ZREMRANGEBYRANK ? 0 0"),
     *("XACK ? g 0", "XADD ? * f v", "XCLAIM ? g c 0 0", "XDEL ? 0", "XGROUP DELCONSUMER ? g c", "XINFO GROUPS ?"),
     *("XLEN ?", "XPENDING ? g", "XRANGE ? - +", "XREAD STREAMS ? 0", "XREVRANGE ? + -", "XTRIM ? MAXLEN 0"),

@@ -140,6 +140,14 @@ local function add(batch)
   return first
 end
 
+-- An acknowledged job may leave a place in its lane, which the next claim frees. See `jobs/lua/lib/places.lua`.
+local function wake_workers(running, wakeups)
+  if not running or redis.call('EXISTS', KEYS[running]) == 0 then return end
+
+  redis.call('XADD', KEYS[wakeups], 'MINID', '~', now() - 60000, '*', 'key', '')
+  redis.call('EXPIRE', KEYS[wakeups], 60)
+end
+
 local answers = {}
 for index, step in ipairs(cjson.decode(ARGV[2])) do
   local refused, places = refusal(step), {}
@@ -151,6 +159,7 @@ for index, step in ipairs(cjson.decode(ARGV[2])) do
   end
   for _, held in ipairs(refused and {} or step.acks) do
     for _, entry in ipairs(held.entries) do redis.call('XACK', KEYS[held.stream], held.group, entry[1]) end
+    wake_workers(unpack(held.job_keys))
   end
   answers[index] = refused or table.concat(places, ',')
 end

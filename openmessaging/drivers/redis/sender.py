@@ -49,6 +49,8 @@ class Acks(msgspec.Struct):
     """The suffix that all of the consumer's names share."""
     entries: list[tuple[str, int]]
     """The id and the attempt of each."""
+    job_keys: tuple[str, ...] = ()
+    """For jobs, the key that exists while limited ones run, and the stream that wakes their workers."""
 
 
 class Part(msgspec.Struct, eq=False):
@@ -231,7 +233,7 @@ class Sender:
             for part in step.parts:
                 batches.append(_planned(part, keys))
                 arguments += part.arguments
-            acks = [{**msgspec.structs.asdict(held), "stream": keys[held.stream]} for held in step.acks]
+            acks = [_planned_acks(held, keys) for held in step.acks]
             plan.append({"batches": batches, "acks": acks})
         self._number += 1
         command = script(scripts.PUT, [f"{prefix}sent/{self._token}", *keys], self._number, _encode(plan), *arguments)
@@ -256,6 +258,11 @@ class Sender:
             assert part.queue is not None
             self._stored(part.queue, part.partition)
         return placements
+
+
+def _planned_acks(acks: Acks, keys: dict[str, int]) -> dict[str, Any]:
+    job_keys = [keys[each] for each in acks.job_keys]
+    return {**msgspec.structs.asdict(acks), "stream": keys[acks.stream], "job_keys": job_keys}
 
 
 def _planned(part: Part, keys: dict[str, int]) -> dict[str, Any]:

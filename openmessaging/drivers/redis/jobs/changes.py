@@ -48,6 +48,7 @@ class Lease(msgspec.Struct, omit_defaults=True, gc=False):
     attempt: int | None = None
     is_moving: bool = False
     """Whether a plan holds it, in place of the consumer."""
+    is_skipped: bool = False
 
 
 class FailedJob(msgspec.Struct, omit_defaults=True):

@@ -91,13 +91,21 @@ class RedisJobSource:
         self._may_hold_unknown = False
         self._answered_at = -math.inf
 
+        self._limits: TaskLimits = {}
+        self._limits_epoch: int | None = None
+        """Tells a claim whether the server still has those limits. See `declare.lua`."""
+
         self.wait_for_jobs = self._arrivals.wait
 
     # ---- claiming ----------------------------------------------------------------------------------------------------
 
     async def declare_limits(self, limits: TaskLimits) -> None:
         """See `JobSource.declare_limits`."""
-        await self._importer.ask(scripts.DECLARE, self._queue, group=self._group, limits=limits)
+        self._limits |= limits
+        if any(limits.values()):  # They are stored with the owner of the rows.
+            await self._importer.adopt(self._queue, self._spec.group, is_worker=True)
+
+        self._limits_epoch = await self._importer.ask(scripts.DECLARE, self._queue, group=self._group, limits=limits)
 
     async def claim(self, limit: int, worker: str) -> list[LeasedJob]:
         """See `JobSource.claim`. Raises OMSDestinationException 1404 if the group was deleted."""
@@ -130,11 +138,17 @@ class RedisJobSource:
             "burst_ms": BURST_MS,
             "turn": next(self._turns),
         }
+        if self._limits_epoch is not None:
+            request["limits_epoch"] = self._limits_epoch
         if self._may_hold_unknown:
             request["known"] = {f"{partition} {entry}": True for partition, entry in self._held}
 
         self._may_hold_unknown = True
         reply = await self._importer.run(Call(scripts.CLAIM, [self._queue], request))
+        if reply == b"undeclared":
+            await self.declare_limits(self._limits)
+            return await self._claim(limit, worker)
+
         self._may_hold_unknown = False
         self._answered_at = self._now()
         if reply is None:
@@ -188,6 +202,7 @@ class RedisJobSource:
             lease.partition = receipt.partition
             lease.entry = receipt.entry
             lease.attempt = receipt.attempt
+            lease.is_skipped = update.skipped
 
         if update.writes is None:
             return Change(lease=lease, checkpoint=update.checkpoint)
@@ -221,8 +236,10 @@ class RedisJobSource:
     def held(self, receipts: Sequence[Receipt]) -> list[Acks]:
         """Return leases in the form that a transaction needs to acknowledge them."""
         streams = self.queue.streams
+        job_keys = self.queue.keys.of("job-running"), self.queue.keys.of("job-wakeups")
         return [
-            Acks(streams[each.partition], self._group, self._token, [(each.entry, each.attempt)]) for each in receipts
+            Acks(streams[each.partition], self._group, self._token, [(each.entry, each.attempt)], job_keys)
+            for each in receipts
         ]
 
     def committed(self, receipts: Sequence[Receipt]) -> None:

@@ -31,7 +31,7 @@ from openmessaging.model.errors import Code, OMSRuntimeException, OMSSecurityExc
 from openmessaging.model.jobs.operations import JobConditions
 from openmessaging.model.jobs.records import STATES
 from openmessaging.model.jobs.table import Adoption, Conflict, HeldJob, JobWrites, StoredJob
-from openmessaging.model.jobs.types import ENDED, LISTED_PROGRESS_BYTES, AttemptRecord, JobCount, JobState
+from openmessaging.model.jobs.types import ENDED, LISTED_PROGRESS_BYTES, AttemptRecord, JobCount, JobState, LimitUsage
 from openmessaging.model.message import Record
 from openmessaging.model.spi import SubscriptionSpec
 
@@ -44,6 +44,7 @@ _SENDERS_LOOK_AGAIN = 30.0
 _NO_CONDITIONS = JobConditions()
 
 _read_job = msgspec.json.Decoder(StoredJob).decode
+_read_usage = msgspec.json.Decoder(LimitUsage).decode
 _read_attempts = msgspec.json.Decoder(list[AttemptRecord]).decode
 
 
@@ -248,6 +249,11 @@ class RedisJobTable:
         for task, state, count in await self._importer.ask(scripts.COUNT, queue):
             counts[_text(task), state.decode()] += count
         return [JobCount(task or None, JobState(state), count) for (task, state), count in sorted((+counts).items())]
+
+    async def limit_usage(self, queue: str, task: str, key: str) -> LimitUsage | None:
+        """See `JobTable.limit_usage`."""
+        usage = await self._runner.run(Call(scripts.USAGE, [queue], {"task": task, "key": key}))
+        return None if usage is None else _read_usage(usage)
 
     async def checkpoint(self, queue: str, job_id: str) -> bytes:
         """See `JobTable.checkpoint`."""

@@ -4,10 +4,13 @@ import itertools
 from contextlib import AsyncExitStack, contextmanager
 from functools import wraps
 
+import msgspec
+
 import openmessaging as oms
+from openmessaging.model.driver.transaction import Settlement
 from openmessaging.model.jobs.operations import JobConditions
 from openmessaging.model.jobs.records import Report
-from openmessaging.model.jobs.table import JobUpdate, JobWrites, LeaseAction, MessageWrite, RecordWrite
+from openmessaging.model.jobs.table import HeldJob, JobUpdate, JobWrites, LeaseAction, MessageWrite, RecordWrite
 from openmessaging.model.jobs.types import ENDED, JobState
 from openmessaging.model.message import Record
 from openmessaging.model.spi import GroupConfig, SubscriptionSpec
@@ -18,6 +21,26 @@ GROUP = "workers"
 
 def id_of(job):
     return job.record.properties["task.id"]
+
+
+def kinds_of_keys(client):
+    """Return the kinds of the table's keys, without the marks and signals that expire within minutes."""
+    kinds = {key.partition(b"job-")[2].partition(b"/")[0].decode() for key in client.keys("__oms:*job-*")}
+    return kinds - {"step", "planned", "wakeups", "endings", "cancellations"}
+
+
+def commands_since_reset(client):
+    stats = client.info("commandstats")
+    return sum(each["calls"] for name, each in stats.items() if "config" not in name)
+
+
+def expire_lease(client, queue, job):
+    """Make a lease as old as if its worker had been killed long ago, and let the next claim look at it."""
+    client.xclaim(queue, GROUP, "oms-1-grace-0", 0, [job.receipt.entry], idle=1000, justid=True)
+
+    (table,) = client.keys("*job-table/*")
+    state = msgspec.msgpack.decode(client.hget(table, "state"))
+    client.hset(table, "state", msgspec.msgpack.encode(state | {"check_leases": 0}))
 
 
 class Jobs:
@@ -60,7 +83,15 @@ class Jobs:
     async def send(self, *ids, **options):
         """Enqueue jobs. The key of each is its id without the digits at the end."""
         messages = [self.message(each, each.rstrip("0123456789"), **options) for each in ids]
-        await self.enqueue(JobWrites(messages=messages))
+        for start in range(0, len(messages), 500):
+            await self.enqueue(JobWrites(messages=messages[start : start + 500]))
+
+    async def usage(self, key, task="mail"):
+        return await self.table.limit_usage(self.queue, task, key)
+
+    async def commit(self, job):
+        """Acknowledge a job in a transaction."""
+        await self.driver.commit([], [Settlement(HeldJob(self.spec, job), 1, None)])
 
     async def renew(self, job, **options):
         return await self._update(job, LeaseAction.RENEW, job.attempt, **options)

@@ -7,6 +7,7 @@ import pytest
 
 import openmessaging as oms
 from openmessaging.drivers.redis.node import Node
+from tests.drivers.redis.jobs.tables import commands_since_reset
 from tests.drivers.redis.test_plain import ALL_FEATURES
 from tests.tasks.test_job_table import catalog_of, reaches
 from tests.tasks.test_systems import shop_on
@@ -24,11 +25,6 @@ def round_trips(monkeypatch):
 
     monkeypatch.setattr(Node, "ask", counted)
     return counts
-
-
-def commands_since_reset(client):
-    stats = client.info("commandstats")
-    return sum(each["calls"] for name, each in stats.items() if "config" not in name)
 
 
 @pytest.mark.parametrize("options", [{}, {"unique": True}, {"delay": 60}, {"priority": 9}, {"job_id": "mine"}], ids=str)

@@ -11,6 +11,7 @@ from openmessaging.drivers.redis.blocking import BlockingNode
 from openmessaging.drivers.redis.jobs.importer import Importer
 from openmessaging.drivers.redis.node import ConnectionLost, Node
 from openmessaging.jobs import group
+from tests.drivers.redis.jobs.tables import kinds_of_keys
 from tests.drivers.redis.test_plain import ALL_FEATURES
 from tests.tasks.test_job_table import catalog_of, counts_of, reaches
 from tests.tasks.test_systems import has_job_table, shop_on
@@ -27,12 +28,6 @@ def server(request, redis_server):
 @pytest.fixture
 def shop(server, queue):
     return shop_on(server.url, queue)
-
-
-def kinds_of_keys(client):
-    """Return the kinds of the table's keys, without the marks and signals that expire within minutes."""
-    kinds = {key.partition(b"job-")[2].partition(b"/")[0].decode() for key in client.keys("__oms:*job-*")}
-    return kinds - {"step", "planned", "wakeups", "endings", "cancellations"}
 
 
 async def test_an_entry_of_any_program_is_a_job(shop, client, queue):

@@ -3,9 +3,9 @@
 return run(function(queue)
   local state = queue.state
   if state.owner and state.owner ~= request.owner then
-    local is_in_use = queue.streams[1] and Stream.delivered(queue.streams[1], state.group)
-    if is_in_use or not request.is_worker then return nil end
+    if Queue.has_group(queue) or not request.is_worker then return nil end
 
+    Place.drop_limits(queue)
     Queue.set(queue, 'cursors', {})
     Queue.set(queue, 'is_adopted', nil)
   end

@@ -1,7 +1,8 @@
 -- Leases up to `limit` jobs to a worker, and marks them as running.
 --
--- Returns nil if the group is missing. Otherwise: the jobs; the ms until there may be more (-1 if only a new entry or
--- a signal can bring any); the ids after which to wait for those; whether the group is paused; and overdue plans.
+-- Returns nil if the group is missing, and `undeclared` if the worker's limits are.
+-- Otherwise: the jobs; the ms until there may be more (-1 if only a new entry or a signal can bring any); the ids after
+-- which to wait for those; whether the group is paused; and overdue plans.
 
 local PLAN_MS = 5000 -- the time in which a client should have carried out its plan
 
@@ -75,17 +76,29 @@ local function cursors_of(queue, watches_entries)
   return cursors
 end
 
-return run(function(queue)
-  local group = request.group
+-- Returns the partitions, each claim beginning with another, or nil if the group is missing.
+local function survey(queue)
   local partitions = {}
   for at = 1, #queue.streams do
     local number = (request.turn + at) % #queue.streams + 1
-    partitions[at] = Lane.survey(queue.streams[number], number)
+    partitions[at] = Ready.survey(queue.streams[number], number)
     if not partitions[at] then return nil end
   end
-  if #partitions == 0 then return nil end
+  return partitions[1] and partitions
+end
+
+return run(function(queue)
+  local group = request.group
+  local partitions = survey(queue)
+  if not partitions then return nil end
+  if request.limits_epoch and request.limits_epoch ~= queue.state.limits_epoch then return 'undeclared' end
 
   if not Feed.catch_up(queue) then return AGAIN end
+  for _, partition in ipairs(partitions) do
+    if Ready.refile(queue, partition) then return AGAIN end
+  end
+
+  Place.reconcile(queue)
   for _, partition in ipairs(request.known and partitions or {}) do
     Lease.give_back_unknown(queue, partition, request.known)
   end
@@ -93,12 +106,13 @@ return run(function(queue)
   local next_time = math.huge
   local function wake_at(time) next_time = math.min(next_time, time or math.huge) end
 
+  Lane.open_due(queue)
   Message.release_due(queue)
   wake_at(queue.state.next_due)
   wake_at(Lease.expire(queue, partitions))
   for _, partition in ipairs(partitions) do
-    Lane.add_due_retries(queue, partition)
-    if not Lane.sort(queue, partition) then return AGAIN end
+    Ready.add_due_retries(queue, partition)
+    if not Ready.sort(queue, partition) then return AGAIN end
   end
 
   local paused, rate, last = unpack(call('HMGET', queue.groups, group .. '/paused', group .. '/rate', group .. '/turn'))
@@ -107,7 +121,7 @@ return run(function(queue)
   if interval then allowed, turn = allowance(queue, interval, tonumber(last)) end
 
   local jobs = {}
-  for at, leased in ipairs(paused and {} or Lane.take(queue, partitions, math.min(allowed, request.limit))) do
+  for at, leased in ipairs(paused and {} or Turn.take(queue, partitions, math.min(allowed, request.limit))) do
     local is_cancelled = begin(queue, leased)
     jobs[at] = {leased.partition.number - 1, leased.id, leased.attempt, is_cancelled and 1 or 0, leased.flat}
   end
@@ -118,9 +132,10 @@ return run(function(queue)
     turn = turn + #jobs * interval
   end
 
-  local may_have_more = next(Lane.priorities(partitions)) ~= nil
+  local may_have_more = next(Turn.priorities(queue, partitions)) ~= nil
   if may_have_more and not paused then wake_at(turn) end
   for _, partition in ipairs(partitions) do wake_at(partition.next_retry) end
+  wake_at(Lane.next_opening(queue))
 
   local plans, next_plan = overdue_plans(queue)
   wake_at(next_plan)

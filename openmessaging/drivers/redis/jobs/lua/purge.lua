@@ -1,9 +1,5 @@
 -- Drops all messages of a queue, and returns their number. Its rows count as missing until sweep.lua removes them.
 
-local function unlink(key)
-  if type(redis.pcall('UNLINK', key)) == 'table' then call('DEL', key) end -- The account may lack UNLINK.
-end
-
 local function drop_pending(stream, group)
   for _, consumer in ipairs(redis.pcall('XPENDING', stream, group)[4] or {}) do
     call('XGROUP', 'DELCONSUMER', stream, group, consumer[1])
@@ -23,5 +19,6 @@ return run(function(queue)
   for _, kind in ipairs({'timers', 'delayed', 'locks', 'plans', 'plan-times'}) do unlink(Queue.key(queue, kind)) end
   Queue.set(queue, 'next_due', nil)
   Queue.set(queue, 'purges', queue.state.purges + 1)
+  if queue.state.limited then Place.rebuild(queue) end
   return purged
 end)

@@ -51,6 +51,9 @@ return run(function(queue)
   local positions = ARGV[2] and cmsgpack.unpack(ARGV[2]) or {}
   if not check_rows(queue, positions) or not Index.prune(queue) then return cmsgpack.pack(positions) end
 
+  if not Queue.has_group(queue) then Place.drop_limits(queue) end
+  if request.rewinds and queue.state.limited then Place.rebuild(queue) end
+
   for _, stream in ipairs(request.rewinds and queue.streams or {}) do Queue.set_cursor(queue, stream, nil) end
   if #queue.streams == 0 then retire(queue) end
 end)

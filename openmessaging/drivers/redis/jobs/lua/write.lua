@@ -5,7 +5,6 @@
 
 local TICKET_SECONDS = 600
 local ONCE_SECONDS = 7 * 86400
-local RELEASED_LANE = 'oms-0-lane-11-retry' -- See lanes.lua.
 
 -- ---- conditions
 
@@ -149,26 +148,37 @@ local function renew_row(queue, lease, has_record)
   return {Job.is_cancelled(row) and 'cancelled' or 'held'}
 end
 
--- Returns false if the message was trimmed, so that it can be neither kept nor delivered again.
-local function settle(queue, lease, is_planned)
-  local stream = queue.streams[lease.partition + 1]
-  if is_planned and lease.action ~= 'renew' then -- The plan's last step settles it.
-    return Stream.hand_over(stream, lease.group, lease.entry, MOVING, lease.attempts)
-  end
+local function hand_over(queue, lease, consumer)
+  return Stream.hand_over(queue.streams[lease.partition + 1], lease.group, lease.entry, consumer, lease.attempts)
+end
 
-  if lease.action == 'acknowledge' then
-    call('XACK', stream, lease.group, lease.entry)
+local function redeliver(queue, lease)
+  local number = lease.partition + 1
+  local stream = queue.streams[number]
+  queue.wakes_workers = true
+
+  if lease.delay_ms > 0 then
+    if not hand_over(queue, lease, WAITING) then return false end
+    call('ZADD', Stream.retry_set(stream, lease.group), now + lease.delay_ms, lease.entry)
     return true
   end
 
-  local consumer = lease.consumer
-  if lease.action == 'redeliver' then
-    consumer = lease.delay_ms > 0 and WAITING or RELEASED_LANE
-    queue.wakes_workers = true
-  end
-  if not Stream.hand_over(stream, lease.group, lease.entry, consumer, lease.attempts) then return false end
+  local message = queue.state.limited and Message.read(queue, Stream.fields(stream, lease.entry) or {})
+  local lane = message and Limit.lane_of(queue, message)
+  if lane then return Lane.add(queue, lane, message.priority, number, lease.entry, lease.attempts) end
+  return hand_over(queue, lease, ready_list(RELEASED, 'retry'))
+end
 
-  if consumer == WAITING then call('ZADD', Stream.retry_set(stream, lease.group), now + lease.delay_ms, lease.entry) end
+-- Returns false if the message was trimmed, so that it can be neither kept nor delivered again.
+local function settle(queue, lease, is_planned)
+  if lease.action == 'renew' and hand_over(queue, lease, lease.consumer) then return true end
+
+  Place.free(queue, lease.partition + 1, lease.entry, lease.is_skipped)
+  if lease.action == 'renew' then return false end
+  if is_planned then return hand_over(queue, lease, MOVING) end -- The plan's last step settles it.
+  if lease.action == 'redeliver' then return redeliver(queue, lease) end
+
+  call('XACK', queue.streams[lease.partition + 1], lease.group, lease.entry)
   return true
 end
 

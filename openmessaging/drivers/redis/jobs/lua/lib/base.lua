@@ -40,6 +40,10 @@ local function expire(key, ms)
   call('EXPIRE', key, math.ceil(ms / 1000))
 end
 
+local function unlink(key)
+  if type(redis.pcall('UNLINK', key)) == 'table' then call('DEL', key) end -- The account may lack UNLINK.
+end
+
 local function split_id(id)
   local ms, sequence = string.match(id, '(%d+)-(%d+)')
   return tonumber(ms), tonumber(sequence)

@@ -1,175 +1,147 @@
--- Decides which entries a claim gets.
+-- Keeps the due jobs of each lane in order, and the open lanes in their rounds.
 --
--- A group reads a stream in order. To let an entry overtake others, it reads on to that entry, and gives each to a
--- *lane*: a consumer that stands for a priority and for being `new` or a `retry`. A lane's name says that its lease is
--- 0 ms, so consumers that know nothing of lanes take from them too. Without priorities and retries, all lanes are empty.
-
-local RELEASED = 11 -- the priority of jobs that were given back
-local MAX_PASSES = 20 -- how many jobs may overtake a priority before it gets a turn
+-- Such a job is a pending entry of the consumer IN_LANES, and a member of the sorted set `lanes`, which is ordered by
+-- lane, priority and id. An open lane is in the `round` of each priority that it has jobs of, and one that lacks only
+-- a start is in `lane-timers`. All of this is derived from the pending entries, and can be built again from them.
 
 local Lane = {}
 
-function Lane.name(priority, kind)
-  return 'oms-0-lane-' .. priority .. '-' .. kind
+-- Puts its length before a number, so that numbers sort as texts.
+local function sortable(digits)
+  return string.char(64 + #digits) .. digits
 end
 
--- Returns a partition with the sizes of its `lanes` and its other `holders`, or nil if the group is missing.
-function Lane.survey(stream, number)
-  local summary = redis.pcall('XPENDING', stream, request.group)
-  if summary.err then return nil end
-
-  local partition = {stream = stream, number = number, lanes = {}, holders = {}, has_unread = true}
-  for _, consumer in ipairs(summary[4] or {}) do
-    local name = consumer[1]
-    if name == WAITING then
-      partition.has_retries = true
-    elseif string.find(name, '^oms%-0%-lane%-') then
-      partition.lanes[name] = tonumber(consumer[2])
-    elseif name ~= MOVING then
-      partition.holders[name] = tonumber(consumer[2])
-    end
-  end
-  return partition
+local function member_prefix(lane, priority)
+  return lane .. '\n' .. string.format('%x', priority)
 end
 
-function Lane.add(partition, id, priority, kind, deliveries)
-  local name = Lane.name(priority, kind)
-  if Stream.hand_over(partition.stream, request.group, id, name, deliveries) then
-    partition.lanes[name] = (partition.lanes[name] or 0) + 1
-  end
+-- Returns the first job of a lane that has at least this priority, or nil.
+local function first_waiting(queue, lane, least_priority)
+  local from, to = '[' .. member_prefix(lane, least_priority), '(' .. member_prefix(lane, MAX_PRIORITY + 1)
+  local member = call('ZRANGE', Queue.key(queue, 'lanes'), from, to, 'BYLEX', 'LIMIT', 0, 1)[1]
+  if not member then return nil end
+
+  local priority, ms, sequence, partition = string.match(member, '(%x)%u(%d+)%u(%d+) (%d+)$', #lane + 2)
+  local id = ms .. '-' .. sequence
+  return {member = member, lane = lane, priority = tonumber(priority, 16), id = id, partition = tonumber(partition)}
 end
 
-function Lane.add_retry(queue, partition, id, deliveries)
-  local message = Message.read(queue, Stream.fields(partition.stream, id) or {})
-  Lane.add(partition, id, message.priority, 'retry', deliveries)
+local function has_priority(queue, lane, priority)
+  local first = first_waiting(queue, lane, priority)
+  return first ~= nil and first.priority == priority
 end
 
--- Moves due retries into their lanes, and notes when the next one is due.
-function Lane.add_due_retries(queue, partition)
-  if not partition.has_retries then return end
+-- Puts a lane at the end of a round, unless it is in it. Returns whether it was added.
+local function join_round(queue, lane, priority)
+  local rounds = queue.state.rounds or {} -- the last position in each round that is not empty
+  local position = (rounds[priority] or 0) + 1
+  if call('ZADD', Queue.item_key(queue, 'round', priority), 'NX', position, lane) == 0 then return false end
 
-  local retries = Stream.retry_set(partition.stream, request.group)
-  for _, id in ipairs(call('ZRANGE', retries, '-inf', now, 'BYSCORE', 'LIMIT', 0, STEP)) do
-    call('ZREM', retries, id)
-    local holder, deliveries = Stream.holder(partition.stream, request.group, id)
-    if holder == WAITING then Lane.add_retry(queue, partition, id, deliveries) end
-  end
-  partition.next_retry = tonumber(call('ZRANGE', retries, 0, 0, 'WITHSCORES')[2])
-end
-
--- Appends an entry that this worker now holds to `found`, unless a plain send has delayed it.
-local function accept(queue, partition, entry, attempt, found)
-  local id, flat = entry[1], entry[2]
-  local message = Message.read(queue, flat, partition.number, id)
-  if not Message.is_early(message) then
-    found[#found + 1] = {partition = partition, id = id, flat = flat, message = message, attempt = attempt}
-    return
-  end
-
-  Stream.hand_over(partition.stream, request.group, id, WAITING, 0)
-  call('ZADD', Stream.retry_set(partition.stream, request.group), message.due, id)
-  partition.next_retry = math.min(partition.next_retry or math.huge, message.due)
-end
-
-local function take_unread(queue, partition, count, found)
-  local stream = partition.stream
-  local read = call('XREADGROUP', 'GROUP', request.group, request.consumer, 'COUNT', count, 'STREAMS', stream, '>')
-  local entries = read and read[1][2] or {}
-
-  partition.has_unread = #entries == count
-  for _, entry in ipairs(entries) do accept(queue, partition, entry, 1, found) end
-end
-
--- Reads a step towards the newest entry that has a priority. Returns whether it was reached.
-function Lane.sort(queue, partition)
-  local marker = 'sort-until:' .. partition.stream
-  local goal = queue.state[marker]
-  if not goal then return true end
-
-  local found = {}
-  take_unread(queue, partition, STEP, found)
-  for _, each in ipairs(found) do Lane.add(partition, each.id, each.message.priority, 'new', 0) end
-
-  if partition.has_unread and is_before(Stream.delivered(partition.stream, request.group), goal) then return false end
-  Queue.set(queue, marker, nil)
+  rounds[priority] = position
+  Queue.set(queue, 'rounds', rounds)
   return true
 end
 
--- Takes one entry of a priority and a kind. Returns false if no partition has any.
-local function take_one(queue, partitions, priority, kind, found)
-  local name = Lane.name(priority, kind)
-  for _, partition in ipairs(partitions) do
-    local size = partition.lanes[name]
-    if size then
-      partition.lanes[name] = size > 1 and size - 1 or nil
-      local pending = call('XPENDING', partition.stream, request.group, '-', '+', 1, name)[1]
-      local entry = call('XCLAIM', partition.stream, request.group, request.consumer, 0, pending[1])[1]
-      if entry then accept(queue, partition, entry, pending[4] + 1, found) end
-      return true
-    end
+local function leave_round(queue, lane, priority)
+  local round = Queue.item_key(queue, 'round', priority)
+  if call('ZREM', round, lane) == 0 or call('EXISTS', round) == 1 then return end
 
-    if partition.has_unread and priority == DEFAULT_PRIORITY and kind == 'new' then
-      take_unread(queue, partition, 1, found)
-      if partition.has_unread then return true end
-    end
-  end
-  return false
+  local rounds = queue.state.rounds
+  rounds[priority] = nil
+  Queue.set(queue, 'rounds', next(rounds) and rounds)
 end
 
--- Returns the set of the priorities that may have entries.
-function Lane.priorities(partitions)
-  local priorities = {}
-  for _, partition in ipairs(partitions) do
-    if partition.has_unread then priorities[DEFAULT_PRIORITY] = true end
-    for name in pairs(partition.lanes) do priorities[tonumber(string.match(name, 'lane%-(%d+)'))] = true end
+-- Sets the time at which a lane opens, or removes it. Returns whether the earliest of those times is new.
+local function set_timer(queue, lane, time)
+  local timers = Queue.key(queue, 'lane-timers')
+  if not time then
+    call('ZREM', timers, lane)
+    return false
   end
-  return priorities
+
+  return call('ZADD', timers, 'CH', time, lane) == 1 and call('ZRANGE', timers, 0, 0)[1] == lane
 end
 
--- Returns the highest priority, unless another has been passed over too often.
-local function choose_priority(queue, priorities)
-  local passes = queue.state.passes or {}
-  local chosen, most = nil, 0
-  for priority = RELEASED, 1, -1 do
-    local urgency = math.max(passes[priority] or 0, MAX_PASSES - 1)
-    if priorities[priority] and urgency > most then chosen, most = priority, urgency end
-  end
-
-  local counted = {}
-  for priority in pairs(priorities) do
-    if priority ~= chosen then counted[priority] = (passes[priority] or 0) + 1 end
-  end
-  Queue.set(queue, 'passes', counted)
-  return chosen
+function Lane.running(queue, lane)
+  return tonumber(call('HGET', Queue.key(queue, 'running'), lane)) or 0
 end
 
-local function take_in_turns(queue, partitions, limit, found)
-  for _ = 1, limit + STEP do
-    local priority = #found < limit and choose_priority(queue, Lane.priorities(partitions))
-    if not priority then return end
+-- Opens or closes a lane after a change. Returns whether idle workers have to learn of that.
+function Lane.refresh(queue, lane)
+  local waiting = first_waiting(queue, lane, 1)
+  if not waiting then return false end
 
-    local turn = 'retried:' .. priority
-    for _, kind in ipairs(queue.state[turn] and {'new', 'retry'} or {'retry', 'new'}) do
-      if take_one(queue, partitions, priority, kind, found) then
-        Queue.set(queue, turn, kind == 'retry' or nil)
-        break
-      end
+  local concurrency = Limit.of_lane(queue, lane).concurrency
+  local has_place = not concurrency or Lane.running(queue, lane) < concurrency
+  local opens_at = has_place and Starts.next_time(queue, lane)
+  local is_open = has_place and not opens_at
+
+  local is_news = set_timer(queue, lane, opens_at)
+  while waiting do
+    if not is_open then
+      leave_round(queue, lane, waiting.priority)
+    elseif join_round(queue, lane, waiting.priority) then
+      is_news = true
     end
+    waiting = first_waiting(queue, lane, waiting.priority + 1)
+  end
+  return is_news
+end
+
+-- Lets a pending entry wait in a lane. Returns false if it was deleted.
+function Lane.add(queue, lane, priority, partition_number, id, deliveries)
+  local stream = queue.streams[partition_number]
+  if not Stream.hand_over(stream, queue.state.group, id, IN_LANES, deliveries) then return false end
+
+  local is_first = not has_priority(queue, lane, priority)
+  local ms, sequence = string.match(id, '(%d+)-(%d+)')
+  local member = member_prefix(lane, priority) .. sortable(ms) .. sortable(sequence) .. ' ' .. partition_number
+  call('ZADD', Queue.key(queue, 'lanes'), 0, member)
+
+  if is_first then Lane.refresh(queue, lane) end
+  return true
+end
+
+-- Removes and returns the job whose turn it is in a round. Another client may have taken or trimmed its entry.
+function Lane.pop(queue, priority)
+  local lane = call('ZRANGE', Queue.item_key(queue, 'round', priority), 0, 0)[1]
+  local waiting = first_waiting(queue, lane, priority)
+  call('ZREM', Queue.key(queue, 'lanes'), waiting.member)
+  return waiting
+end
+
+-- Follows `Lane.pop`. A lane whose job could not be leased keeps its turn.
+function Lane.end_turn(queue, lane, priority, was_leased)
+  if was_leased or not has_priority(queue, lane, priority) then leave_round(queue, lane, priority) end
+  if was_leased then Lane.refresh(queue, lane) end
+end
+
+-- Opens the lanes that have a start again.
+function Lane.open_due(queue)
+  if not queue.state.limited then return end
+
+  local timers = Queue.key(queue, 'lane-timers')
+  for _, lane in ipairs(call('ZRANGE', timers, '-inf', now, 'BYSCORE', 'LIMIT', 0, STEP)) do
+    call('ZREM', timers, lane)
+    Lane.refresh(queue, lane)
   end
 end
 
--- Leases up to `limit` entries to the worker, and returns them.
-function Lane.take(queue, partitions, limit)
-  local found = {}
-  for _, partition in ipairs(partitions) do
-    if next(partition.lanes) then
-      take_in_turns(queue, partitions, limit, found)
-      return found
-    end
-  end
+-- Returns the next time at which a lane has a start again, or nil.
+function Lane.next_opening(queue)
+  return queue.state.limited and tonumber(call('ZRANGE', Queue.key(queue, 'lane-timers'), 0, 0, 'WITHSCORES')[2])
+end
 
-  for _, partition in ipairs(partitions) do
-    if #found < limit then take_unread(queue, partition, limit - #found, found) end
+-- Forgets all lanes. The next claims build them again, in steps: see `Ready.refile` and `Ready.sort`.
+function Lane.forget_all(queue)
+  unlink(Queue.key(queue, 'lanes'))
+  unlink(Queue.key(queue, 'lane-timers'))
+  for priority in pairs(queue.state.rounds or {}) do unlink(Queue.item_key(queue, 'round', priority)) end
+  Queue.set(queue, 'rounds', nil)
+
+  for _, stream in ipairs(queue.streams) do
+    Queue.set(queue, 'refile-after:' .. stream, '0-0')
+    if queue.state.limited then Queue.sort_until(queue, stream, queue.state.cursors[stream] or '0-0') end
+    queue.wakes_workers = true
   end
-  return found
 end

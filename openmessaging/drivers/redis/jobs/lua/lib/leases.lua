@@ -17,10 +17,6 @@ local function terms_of(holder)
   return length - grace, 'oms-' .. grace .. '-grace-' .. token
 end
 
-local function is_worker(holder)
-  return string.find(holder, '%-job%-') or string.find(holder, '%-grace%-')
-end
-
 -- Ends a consumer's leases that are over. Returns the ms until the next of its leases may be.
 local function expire_holder(queue, partition, holder, count)
   local stream = partition.stream
@@ -35,10 +31,12 @@ local function expire_holder(queue, partition, holder, count)
     if idle < length then
       soonest = math.min(soonest, length - idle)
     elseif successor then
-      Stream.hand_over(stream, request.group, id, successor, deliveries)
+      local was_trimmed = not Stream.hand_over(stream, request.group, id, successor, deliveries)
+      if was_trimmed then Place.free(queue, partition.number, id) end
       soonest = math.min(soonest, (terms_of(successor)))
     else
-      Lane.add_retry(queue, partition, id, deliveries)
+      Place.free(queue, partition.number, id)
+      Ready.add_retry(queue, partition, id, deliveries)
     end
   end
   return soonest
@@ -74,10 +72,12 @@ function Lease.begin(queue)
 end
 
 local function give_back(queue, partition, id, deliveries)
-  Lane.add(partition, id, RELEASED, 'retry', math.max(deliveries - 1, 0))
+  local message = Ready.message(queue, partition, id)
+  Place.free(queue, partition.number, id, true)
+  Ready.add(queue, partition, id, message, math.max(deliveries - 1, 0), ready_list(RELEASED, 'retry'))
   queue.wakes_workers = true
 
-  local job_id = Message.read(queue, Stream.fields(partition.stream, id) or {}, partition.number, id).job_id
+  local job_id = message.job_id
   local row = job_id and Job.load(queue, job_id).row
   if not row then return end
 

@@ -3,6 +3,7 @@
 -- A delayed message waits outside the stream, where no consumer can get it early and it holds up no trimming.
 
 local DEFAULT_PRIORITY = 5
+local MAX_PRIORITY = 10
 
 local Message = {}
 
@@ -24,9 +25,10 @@ function Message.read(queue, flat, partition, id)
   local message = {
     fields = fields,
     task = fields['task.name'],
+    key = fields['task.key'],
     born = born,
     due = delay and delay > 0 and born + delay or nil,
-    priority = priority and priority >= 1 and priority <= 10 and priority or DEFAULT_PRIORITY,
+    priority = priority and priority >= 1 and priority <= MAX_PRIORITY and priority or DEFAULT_PRIORITY,
     redrives = (to_count(fields['dead-letter.redrives']) or 0) + (to_count(fields['task.requeues']) or 0),
   }
 
@@ -73,10 +75,8 @@ end
 
 -- Takes note of an entry of the queue's own stream.
 function Message.index(queue, message, stream, id, at)
-  if message.priority ~= DEFAULT_PRIORITY then
-    local marker = 'sort-until:' .. stream -- See lanes.lua.
-    if is_before(queue.state[marker] or '0-0', id) then Queue.set(queue, marker, id) end
-  end
+  local may_overtake = message.priority ~= DEFAULT_PRIORITY or Queue.is_limited(queue, message.task)
+  if may_overtake then Queue.sort_until(queue, stream, id) end
   if not message.job_id then return end
 
   local job = Message.job(queue, message, at)

@@ -27,6 +27,21 @@ function Queue.set_cursor(queue, stream, id)
   queue.has_changed = true
 end
 
+-- Has claims read a stream ahead, at least up to an id. See ready.lua.
+function Queue.sort_until(queue, stream, id)
+  local marker = 'sort-until:' .. stream
+  if is_before(queue.state[marker] or '0-0', id) then Queue.set(queue, marker, id) end
+end
+
+-- Returns whether the queue's owner exists as a consumer group.
+function Queue.has_group(queue)
+  return queue.streams[1] ~= nil and Stream.delivered(queue.streams[1], queue.state.group) ~= nil
+end
+
+function Queue.is_limited(queue, task)
+  return queue.state.limited ~= nil and queue.state.limited[task] == true
+end
+
 -- Returns the streams beside the queue that its owner's rows depend on. See `Feed` in layout.py.
 function Queue.feeds(queue)
   queue.feeds = queue.feeds or cjson.decode(call('HGET', Queue.key(queue, 'table'), 'feeds') or '[]')
