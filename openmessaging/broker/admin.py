@@ -39,6 +39,8 @@ class Admin(RouteAdmin):
 
     outdated_nodes: Callable[[], Sequence[str]] = tuple
     """Returns the nodes of a cluster that run an earlier release."""
+    nodes_without_limits: Callable[[], Sequence[str]] = tuple
+    """Returns the nodes of a cluster that could not read the limits of tasks."""
 
     # ---- namespaces and queues -----------------------------------------------------------------------------------
 

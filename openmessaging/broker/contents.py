@@ -357,6 +357,22 @@ class StoredContents:
             start = stop
         return keys
 
+    def properties(self, partition_id: int, start: int, end: int) -> tuple[Sequence[dict[str, Any] | None], int]:
+        """See `Contents.properties`."""
+        entry = self.entry(partition_id, start)
+        base = entry.base_offset
+        if base > start:
+            return [{}] * (min(end, base) - start), 0
+
+        decoded_bytes = 0 if entry.position in self._decoded else entry.size
+        try:
+            _, _, records = self._batch(partition_id, entry)
+        except OMSRuntimeException as failure:
+            if failure.code != Code.STORAGE_SERVICE_ERROR:
+                raise
+            return [None] * (min(end, base + entry.count) - start), decoded_bytes
+        return [record.properties or {} for record in records[start - base : end - base]], decoded_bytes
+
     def matching(
         self, partition: Partition, start: int, end: int, condition: Condition
     ) -> tuple[Sequence[int], int, int]:

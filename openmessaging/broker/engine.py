@@ -26,6 +26,7 @@ from openmessaging.broker.draft import Draft, Limits, no_namespace, queue_named
 from openmessaging.broker.entry import AnyOperation, Entry, Expire, Extend, Lease, Placed, Retry, Select, Settle, Skip
 from openmessaging.broker.group import Cursor, Group, HeldLease, held_ranges
 from openmessaging.broker.kafka.transactions import time_out
+from openmessaging.broker.limits import claims
 from openmessaging.broker.queue import Queue
 from openmessaging.broker.queue import check_config as check_queue_config
 from openmessaging.broker.receiving import dead_letter, filter_scan, key_order, reserved, throttle
@@ -172,12 +173,16 @@ class Engine(State):
         group = self.groups.get(group.id) or self._current(group)
         if group.throttle is None:
             plan = self.receive(now_ms, group, max_messages, bound, remote, numbers, holder)
-            return self._with_expired(plan) if plan.expired_count else Entry(now_ms, plan.operations)
-        entry, delivered = Entry(now_ms), 0
-        if allowed := throttle.allowance(group.throttle, now_ms, max_messages):
-            plan = self.receive(now_ms, group, allowed, bound, remote, numbers, holder)
-            entry, delivered = self._with_expired(plan), allowed - plan.messages
-        entry.operations = [*entry.operations, *throttle.after(group.throttle, now_ms, delivered)]
+            entry = self._with_expired(plan) if plan.expired_count else Entry(now_ms, plan.operations)
+        else:
+            entry, delivered = Entry(now_ms), 0
+            if allowed := throttle.allowance(group.throttle, now_ms, max_messages):
+                plan = self.receive(now_ms, group, allowed, bound, remote, numbers, holder)
+                entry, delivered = self._with_expired(plan), allowed - plan.messages
+            entry.operations = [*entry.operations, *throttle.after(group.throttle, now_ms, delivered)]
+
+        if group.limits is not None:
+            entry.operations = [*entry.operations, *claims.count_starts(group, entry)]
         return entry
 
     def decide_peek(self, now_ms: int, group: Group, max_messages: int, bound: Bound) -> Entry:
@@ -194,7 +199,14 @@ class Engine(State):
         return draft.entry()
 
     def hold_back(self, now_ms: int, group: Group) -> bool:
-        """Whether a pause or a rate limit forbids a delivery now. If so, the group is woken when that ends."""
+        """Whether a pause or a rate limit forbids a delivery now. If so, the group is woken when that ends.
+
+        It is also woken when the rate of a task next lets a waiting job start.
+        """
+        lanes = group.limits.lanes if group.limits else None
+        if lanes is not None and lanes.next_opening_ms() > now_ms:
+            self.wake_at(lanes.next_opening_ms(), group.id, now_ms)
+
         until_ms = None if group.throttle is None else throttle.closed_until(group.throttle, now_ms)
         if until_ms is None:
             return False
@@ -220,7 +232,12 @@ class Engine(State):
         if condition is not None:
             plan.scan = FilterScan(self.contents, condition)
 
-        if group.config.order == "key" and not self._rebuild_keys(group):
+        if group.limits is not None:
+            if numbers is not None:
+                text = f"the group {group.name} has tasks with limits, so it cannot be read by partition"
+                raise bad_argument(text, next_step="Use another group", field="group")
+            claims.serve(plan, self.contents)
+        elif group.config.order == "key" and not self._rebuild_keys(group):
             # An entry without leases makes the consumer call again at once, as after a filter that found nothing.
             plan.operations.append(Skip(group.id, group.cursors[0].partition.id, []))
         elif group.queue.priority_partitions:
@@ -395,7 +412,7 @@ class Engine(State):
         """Release unhandled messages: visible at once, the attempt not counted. Raises as `decide_ack`."""
         lease = self.held(group_id, lease_id)
         spans = None if offsets is None else held_ranges(lease, offsets)
-        return Entry(now_ms, (Retry(lease_id, spans, 0, counted=False),))
+        return Entry(now_ms, (Retry(lease_id, spans, 0, counted=False), *claims.refund_released(lease, spans)))
 
     def decide_extend(self, now_ms: int, group_id: int, lease_id: int, invisible_time: float) -> Entry:
         """Set a lease's deadline, in seconds from now. Raises 1418 as `decide_ack`, and for a time out of range."""
@@ -816,6 +833,15 @@ class FetchPlan:
             self.messages -= stop - start
             self.open = self.messages > 0
             start = stop
+
+    def join_last_leases(self) -> None:
+        """Make one lease of the last two operations, if they lease adjacent messages for the same attempt."""
+        match self.operations[-2:]:
+            case [Lease() as first, Lease() as last]:
+                is_adjacent = first.partition_id == last.partition_id and first.end == last.start
+                if is_adjacent and first.attempt == last.attempt:
+                    self.operations[-2:] = [msgspec.structs.replace(first, end=last.end)]
+                    self._lease_id -= 1
 
     def select(self, cursor: Cursor, reached: int, found: list[int]) -> None:
         """Lease the filter matches in `found` (bounds) together, and settle the other new messages below `reached`.

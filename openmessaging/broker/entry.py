@@ -24,6 +24,7 @@ from openmessaging.broker.timers.timetable import Schedule
 from openmessaging.model.batch import KAFKA_FORMAT, Batch, damaged, is_whole, parse_header
 from openmessaging.model.driver.routing import Route
 from openmessaging.model.errors import Code, OMSRuntimeException
+from openmessaging.model.jobs.types import TaskLimits
 from openmessaging.model.spi import GroupConfig, OutgoingBatch, QueueConfig
 from openmessaging.storage.readable import Format, Note, Settings, log_once
 
@@ -35,8 +36,10 @@ FORMAT = 1
 """The version of an entry that every release reads."""
 THROTTLE_FORMAT = 2
 """The version of an entry with a `Throttle`."""
-NEWEST_FORMAT = 3
+TOPIC_FORMAT = 3
 """The version of an entry with a `TopicOperation`."""
+NEWEST_FORMAT = 4
+"""The version of an entry with a `LimitOperation`."""
 SHARES_DIRECTORY = 1
 """The bit of `Lease.holder` that is set if the holder opens the store's directory itself when the owner ends."""
 
@@ -545,6 +548,41 @@ class MarkGroup(Operation, tag=100, frozen=True):
     kafka_type: str
 
 
+class PutLimits(Operation, tag=110, frozen=True):
+    """Set or remove the limits of some of a group's tasks."""
+
+    group_id: int
+    limits: TaskLimits
+
+
+class Start(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """A claim that counts against the rate of its lane."""
+
+    lease_id: int
+    offset: int
+    task: str
+    key: str
+    time_ms: int
+
+
+class CountStarts(Operation, tag=111, frozen=True):
+    """Count this entry's leases against their tasks' rates, and forget expired starts."""
+
+    group_id: int
+    shift_ms: int
+    """As in `GroupLimits`. A single node has no other record that its clock was set back."""
+    starts: list[Start]
+
+
+class RefundStarts(Operation, tag=112, frozen=True):
+    """Stop counting claims that end in this entry without a call of their tasks."""
+
+    group_id: int
+    starts: list[Start]
+
+
+LimitOperation = PutLimits | CountStarts | RefundStarts
+"""Operations that only the limits of tasks cause."""
 TopicOperation = (
     PutTopic
     | AddPartitions
@@ -605,8 +643,9 @@ AnyOperation = (
     | PauseRoute
     | Routed
     | TopicOperation
+    | LimitOperation
 )
-HELD_IN_MEMORY = (Lease, Settle, Retry, Extend, Select, Skip, Throttle)
+HELD_IN_MEMORY = (Lease, Settle, Retry, Extend, Select, Skip, Throttle, CountStarts, RefundStarts)
 """Operations that are still applied, in memory only, after the log has failed."""
 
 
@@ -654,7 +693,11 @@ SETTINGS: Settings = {
 }
 """What each `dict[str, Any]` of an operation holds."""
 _OPERATIONS = Format(list[AnyOperation | ClusterOperation], SETTINGS)
-_FORMATS = {Throttle: THROTTLE_FORMAT, **dict.fromkeys(get_args(TopicOperation), NEWEST_FORMAT)}
+_FORMATS = {
+    Throttle: THROTTLE_FORMAT,
+    **dict.fromkeys(get_args(TopicOperation), TOPIC_FORMAT),
+    **dict.fromkeys(get_args(LimitOperation), NEWEST_FORMAT),
+}
 """The operations that need a later format. An entry that has one ends with one."""
 
 

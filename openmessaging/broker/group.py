@@ -24,6 +24,7 @@ from openmessaging.model.errors import Code, error
 from openmessaging.model.spi import GroupConfig
 
 if TYPE_CHECKING:
+    from openmessaging.broker.limits.state import GroupLimits
     from openmessaging.broker.queue import Queue
 
 MAX_BACKOFF_MS = 366 * 86_400_000
@@ -168,6 +169,7 @@ class Group:
         "id",
         "is_route",
         "kafka_type",
+        "limits",
         "name",
         "priorities",
         "queue",
@@ -192,6 +194,8 @@ class Group:
         """The type of the Kafka group that used it last, if any."""
         self.throttle: Throttle | None = None
         """Its pause and rate limit; None without either. They are no part of `config`, which consumers replace."""
+        self.limits: GroupLimits | None = None
+        """The limits of its tasks; None without any."""
         self.turn = 0  # the partition that is served first; soft state
         self.priorities = PriorityScheduler()
         """Fairness between priorities; soft state."""

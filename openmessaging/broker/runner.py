@@ -526,7 +526,7 @@ class Runner:
     def _is_drained(self, group: Group) -> bool:
         """Return whether a receive would find and change nothing, so that it needs no plan."""
         is_current = self.engine.groups.get(group.id) is group
-        if not is_current or group.throttle is not None or group.config.order == "key":
+        if not is_current or group.throttle is not None or group.limits is not None or group.config.order == "key":
             return False
         return not group.may_have_more()
 
@@ -565,7 +565,7 @@ class Runner:
         """Whether a pause or a rate limit forbids a delivery now; maintenance then wakes the group in time."""
         engine = self.engine
         group = engine.groups[group.id]  # the state may have been rebuilt
-        if group.throttle is None:
+        if group.throttle is None and group.limits is None:
             return False
         before = engine.next_deadline()
         held = engine.hold_back(now_ms, group)

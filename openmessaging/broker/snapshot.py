@@ -22,6 +22,7 @@ from openmessaging.broker.group import Group, HeldLease
 from openmessaging.broker.kafka.sequences import Producer
 from openmessaging.broker.kafka.transaction_index import TransactionIndex
 from openmessaging.broker.kafka.transactional_ids import Transaction
+from openmessaging.broker.limits import state as task_limits
 from openmessaging.broker.paged_dict import PagedDict
 from openmessaging.broker.queue import Partition, Queue
 from openmessaging.broker.receiving import reserved
@@ -43,8 +44,10 @@ FORMAT = 1
 """The version of a snapshot that every release reads."""
 THROTTLE_FORMAT = 2
 """The version of a snapshot with a paused or limited group."""
-NEWEST_FORMAT = 3
+TOPIC_FORMAT = 3
 """The version of a snapshot of a store that Kafka's clients have used."""
+NEWEST_FORMAT = 4
+"""The version of a snapshot with the limits of tasks."""
 
 
 class _Cursor(msgspec.Struct, array_like=True, gc=False):
@@ -149,6 +152,7 @@ class _State(msgspec.Struct, array_like=True, gc=False):
     """By partition id. Releases up to 0.2 pass over it, as they do over `Skip.reserved`."""
     throttles: list[Throttle] = []
     kafka: _Kafka | None = None
+    limits: list[task_limits.StoredLimits] = []
 
 
 _STATE = Format(_State)
@@ -189,11 +193,13 @@ class Capture:
 
 def _versioned(stored: _State) -> tuple[int, object]:
     """Return the lowest version that can express a state, and the value to encode."""
-    if stored.kafka is not None:
+    if stored.limits:
         return NEWEST_FORMAT, stored
 
-    earlier = msgspec.structs.astuple(stored)[:-1]  # the same bytes as ever: backups hold their digests
-    return THROTTLE_FORMAT if stored.throttles else FORMAT, earlier
+    fields = msgspec.structs.astuple(stored)  # Earlier versions keep their bytes: backups hold their digests.
+    if stored.kafka is not None:
+        return TOPIC_FORMAT, fields[:-1]
+    return THROTTLE_FORMAT if stored.throttles else FORMAT, fields[:-2]
 
 
 def _unreadable(cause: Exception) -> OMSRuntimeException:
@@ -218,6 +224,7 @@ def _dump(state: State, original_leases: dict[int, HeldLease]) -> _State:
         [(each.id, _dump_reserved(each)) for queue in queues for each in queue.partitions if each.reserved],
         [group.throttle for _, group in sorted(state.groups.items()) if group.throttle is not None],
         _dump_kafka(state, queues),
+        [task_limits.dump(group.id, group.limits) for _, group in sorted(state.groups.items()) if group.limits],
     )
 
 
@@ -393,6 +400,8 @@ def _load(state: State, stored: _State) -> None:
             reserved.add(state.partitions[partition_id].reserved, *reservation)
     for throttle in stored.throttles:
         state.groups[throttle.group_id].throttle = throttle
+    for limits in stored.limits:
+        state.groups[limits.group_id].limits = task_limits.load(limits)
     for compaction in stored.compactions:
         partition = state.partitions[compaction.partition_id]
         partition.generation = partition.indexed = compaction.generation

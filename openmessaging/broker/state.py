@@ -19,6 +19,7 @@ from openmessaging.broker.entry import Entry
 from openmessaging.broker.group import Cursor, Group, HeldLease
 from openmessaging.broker.kafka.sequences import Sequences
 from openmessaging.broker.kafka.transactional_ids import TransactionalIds
+from openmessaging.broker.limits import state as task_limits
 from openmessaging.broker.queue import Partition, Queue
 from openmessaging.broker.receiving import filter_scan
 from openmessaging.broker.receiving.deadlines import LeaseDeadlines, WakeTimes
@@ -375,6 +376,8 @@ class State:
             lease.cursor.pending.remove(start, end)
         for changed in lease.cursor.watchers:
             changed += taken
+        if lease.group.limits is not None:
+            self._free_places(lease, taken)
         keys = lease.cursor.keys
         if keys is not None and self._seen_later is None:
             self._unblock_keys(lease, keys, taken)
@@ -382,6 +385,18 @@ class State:
             self._following.append((self._seen_later, lease, keys, taken))
         if not lease.left:
             self._end_lease(lease)
+
+    def _free_places(self, lease: HeldLease, taken: list[tuple[int, int]]) -> None:
+        """Tell a group's limits, if it has any, that messages have left a lease."""
+        limits = lease.group.limits
+        if limits is None:
+            return
+
+        if limits.lanes is not None:
+            limits.lanes.lease_ended(lease.cursor, taken)
+        if not lease.left and lease.id in limits.refundable:
+            del limits.refundable[lease.id]
+        self.woken.add(lease.group.id)
 
     def _end_lease(self, lease: HeldLease) -> None:
         del self.leases[lease.id]
@@ -399,11 +414,13 @@ class State:
     ) -> None:
         self._preserve(lease)
         cursor = lease.cursor
-        for start, end in lease.take(wanted):
+        taken = lease.take(wanted)
+        for start, end in taken:
             cursor.report(start, end)
             cursor.waiting.add(start, end, deliveries, visible_ms)
             if cursor.keys is not None and cursor.keys.returned(start, end, visible_ms):
                 self.woken.add(lease.group.id)  # the key may continue at another priority
+        self._free_places(lease, taken)
         if not lease.left:
             self._end_lease(lease)
 
@@ -428,6 +445,9 @@ class State:
             if group.throttle is not None:
                 next_ms = max(group.throttle.next_ms - by_ms, 0.0)
                 group.throttle = msgspec.structs.replace(group.throttle, next_ms=next_ms)
+            if group.limits is not None:
+                group.limits.set_back(by_ms)
+                self.woken.add(group.id)
             for cursor in group.cursors:
                 if cursor.waiting.size:
                     cursor.waiting.set_back(by_ms)
@@ -453,6 +473,10 @@ class State:
         old = group.by_partition[operation.partition_id]
         for lease_id in old.leases:
             del self.leases[lease_id]
+        if group.limits is not None:
+            group.limits.lanes = None
+            for lease_id in old.leases:
+                group.limits.refundable.pop(lease_id, None)
         new = Cursor(old.partition, operation.offset)
         group.by_partition[operation.partition_id] = group.cursors[old.partition.number] = new
         group.forget_keys(new.partition.base)
@@ -479,6 +503,8 @@ class State:
                 continue  # all of it is settled
             group.forget_keys(partition.base)
             self._trim_cursor(cursor, start)
+            if group.limits is not None and not group.may_have_more():
+                group.limits.lanes = None  # After a purge, closed lanes would hold on to their deleted jobs.
 
     def _trim_cursor(self, cursor: Cursor, start: int) -> None:
         in_flight = cursor.pending.size - cursor.waiting.size
@@ -494,7 +520,9 @@ class State:
                 break
             if lease.left[0] < start:
                 self._preserve(lease)
-                in_flight -= sum(last - first for first, last in lease.take([(0, start)]))
+                taken = lease.take([(0, start)])
+                in_flight -= sum(last - first for first, last in taken)
+                self._free_places(lease, taken)
             if not lease.left:
                 ended.append(lease)
 
@@ -536,6 +564,9 @@ class State:
 
     def _skip_leases(self, operation: ops.SkipLeases, _: int) -> None:
         self.next_lease_id = operation.next_id
+        for group in self.groups.values():
+            if group.limits is not None:
+                group.limits.lanes = None  # They cannot follow the leases of another leader.
 
     def _reclaim(self, operation: ops.Reclaim, _: int) -> None:
         self.reclaimed = max(self.reclaimed, operation.before_index)
@@ -609,4 +640,7 @@ _APPLY: dict[type[ops.Operation], Any] = {
     ops.PutMembers: State._put_members,
     ops.PutGroupSettings: State._put_group_settings,
     ops.MarkGroup: State._mark_group,
+    ops.PutLimits: task_limits.apply_put,
+    ops.CountStarts: task_limits.apply_count,
+    ops.RefundStarts: task_limits.apply_refund,
 }

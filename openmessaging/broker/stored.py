@@ -21,6 +21,13 @@ class Contents(Protocol):
         """Message keys of the offsets `[start, end)`."""
         ...
 
+    def properties(self, partition_id: int, start: int, end: int) -> tuple[Sequence[dict[str, Any] | None], int]:
+        """Read the properties of the messages from `start` on, up to `end` or the end of a batch.
+
+        They are None for a damaged message. Also returns how many bytes had to be decoded.
+        """
+        ...
+
     def matching(
         self, partition: Partition, start: int, end: int, condition: Condition
     ) -> tuple[Sequence[int], int, int]:

@@ -52,6 +52,9 @@ class StoredInMemory:
     def keys(self, partition_id: int, start: int, end: int) -> list[str | None]:
         return [self._get(partition_id, offset)[2].message_key for offset in range(start, end)]
 
+    def properties(self, partition_id: int, start: int, end: int) -> tuple[list[dict[str, Any]], int]:
+        return [self._get(partition_id, offset)[2].properties or {} for offset in range(start, end)], 0
+
     def matching(self, partition: Partition, start: int, end: int, condition: Condition) -> tuple[list[int], int, int]:
         stop = min(end, start + 5)  # as if batches had at most five messages
         records = [(offset, self._get(partition.id, offset)[2]) for offset in range(start, stop)]

@@ -39,7 +39,10 @@ PATIENT = {"OPERATION_TIMEOUT": int(PATIENCE * 1000)}
 since_second = pytest.mark.parametrize("then", since(SECOND), indirect=True)
 older_ones_at_night = pytest.mark.parametrize("then", since(SECOND, costly=True), indirect=True)
 
-ADDED_AFTER_FOURTH = ["Lease.holder", "Select.holder", "_Lease.holder"]  # 0.4.0 ignores these, as tested below
+ADDED_AFTER_FOURTH = [
+    *("Lease.holder", "Select.holder", "_Lease.holder"),  # 0.4.0 ignores these, as tested below
+    *("PutLimits", "CountStarts", "RefundStarts", "_State.limits"),  # these raise the format
+]
 """Structs and fields that a store keeps and 0.4.0 does not know."""
 ADDED_IN_FOURTH = ["RecordDeduplication.metadata", "Recent.metadata"]  # 0.3.0 may pass over these, as tested below
 ADDED_IN_THIRD = [

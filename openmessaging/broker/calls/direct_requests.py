@@ -136,7 +136,9 @@ class DirectRequests:
 
     def _is_next(self, queue: Queue, group: Group, request: DirectRequest) -> bool:
         """Choose the request's partition, and check that it would be the group's next message."""
-        if queue.priority_partitions or queue.compact or queue.config.get("filter") or group.throttle is not None:
+        if queue.priority_partitions or queue.compact or queue.config.get("filter"):
+            return False
+        if group.throttle is not None or group.limits is not None:
             return False
         config = group.config
         if config is not self._plain[0]:

@@ -18,6 +18,7 @@ from openmessaging.broker.jobs.index import IndexBehind
 from openmessaging.broker.jobs.indexer import STEP
 from openmessaging.broker.jobs.queues import JobQueues, partition_for
 from openmessaging.broker.jobs.reader import MessageReader
+from openmessaging.broker.limits import claims
 from openmessaging.broker.queue import Partition
 from openmessaging.broker.receiving.dead_letter import add_dead_letters
 from openmessaging.broker.runner import Runner
@@ -100,10 +101,28 @@ class Attempts:
 
         if held:
             queues.add_records(draft, records)
+            if queues.group is not None and queues.group.limits is not None:
+                skipped = [token for token, job in held.items() if job.outcome.skipped]
+                draft.operations += claims.refund_starts(queues.group, skipped)
+
             log_index = self._runner.stage_locked(draft.entry(), reserved=False, write=Write.OUTCOME)
             for job in held.values():
                 self._runner.first_attempts.end(queues.stem, job, draft.now_ms, log_index)
         return statuses
+
+    def use_starts_locked(self, queue: str, group: str, heartbeats: Sequence[JobHeartbeat]) -> bool:
+        """Note that jobs use their starts. Returns whether one that counts against a rate is about to begin."""
+        found = self._engine.queues.get(queue)
+        workers = found.groups.get(group) if found else None
+        if workers is None or workers.limits is None:
+            return False
+
+        begins = False
+        for heartbeat in heartbeats:
+            if heartbeat.claim.lease_id in workers.limits.refundable:
+                claims.mark_started(self._engine.leases[heartbeat.claim.lease_id], heartbeat.claim.offset)
+                begins |= bool(heartbeat.worker)
+        return begins
 
     def follow_locked(self, queue: str, group: str, job_id: str, wake: Callable[[], None]) -> FirstAttempt | None:
         """If a job's first attempt runs, return that, and have `wake` called when the job may have ended."""

@@ -10,16 +10,30 @@ from operator import attrgetter
 from typing import TypeVar
 
 from openmessaging.broker.atomic.resends import ResendSearch
+from openmessaging.broker.engine import Engine
+from openmessaging.broker.entry import Entry
 from openmessaging.broker.jobs import changes, lookups
 from openmessaging.broker.jobs.attempts import Attempts
 from openmessaging.broker.jobs.index import IndexBehind
 from openmessaging.broker.jobs.indexer import GroupIndex
 from openmessaging.broker.jobs.queues import DEFAULT_GROUP, JobQueues
+from openmessaging.broker.limits.claims import lanes_of
+from openmessaging.broker.limits.declaring import decide_declare
 from openmessaging.broker.runner import Runner
 from openmessaging.model.errors import Code, OMSRuntimeException
 from openmessaging.model.jobs.operations import LONGEST_WAIT, FinishedJob, JobConditions, NotePage
 from openmessaging.model.jobs.records import STATES
-from openmessaging.model.jobs.types import ENDED, ClaimStatus, JobCount, JobHeartbeat, JobPage, JobRecord, JobState
+from openmessaging.model.jobs.types import (
+    ENDED,
+    ClaimStatus,
+    JobCount,
+    JobHeartbeat,
+    JobPage,
+    JobRecord,
+    JobState,
+    LimitUsage,
+    TaskLimits,
+)
 from openmessaging.model.spi import OutgoingBatch
 from openmessaging.system.loops import runs_here, settle
 from openmessaging.system.threads import in_thread
@@ -31,9 +45,13 @@ _checkpoint_of = attrgetter("checkpoint")
 
 
 class JobService:
-    """The operations on a store's jobs, as `JobOperations` describes them. Several event loops may use it."""
+    """The operations on a store's jobs, as `JobOperations` describes them. Several event loops may use it.
 
-    def __init__(self, runner: Runner) -> None:
+    `nodes_without_limits` returns the nodes of a cluster that could not read the limits of tasks.
+    """
+
+    def __init__(self, runner: Runner, nodes_without_limits: Callable[[], Sequence[str]] = tuple) -> None:
+        self._nodes_without_limits = nodes_without_limits
         self._runner = runner
         self._index = runner.job_index
         self._attempts = Attempts(runner)
@@ -46,12 +64,13 @@ class JobService:
             try:
                 with self._runner.lock:
                     statuses = self._attempts.heartbeat_locked(queue, group, heartbeats)
+                    uses_rate = self._attempts.use_starts_locked(queue, group, heartbeats)
                 break
             except IndexBehind:
                 await asyncio.sleep(0)
 
-        # A job must not be stopped for a cancellation, or rely on a checkpoint, that a crash can undo.
-        if ClaimStatus.CANCELLED in statuses or any(map(_checkpoint_of, heartbeats)):
+        # A crash must not undo a start that a rate has counted, a cancellation that stops a job, or a checkpoint.
+        if uses_rate or ClaimStatus.CANCELLED in statuses or any(map(_checkpoint_of, heartbeats)):
             await self._commit(self._has_staged_locked)
         return statuses
 
@@ -76,6 +95,55 @@ class JobService:
     async def get_job_checkpoint(self, queue: str, group: str, job_id: str) -> bytes:
         """Return a job's checkpoint."""
         return await self._answer(queue, group, partial(self._attempts.checkpoints.load, job_id))
+
+    # ---- limits ------------------------------------------------------------------------------------------------------
+
+    async def declare_job_limits(self, queue: str, group: str, limits: TaskLimits, declared_in: str = "") -> str:
+        """Set and remove the limits of tasks, and return the identity of the group."""
+        return await in_thread(self._declare_limits, queue, group, limits, declared_in)
+
+    def _declare_limits(self, queue: str, group: str, limits: TaskLimits, declared_in: str) -> str:
+        outdated_nodes = self._nodes_without_limits()
+        store_id = self._runner.store_id() if any(limits.values()) else ""  # The first call writes a file.
+        identity = ""
+
+        def decide(engine: Engine, now_ms: int) -> Entry | None:
+            nonlocal identity
+            found = engine.group(queue, group)
+            identity = f"{store_id}-{found.id}"
+            if identity == declared_in:
+                return None
+            return decide_declare(now_ms, found, limits, outdated_nodes)
+
+        self._runner.change(decide)
+        return identity
+
+    async def get_job_limit_usage(self, queue: str, group: str, task: str, key: str) -> LimitUsage | None:
+        """Return how much of its task's limit a key uses."""
+        while True:
+            try:
+                with self._runner.lock:
+                    usage = self._limit_usage_locked(queue, group, task, key)
+                break
+            except IndexBehind:
+                await asyncio.sleep(0)
+
+        await self._confirm()
+        return usage
+
+    def _limit_usage_locked(self, queue: str, group: str, task: str, key: str) -> LimitUsage | None:
+        now_ms = self._runner.tick_locked()
+        found = JobQueues(self._runner.engine, queue, group).group
+        if found is None or found.limits is None or task not in found.limits.by_task:
+            return None
+
+        lanes = lanes_of(found, self._runner.contents)
+        if not lanes.catch_up(now_ms):
+            raise IndexBehind
+
+        limit = found.limits.by_task[task]
+        lane = (task, key if limit.by_key else "")
+        return LimitUsage(limit, lanes.running[lane], found.limits.next_start_ms(*lane, now_ms))
 
     # ---- lookups -----------------------------------------------------------------------------------------------------
 

@@ -80,7 +80,8 @@ def _has_commits(group: Group) -> bool:
 
 def _is_native(state: State, group: Group) -> bool:
     """Whether anything but commits and retention has changed a group, or a native consumer waits in it."""
-    if group.has_leased or group.id in (state.awaited or ()) or group.throttle or group.config != _UNCHANGED:
+    is_configured = group.throttle or group.limits or group.config != _UNCHANGED
+    if group.has_leased or group.id in (state.awaited or ()) or is_configured:
         return True
     return not group.is_at_rest() or any(
         each.next != each.partition.start and (each.committed is None or each.next != each.committed.position)

@@ -74,7 +74,7 @@ _Leased = list[tuple[WaitingFetch, Lease]]
 
 
 def _lease(runner: Runner, count: int, loop: object, leased: _Leased, partition: Partition) -> list[Lease]:
-    """Lease a partition's next messages to waiting fetches of groups without backlog, filter, key order or throttle."""
+    """Lease a partition's next messages to waiting fetches of groups without backlog, filter, key order or limits."""
     leases: list[Lease] = []
     queue, start, waiting = partition.queue, partition.end, runner.receivers.waiting
     if queue.priority_partitions or queue.config.get("filter"):
@@ -83,7 +83,7 @@ def _lease(runner: Runner, count: int, loop: object, leased: _Leased, partition:
         config, fetches = group.config, waiting.get(group.id)
         if not fetches or config.order == "key" or config.filter or group.by_partition[partition.id].next != start:
             continue
-        if group.throttle is not None:
+        if group.throttle is not None or group.limits is not None:
             continue
         for fetch in fetches:
             if isinstance(fetch, WaitingFetch) and fetch.loop is loop and fetch.is_waiting:

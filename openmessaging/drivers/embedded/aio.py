@@ -69,7 +69,7 @@ class EmbeddedDriver(DriverDefaults):
         self.signer = blocking.signer
         self.seen_by_route = blocking.seen_by_route
 
-        jobs = JobService(self.runner)
+        jobs = JobService(self.runner, blocking.nodes_without_limits)
         for name in JOB_STORE_OPERATIONS:
             setattr(self, name, getattr(jobs, name))
 

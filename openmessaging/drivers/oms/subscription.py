@@ -12,7 +12,7 @@ import contextlib
 import logging
 import secrets
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from math import inf
 from queue import Empty, SimpleQueue
@@ -87,6 +87,9 @@ class OmsSubscription(SubscriptionDefaults):
         self.reported = self._tracker.reported
         """Records which messages the consumer has started to process."""
         self.probe = partial(channel.ready, RECONNECT_WAIT)  # heartbeats end the connection to a silent server
+        self.after_rejoin: Callable[[], Awaitable[object]] | None = None
+        """Must succeed between a reconnect, which may have created the group again, and the next fetch."""
+        self._has_rejoined = False
 
     def deny(self, failure: OMSSecurityException) -> None:
         """Record that access to the group was revoked; later fetches raise the error."""
@@ -132,6 +135,7 @@ class OmsSubscription(SubscriptionDefaults):
         ended = await self._resume_leases(number)
 
         self.number = number
+        self._has_rejoined = True
         self._unanswered.clear()  # a server that is shutting down answers none
         again, self._unconfirmed = self._unconfirmed, {}
         sent = [step for steps in again.values() for step in steps]
@@ -175,6 +179,9 @@ class OmsSubscription(SubscriptionDefaults):
                     return []
                 raise
             self._check_denied()
+            if self._has_rejoined:
+                await self._finish_rejoining()
+                continue
             if self._unanswered and any(each.done() for each in self._unanswered):
                 # An abandoned fetch may still bring messages. Until they are released, this one would get later ones.
                 if not await self._wait_for_change(deadline + GRACE):
@@ -210,6 +217,12 @@ class OmsSubscription(SubscriptionDefaults):
                 max_messages = max(max_messages // 8, 1)  # first-release servers may exceed the limit
             finally:
                 del self._fetches[future]
+
+    async def _finish_rejoining(self) -> None:
+        link = self._channel.link
+        if self.after_rejoin is not None:
+            await self.after_rejoin()
+        self._has_rejoined = self._channel.link is not link
 
     async def _wait_for_change(self, deadline: float) -> bool:
         """Wait for the answer to a fetch, or for `wake`. Returns False at the loop time `deadline`."""

@@ -15,7 +15,17 @@ from openmessaging.endpoint.security.operations import BROWSE, RECEIVE, SEND
 from openmessaging.model import dead_letter
 from openmessaging.model.jobs.operations import FinishedJob, JobConditions, JobOperations, NotePage, exchanges_keys
 from openmessaging.model.jobs.records import CANCELLATIONS, NOTES, STATES
-from openmessaging.model.jobs.types import ClaimStatus, JobClaim, JobCount, JobHeartbeat, JobPage, JobRecord, JobState
+from openmessaging.model.jobs.types import (
+    ClaimStatus,
+    JobClaim,
+    JobCount,
+    JobHeartbeat,
+    JobPage,
+    JobRecord,
+    JobState,
+    LimitUsage,
+    TaskLimits,
+)
 from openmessaging.model.spi import OutgoingBatch
 
 if TYPE_CHECKING:
@@ -92,6 +102,16 @@ class GuardedJobs:
         """Needs the right to receive the job."""
         self._need_to_work("get_job_checkpoint", queue, group, [])
         return await self._inner.get_job_checkpoint(queue, group, job_id)
+
+    async def declare_job_limits(self, queue: str, group: str, limits: TaskLimits, declared_in: str = "") -> str:
+        """Needs `receive`, as the group's own rate limit does."""
+        self._guard.need("declare_job_limits", RECEIVE, f"{queue}/{group}", audited=any(limits.values()))
+        return await self._inner.declare_job_limits(queue, group, limits, declared_in)
+
+    async def get_job_limit_usage(self, queue: str, group: str, task: str, key: str) -> LimitUsage | None:
+        """Needs `browse`."""
+        self._need_to_see("get_job_limit_usage", queue, group)
+        return await self._inner.get_job_limit_usage(queue, group, task, key)
 
     async def get_job(self, queue: str, group: str | None, job_id: str, wait: float = 0.0) -> JobRecord:
         """Needs `browse`, also at the end of the wait."""

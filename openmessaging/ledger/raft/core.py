@@ -25,6 +25,7 @@ from openmessaging.ledger.raft.health import DiskHealth, DiskState
 from openmessaging.ledger.raft.log import Log, last_up_to_term
 from openmessaging.ledger.raft.membership import Membership
 from openmessaging.ledger.raft.messages import (
+    REVISION,
     UNKNOWN,
     Append,
     AppendReply,
@@ -685,6 +686,7 @@ class Core:
             self.arriving,
             log.durable_index() < log.max_index() or health.call_seconds > 0,
             health.state is DiskState.DAMAGED,
+            REVISION,
         )
         self._send(leader, reply)
 

@@ -9,6 +9,8 @@ import msgspec
 
 UNKNOWN = -2
 """In place of an index, where -1 would mean the empty log."""
+REVISION = 1
+"""Goes up with each release that reads entries which the one before it cannot."""
 
 
 class _Message(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -105,6 +107,8 @@ class AppendReply(_Message, frozen=True, tag=7):
     """It is waiting for its disk."""
     damaged: bool = False
     """It cannot read a committed entry, and asks for the leader's files."""
+    revision: int = 0
+    """Its release's `REVISION`; 0 before 0.5.0."""
 
 
 class TimeoutNow(_Message, frozen=True, tag=8):

@@ -54,6 +54,8 @@ class Progress:
         self.damaged = False
         self.outdated = False
         """Its last reply was that of a release which reads no entries of format 2."""
+        self.revision: int | None = None
+        """Its `AppendReply.revision`; None until it answers."""
         self.refilling = False
         """It gets a snapshot because it is damaged, not because it needs one to go on."""
         self.next_refill = -inf
@@ -98,6 +100,7 @@ class Progress:
         self.missed = 0
         self.disk_ok, self.ready, self.damaged = reply.disk_ok, reply.ready, reply.damaged
         self.outdated = reply.arriving is None
+        self.revision = reply.revision
         self.syncing = reply.syncing
         self._excused = reply.syncing or self.outdated
         # Only a new maximum counts: on a link that drops large packets, each new connection delivers a few bytes.

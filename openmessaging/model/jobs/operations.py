@@ -17,6 +17,8 @@ from openmessaging.model.jobs.types import (
     JobPage,
     JobRecord,
     JobState,
+    LimitUsage,
+    TaskLimits,
 )
 from openmessaging.model.spi import OutgoingBatch
 
@@ -87,6 +89,17 @@ class JobOperations(Protocol):
 
     async def get_job_checkpoint(self, queue: str, group: str, job_id: str) -> bytes:
         """Return the checkpoint that a heartbeat has last stored for a job. It is empty if there is none."""
+
+    async def declare_job_limits(self, queue: str, group: str, limits: TaskLimits, declared_in: str = "") -> str:
+        """Set or remove the limits of some tasks, and return a text that identifies the group until it is deleted.
+
+        Nothing changes if that text equals `declared_in`, so a worker that reconnects replaces no newer limits.
+
+        Raises OMSUnsupportException for a new limit while a node of the cluster runs a release before 0.5.0.
+        """
+
+    async def get_job_limit_usage(self, queue: str, group: str, task: str, key: str) -> LimitUsage | None:
+        """Return how much of its task's limit a key uses, or nothing if the task has no limit."""
 
     async def get_job(self, queue: str, group: str | None, job_id: str, wait: float = 0.0) -> JobRecord:
         """Return a job, after up to `wait` seconds (at most 60) for its end. An unknown job is not waited for."""

@@ -164,6 +164,7 @@ class ClusterNode(Node):
             store.maintenance.disk_log.stop()
         driver = BlockingEmbeddedDriver(store, lambda: None)
         driver.outdated_nodes = store.maintenance.reclaimer.retention.outdated_nodes = self.outdated_nodes
+        driver.nodes_without_limits = self._nodes_without_limits
         return EmbeddedDriver(driver)
 
     def outdated_nodes(self) -> list[str]:
@@ -171,6 +172,12 @@ class ClusterNode(Node):
         replica = self.leadership.replica
         with replica.lock:
             return sorted(node for node, progress in replica.core.progress.items() if progress.outdated)
+
+    def _nodes_without_limits(self) -> list[str]:
+        """Return the followers that have answered as a release before 0.5.0."""
+        replica = self.leadership.replica
+        with replica.lock:
+            return sorted(node for node, progress in replica.core.progress.items() if progress.revision == 0)
 
     async def _switch_to(self, driver: Driver) -> None:
         """Drop the clients and the caches of the previous driver: another leader may have changed anything."""

@@ -29,6 +29,7 @@ from openmessaging.model.jobs.types import (
     JobRecord,
     JobRow,
     JobState,
+    LimitUsage,
 )
 from openmessaging.model.message import Message, partition_of_key
 from openmessaging.model.spi import Driver
@@ -308,6 +309,15 @@ class BrokerJobStore(QueueJobStore):
     async def count(self, queue: JobQueue) -> list[JobCount]:
         """See `JobStore.count`."""
         return await self._broker.count_jobs(queue.name, queue.group)
+
+    async def limit_usage(self, queue: JobQueue, task: str, key: str) -> LimitUsage | None:
+        """See `JobStore.limit_usage`."""
+        try:
+            return await self._broker.get_job_limit_usage(queue.name, queue.group_name, task, key)
+        except OMSRuntimeException as failure:
+            if failure.field == "operation":  # A broker before 0.5.0 has no limits.
+                return None
+            raise
 
     @_emulated_on_old_brokers
     async def cancel(self, queue: JobQueue, job_id: str) -> bool:

@@ -6,10 +6,13 @@ import asyncio
 import logging
 from contextlib import suppress
 from functools import partial
+from typing import cast
 
 from openmessaging.drivers.interface import complete_subscription
-from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.model.errors import Code, OMSRuntimeException, OMSSecurityException, OMSUnsupportException
+from openmessaging.model.jobs.operations import JobOperations
 from openmessaging.model.jobs.records import CANCELLATIONS
+from openmessaging.model.jobs.types import TaskLimits
 from openmessaging.model.spi import Delivery, Driver, Subscription
 from openmessaging.runtime.aio.access_point import AccessPoint
 from openmessaging.runtime.aio.consuming.message import ReceivedMessage, flush_and_close, release
@@ -19,7 +22,7 @@ from openmessaging.runtime.failures import text_of
 from openmessaging.runtime.lease import leased, offsets_of
 from openmessaging.runtime.positions import READ_MESSAGES, end_of
 from openmessaging.tasks.store.interface import JobQueue
-from openmessaging.tasks.store.queues import outline, stem_of
+from openmessaging.tasks.store.queues import has_job_store, outline, stem_of
 
 logger = logging.getLogger("openmessaging.app")
 
@@ -33,6 +36,10 @@ class QueueSubscription:
     def __init__(self, driver: Driver, subscription: Subscription, queue: JobQueue, access_point: AccessPoint) -> None:
         self.gives_back_uncounted = access_point.is_own
         self._driver = driver
+        self._broker = cast(JobOperations, driver) if has_job_store(access_point, driver) else None
+        self._queue = queue
+        self._declared_in = ""
+        """The identity of the group that has got this worker's limits."""
         self._subscription = complete_subscription(subscription)
         self._intervals = access_point.intervals
         self._fetcher = Fetcher(self._decode)
@@ -48,6 +55,34 @@ class QueueSubscription:
         self.on_revoke = self._subscription.on_revoke
         self.problems = self._reception.problems
         self.obstacle = self._subscription.obstacle
+
+    async def declare_limits(self, limits: TaskLimits) -> None:
+        """See `JobSubscription.declare_limits`."""
+        self._declared_in = ""
+        has_limits = any(limits.values())
+        try:
+            await self._declare(limits)
+        except (OMSUnsupportException, OMSSecurityException):
+            if has_limits:
+                raise
+
+        if hasattr(self._subscription, "after_rejoin"):  # Only a server's client ever creates its group again.
+            self._subscription.after_rejoin = partial(self._declare, limits) if has_limits else None
+
+    async def _declare(self, limits: TaskLimits) -> None:
+        if self._broker is None:
+            step = "Use a directory, oms serve with an oms:oms URL, PostgreSQL or Redis, or remove limit="
+            raise _unsupported(limits, "this queue's job store", step)
+
+        queue = self._queue
+        try:
+            identity = await self._broker.declare_job_limits(queue.name, queue.group_name, limits, self._declared_in)
+        except OMSRuntimeException as failure:
+            if failure.field != "operation":
+                raise
+            step = "Upgrade the server, or the process that owns the directory"
+            raise _unsupported(limits, "a broker before 0.5.0", step) from failure
+        self._declared_in = identity
 
     async def claim(self, limit: int) -> list[ReceivedMessage]:
         """See `JobSubscription.claim`. A failure is logged, and shows in `problems`."""
@@ -95,3 +130,9 @@ class QueueSubscription:
         release(self._claimed)
         self._subscription.forget_failures()  # Their jobs were delivered again long ago.
         await flush_and_close(self._subscription)
+
+
+def _unsupported(limits: TaskLimits, store: str, next_step: str) -> OMSUnsupportException:
+    tasks = ", ".join(task for task, limit in limits.items() if limit is not None)
+    text = f"the limit of {tasks} is not supported by {store}"
+    return OMSUnsupportException(Code.BAD_REQUEST, text, next_step=next_step, field="limit")

@@ -9,10 +9,18 @@ from openmessaging.drivers.embedded.aio import EmbeddedDriver
 from openmessaging.drivers.embedded.threads import BlockingEmbeddedDriver
 from openmessaging.model.batch import EXPIRES, encode, encode_shared
 from openmessaging.model.errors import unless_exists
-from openmessaging.model.jobs.call import JOB_ID, TASK, job_id_of, redrives_of, task_name_of
+from openmessaging.model.jobs.call import JOB_ID, KEY, TASK, job_id_of, redrives_of, task_name_of
 from openmessaging.model.jobs.operations import FinishedJob, JobConditions
 from openmessaging.model.jobs.records import subject_of
-from openmessaging.model.jobs.types import EncodedValue, JobClaim, JobHeartbeat, JobOutcome, JobState
+from openmessaging.model.jobs.types import (
+    EncodedValue,
+    JobClaim,
+    JobHeartbeat,
+    JobOutcome,
+    JobState,
+    LimitUsage,
+    TaskLimit,
+)
 from openmessaging.model.message import Record, partition_of_key
 from openmessaging.model.spi import Backoff, GroupConfig, OutgoingBatch, SubscriptionSpec
 from openmessaging.model.timing import Timing, pack_times
@@ -37,8 +45,11 @@ def driver_of(store) -> EmbeddedDriver:
     return EmbeddedDriver(BlockingEmbeddedDriver(store, lambda: None))
 
 
-def call(job_id, task="add", body=b"{}", **headers) -> Record:
-    return Record(body, None, {TASK: task, JOB_ID: job_id}, headers or None)
+def call(job_id, task="add", body=b"{}", key=None, **headers) -> Record:
+    properties = {TASK: task, JOB_ID: job_id}
+    if key is not None:
+        properties[KEY] = key
+    return Record(body, None, properties, headers or None)
 
 
 class Jobs:
@@ -113,6 +124,14 @@ class Jobs:
         claims = await self.claim(count)
         await self.begin(*claims)
         await self.driver.finish_jobs(QUEUE, GROUP, [FinishedJob(each, outcome) for each in claims])
+
+    async def limit(self, **limit) -> None:
+        """Declare the limit of the task `add`, which is by key unless stated. Without arguments, remove it."""
+        declared = TaskLimit(**{"by_key": True, **limit}) if limit else None
+        await self.driver.declare_job_limits(QUEUE, GROUP, {"add": declared})
+
+    async def usage(self, key) -> LimitUsage | None:
+        return await self.driver.get_job_limit_usage(QUEUE, GROUP, "add", key)
 
     async def get(self, job_id, wait=0.0):
         return await self.driver.get_job(QUEUE, GROUP, job_id, wait=wait)

@@ -109,6 +109,8 @@ NEEDS = {
     "list_jobs": ({"browse"}, None, None, 5),
     "count_jobs": ({"browse"},),
     "list_job_notes": ({"browse"}, "unique:k"),
+    "declare_job_limits": ({"receive"}, {"add": None}),
+    "get_job_limit_usage": ({"browse"}, "add", "k"),
     "revoke_job": ({"browse", "send"}, "a"),
     "retry_job": ({"browse", "send", "receive"}, "a"),
     "delete_job": ({"browse", "send", "receive"}, "a"),
