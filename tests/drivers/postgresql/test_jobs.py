@@ -68,6 +68,7 @@ async def test_sql_and_python_share_unique_keys_and_ids(shop, sql):
         "queue => 'no://q'",
         "priority => 11",
         "job_id => 'a/b'",
+        "limit_key => ''",
     ],
 )
 async def test_a_wrong_argument_is_named(shop, sql, wrong):

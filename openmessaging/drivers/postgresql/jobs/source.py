@@ -15,7 +15,7 @@ from openmessaging.drivers.postgresql.codec import to_json, to_record
 from openmessaging.drivers.postgresql.connection import Pool
 from openmessaging.drivers.postgresql.jobs.codec import JobReceipt, to_limits, to_updates
 from openmessaging.drivers.postgresql.source import CLOSE_TIMEOUT, MAX_LEASED
-from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.model.errors import OMSDestinationException, OMSRuntimeException
 from openmessaging.model.jobs.table import GRACE_SHARE, JobUpdate, LeasedJob
 from openmessaging.model.jobs.types import ClaimStatus, TaskLimits
 from openmessaging.model.spi import SubscriptionSpec
@@ -39,13 +39,19 @@ class PostgresJobSource:
         self._jobs = poller.watch(self._queue, (self._queue, self._group))
         self._cancellations = poller.watch(f"{self._queue} cancellations", {"queue": self._queue})
 
+        self._limits: TaskLimits = {}
+        self._declared_for: int | None = None
+        """The id of the group that has those limits. A group that is deleted and created again gets another."""
+
         self._claims = 0
         self._unanswered: int | None = None
         """The token of a claim that may have leased jobs, although they have not reached the worker."""
 
     async def declare_limits(self, limits: TaskLimits) -> None:
         """See `JobSource.declare_limits`."""
-        await self._pool.call("declare_limits", self._queue, self._group, to_limits(limits))
+        self._limits |= limits
+        group_id = await self._pool.value("declare_limits", self._queue, self._group, to_limits(limits))
+        self._declared_for = group_id if any(self._limits.values()) else None
 
     async def wait_for_jobs(self) -> None:
         """See `JobSource.wait_for_jobs`."""
@@ -71,10 +77,12 @@ class PostgresJobSource:
         return jobs
 
     async def _claim(self, limit: int, worker: str, token: int) -> list[LeasedJob]:
-        lease = token, self._lease_ms, self._grace_ms
-        rows = await self._pool.call(
-            "claim_jobs", self._queue, self._group, limit, *lease, self._claims, worker, repeat=False
-        )
+        arguments = self._queue, self._group, limit, token, self._lease_ms, self._grace_ms, self._claims, worker
+        try:
+            rows = await self._pool.call("claim_jobs", *arguments, self._declared_for, repeat=False)
+        except OMSDestinationException:
+            await self.declare_limits(self._limits)  # This fails too, unless the group has been created again.
+            rows = await self._pool.call("claim_jobs", *arguments, self._declared_for, repeat=False)
 
         is_full = not rows or rows[-1]["message_offset"] is not None
         wait_ms = 0 if is_full else rows.pop()["wait_ms"]

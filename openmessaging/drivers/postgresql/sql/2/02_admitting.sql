@@ -177,6 +177,7 @@ BEGIN
         UPDATE groups SET seen_ms = _now WHERE id = _group.id;
     END IF;
 
+    _due_ms = least(_due_ms, lanes_due(_group.id));
     SELECT least(_due_ms, min(CASE WHEN next_offset < end_offset THEN 0 ELSE due_ms END)) INTO _due_ms
     FROM progress WHERE group_id = _group.id;
     RETURN CASE WHEN _due_ms IS NOT NULL AND _group.paused IS NOT true

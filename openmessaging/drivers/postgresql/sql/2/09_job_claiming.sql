@@ -20,6 +20,7 @@ BEGIN
 END $$;
 
 -- Leases the messages of a partition that are due again: retries, released ones, and those of lost workers.
+-- Without a token and a time, this and lease_new only set them aside, for their lanes.
 CREATE FUNCTION lease_due(_cursor progress, _limit int, _token bigint, _visible_ms bigint, _grace_ms bigint)
 RETURNS deliveries[] LANGUAGE plpgsql AS $$
 DECLARE
@@ -40,7 +41,7 @@ BEGIN
             CONTINUE WHEN NOT is_past_grace(_delivery, _grace_ms);
         END IF;
 
-        UPDATE deliveries SET visible_ms = _visible_ms, token = _token, attempt = attempt + 1
+        UPDATE deliveries SET visible_ms = _visible_ms, token = _token, attempt = attempt + num_nonnulls(_token)
         WHERE group_id = _cursor.group_id AND partition = _cursor.partition
         AND message_offset = _delivery.message_offset
         RETURNING * INTO _delivery;
@@ -66,7 +67,8 @@ BEGIN
 
     WITH leased AS (
         INSERT INTO deliveries (group_id, message_offset, visible_ms, token, partition, priority, attempt, size)
-        SELECT _cursor.group_id, message_offset, _visible_ms, _token, partition, _cursor.priority, 1, length(body)
+        SELECT _cursor.group_id, message_offset, _visible_ms, _token, partition, _cursor.priority,
+            num_nonnulls(_token), length(body)
         FROM messages WHERE queue_id = _cursor.queue_id AND partition = _cursor.partition
         AND message_offset >= _cursor.next_offset ORDER BY message_offset LIMIT _limit
         RETURNING deliveries AS delivery, message_offset
@@ -79,29 +81,28 @@ BEGIN
     RETURN _leased;
 END $$;
 
--- Leases the messages of a locked group within its rate limit. _number counts a worker's claims: retries go first in
--- every other one, and in one of 21 the partition that has waited longest does, so that no priority starves.
-CREATE FUNCTION lease_jobs(
+-- Returns the partitions in which a group has work, without their committed offsets, which are costly.
+CREATE FUNCTION due_cursors(_group_id bigint, _now bigint) RETURNS SETOF progress LANGUAGE sql STABLE AS $$
+    SELECT group_id, queue_id, partition, priority, end_offset, due_ms, served_ms, next_offset, NULL::bigint
+    FROM progress WHERE group_id = _group_id AND (due_ms <= _now OR next_offset < end_offset)
+$$;
+
+-- Orders priorities for the claim with this number. In one of 21 they are all equal, so that none starves.
+CREATE FUNCTION rank_of(_priority int, _number bigint) RETURNS int LANGUAGE sql IMMUTABLE AS $$
+    SELECT CASE WHEN _number % 21 < 20 THEN -_priority END
+$$;
+
+-- Leases messages by priority, and then from the partition that has waited longest. Every other claim prefers retries.
+CREATE FUNCTION lease_from_partitions(
     _group groups, _limit int, _token bigint, _visible_ms bigint, _grace_ms bigint, _number bigint
 ) RETURNS deliveries[] LANGUAGE plpgsql AS $$
 DECLARE
     _now bigint = now_ms();
-    _interval float8 = 1000 / _group.rate_limit;
-    _turn float8 = _group.last_turn_ms + _interval;
     _leased deliveries[] = '{}';
     _cursor progress;
 BEGIN
-    IF _group.paused OR _now < _turn THEN
-        RETURN _leased;
-    ELSIF _now - _turn > 100 THEN -- The burst is a tenth of a second's worth.
-        _turn = _now - floor(100 / _interval) * _interval;
-    END IF;
-    _limit = least(_limit, floor((_now - _turn) / _interval) + 1);
-
     FOR _cursor IN
-        SELECT group_id, queue_id, partition, priority, end_offset, due_ms, served_ms, next_offset, NULL::bigint
-        FROM progress WHERE group_id = _group.id AND (due_ms <= _now OR next_offset < end_offset)
-        ORDER BY CASE WHEN _number % 21 < 20 THEN -priority END, served_ms, partition
+        SELECT * FROM due_cursors(_group.id, _now) ORDER BY rank_of(priority, _number), served_ms, partition
     LOOP
         IF _number % 2 = 0 OR _cursor.due_ms = 0 THEN -- A job that was given back is due at 0, and keeps its place.
             _leased = _leased || lease_due(_cursor, _limit - cardinality(_leased), _token, _visible_ms, _grace_ms);
@@ -111,6 +112,31 @@ BEGIN
             _leased = _leased || lease_due(_cursor, _limit - cardinality(_leased), _token, _visible_ms, _grace_ms);
         END IF;
     END LOOP;
+    RETURN _leased;
+END $$;
+
+-- Leases the messages of a locked group within its rate limit. _number counts a worker's claims.
+CREATE FUNCTION lease_jobs(
+    _group groups, _limit int, _token bigint, _visible_ms bigint, _grace_ms bigint, _number bigint
+) RETURNS deliveries[] LANGUAGE plpgsql AS $$
+DECLARE
+    _now bigint = now_ms();
+    _interval float8 = 1000 / _group.rate_limit;
+    _turn float8 = _group.last_turn_ms + _interval;
+    _leased deliveries[] = '{}';
+BEGIN
+    IF _group.paused OR _now < _turn THEN
+        RETURN _leased;
+    ELSIF _now - _turn > 100 THEN -- The burst is a tenth of a second's worth.
+        _turn = _now - floor(100 / _interval) * _interval;
+    END IF;
+    _limit = least(_limit, floor((_now - _turn) / _interval) + 1);
+
+    IF has_lanes(_group.id) THEN
+        _leased = lease_from_lanes(_group, _limit, _token, _visible_ms, _grace_ms, _number);
+    ELSE
+        _leased = lease_from_partitions(_group, _limit, _token, _visible_ms, _grace_ms, _number);
+    END IF;
 
     IF _turn IS NOT NULL AND cardinality(_leased) > 0 THEN
         UPDATE groups SET last_turn_ms = _turn + (cardinality(_leased) - 1) * _interval WHERE id = _group.id;
@@ -183,9 +209,10 @@ END $$;
 
 -- See JobSource.claim. After fewer than _limit jobs, a last row has only wait_ms, as `ready_in` returns it.
 -- Beyond 64 kB the messages are left to `read_leased`: a client that is slow to take them would keep the group locked.
+-- _declared_for is the id of the group for which the worker has declared limits, if it has any.
 CREATE FUNCTION claim_jobs(
     _name text, _group_name text, _limit int, _token bigint, _lease_ms bigint, _grace_ms bigint, _number bigint,
-    _worker text
+    _worker text, _declared_for bigint = NULL
 ) RETURNS TABLE (
     message_offset bigint, stored_ms bigint, key bytea, fields json, body bytea, partition int, attempt int,
     is_cancelled boolean, wait_ms bigint
@@ -197,6 +224,10 @@ DECLARE
     _leased deliveries[] = lease_jobs(_group, _limit, _token, now_ms() + _lease_ms - _grace_ms, _grace_ms, _number);
     _started int;
 BEGIN
+    IF _declared_for <> _group.id THEN
+        PERFORM refuse(1404, format('the group %s of %s was deleted', _group_name, _name), 'Declare its limits again');
+    END IF;
+
     IF cardinality(_leased) > 0 THEN
         _started = start_jobs(_group, _leased, _worker, _lease_ms);
         IF (route_of(_name, _group_name)).to_side_queues THEN
@@ -229,6 +260,7 @@ DECLARE
     _leased deliveries[] = ARRAY(SELECT d FROM deliveries d WHERE group_id = _group.id AND token = _token);
 BEGIN
     PERFORM record_deliveries(_group, _leased, '{"state": "waiting", "lasts": 0}');
+    PERFORM refund_start(_group, partition, message_offset, token) FROM unnest(_leased);
     PERFORM postpone(
         jsonb_build_array(jsonb_build_object('queue', _name, 'group', _group_name, 'token', _token)), 'release', 0
     );

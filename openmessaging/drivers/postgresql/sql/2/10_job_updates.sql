@@ -78,6 +78,9 @@ BEGIN
         RETURN 'lost';
     END IF;
 
+    IF _update.skipped AND _update.action <> 'renew' THEN
+        PERFORM refund_start(_group, _update.partition, _update.message_offset, _update.token);
+    END IF;
     IF _update.checkpoint IS NOT NULL THEN
         UPDATE job_rows SET checkpoint = decode(_update.checkpoint, 'base64')
         WHERE queue = _group.queue AND id = _update.id AND state <> 'done';
@@ -110,7 +113,7 @@ BEGIN
         PERFORM pg_advisory_xact_lock(hashtext('openmessaging groups'), hashtext(current_schema));
     END IF;
 
-    IF _updates @> '[{"action": "redeliver"}]' THEN
+    IF _updates @> '[{"action": "redeliver"}]' OR _updates @> '[{"skipped": true}]' THEN
         SELECT * INTO _group FROM groups WHERE queue = _name AND name = _group_name FOR NO KEY UPDATE;
     ELSE
         SELECT * INTO _group FROM groups WHERE queue = _name AND name = _group_name;
@@ -128,6 +131,11 @@ BEGIN
     IF _successes <> '[]' THEN
         RETURN QUERY SELECT u.number, update_job(_group, _route, u, _lease_ms, _grace_ms)
         FROM complete_jobs(_group, _successes) u;
+    END IF;
+
+    IF has_lanes(_group.id) THEN
+        PERFORM free_places(_group, partition, message_offset, message_offset)
+        FROM jsonb_populate_recordset(NULL::job_update, _updates || _successes) WHERE action <> 'renew';
     END IF;
 END $$;
 

@@ -118,7 +118,7 @@ BEGIN
     DELETE FROM job_rows WHERE ctid = ANY (_expired);
     DELETE FROM job_graces WHERE visible_ms < _now - 86400000;
     PERFORM sweep_newest_calls(_step_size);
-    RETURN cardinality(_expired) = _step_size;
+    RETURN clean_lanes(_step_size) OR cardinality(_expired) = _step_size;
 END $$;
 
 -- See JobTable.forget_older.

@@ -34,7 +34,7 @@ END $$;
 
 CREATE FUNCTION enqueue(
     task text, args jsonb = '[]', kwargs jsonb = '{}', queue text = 'tasks', delay interval = NULL, priority int = NULL,
-    unique_key text = NULL, job_id text = NULL
+    unique_key text = NULL, job_id text = NULL, limit_key text = NULL
 ) RETURNS text LANGUAGE plpgsql AS $$
 DECLARE
     _now bigint = now_ms();
@@ -67,15 +67,16 @@ BEGIN
         _id ~ '^[A-Za-z0-9_][A-Za-z0-9_.:@=+-]*$'
         AND length(_id) <= 128, 'job_id', 'up to 128 letters, digits and _.:@=+-'
     );
+    PERFORM check_argument(limit_key IS NULL OR is_limit_key(limit_key), 'limit_key', '1 to 128 printable characters');
 
     _call = convert_to((jsonb_build_object('args', args, 'kwargs', kwargs) || jsonb_strip_nulls(jsonb_build_object(
-        'due_ms', _now + _delay_ms, 'notes', CASE WHEN _lock IS NOT NULL THEN ARRAY[_lock] END
+        'due_ms', _now + _delay_ms, 'notes', CASE WHEN _lock IS NOT NULL THEN ARRAY[_lock] END, 'key', limit_key
     )))::text, 'UTF8');
     PERFORM check_argument(length(_call) <= 16 << 20, 'arguments', 'at most 16 MiB');
 
     _fields = jsonb_strip_nulls(jsonb_build_object(
         'task.name', task, 'task.id', job_id, 'oms-messageId', _message_id, 'oms-bornTimestamp', _now::text,
-        'oms-priority', priority::text, 'oms-delayTime', _delay_ms::text
+        'oms-priority', priority::text, 'oms-delayTime', _delay_ms::text, 'task.key', limit_key
     ));
     _message = jsonb_build_array(
         NULL, _fields::text, encode(_call, 'base64'), _now + _delay_ms, CASE WHEN _delay_ms > 0 THEN _message_id END
