@@ -5,6 +5,8 @@ W3C properties `traceparent` and `tracestate`, which survive retries, delays, ro
 `traceId` holds the trace id. Consumer spans link to their messages. A listener continues its message's trace; work
 inside a span of your own, such as a web request, stays in that trace.
 
+The spans of a job name its task, and workers also record metrics of their jobs.
+
 Needs the extra `otel`. Without an SDK nothing is recorded, but contexts are still propagated.
 
 Source: OpenTelemetry semantic conventions for messaging spans; W3C Trace Context.
@@ -14,11 +16,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
-from functools import partial
+from functools import cached_property, partial
 from typing import Any
 
 from openmessaging.model.destination import DEFAULT_NAMESPACE
 from openmessaging.model.errors import bad_argument
+from openmessaging.model.jobs.call import job_id_of, task_name_of
 from openmessaging.model.message import Message
 from openmessaging.runtime.interceptor import (
     ConsumerInterceptor,
@@ -29,10 +32,13 @@ from openmessaging.runtime.interceptor import (
     for_consumers,
     for_producers,
 )
+from openmessaging.tasks.worker.metrics import BUCKETS
+from openmessaging.tasks.worker.report import REPORT, AttemptReport
 
 try:
-    from opentelemetry import propagate, trace
+    from opentelemetry import metrics, propagate, trace
     from opentelemetry.context import Context
+    from opentelemetry.metrics import MeterProvider
     from opentelemetry.trace import Link, Span, SpanKind, Status, StatusCode, Tracer, TracerProvider
 
     from openmessaging.model.trace_context import context_in
@@ -45,6 +51,10 @@ SYSTEM = "openmessaging"
 _SPAN = "openmessaging.tracing"
 _GIVEN = "openmessaging.tracing.given"
 """Context key for the names of the injected properties."""
+_TASK = "openmessaging.task.name"
+_OUTCOME = "openmessaging.job.outcome"
+_WAIT = "openmessaging.job.wait.duration"
+_RUN = "openmessaging.job.run.duration"
 
 
 class ProducerTracing(ProducerInterceptor):
@@ -60,7 +70,7 @@ class ProducerTracing(ProducerInterceptor):
         source = trace.get_current_span(given).get_span_context()
         span = _start(
             self._tracer,
-            f"send {_shown(message.destination)}",
+            f"send {task_name_of(message) or _shown(message.destination)}",
             None if _is_within_span() else given,
             SpanKind.CLIENT if source.is_valid else SpanKind.PRODUCER,
             {**_attributes("send", _shown(message.destination), self._server), **_about(message)},
@@ -94,7 +104,14 @@ class ProducerTracing(ProducerInterceptor):
 class ConsumerTracing(ConsumerInterceptor):
     """A span for each call of a listener or service, and for each receive, with a link to each of its messages."""
 
-    def __init__(self, tracer_provider: TracerProvider | None = None, server: Server = None) -> None:
+    def __init__(
+        self,
+        tracer_provider: TracerProvider | None = None,
+        server: Server = None,
+        *,
+        meter_provider: MeterProvider | None = None,
+    ) -> None:
+        self._meter_provider = meter_provider
         self._tracer = _tracer(tracer_provider)
         self._server = server
 
@@ -105,19 +122,54 @@ class ConsumerTracing(ConsumerInterceptor):
             self._tracer, reception.operation, reception.messages, reception.group, called=called, server=self._server
         )
 
-    def on_error(self, message: Message, context: InterceptContext, error: BaseException) -> None:  # noqa: ARG002
+    def post_receive(self, message: Message, context: InterceptContext) -> None:
+        """Record the outcome and the times, if the message is a job."""
+        report: AttemptReport | None = context.attributes.get(REPORT)
+        if report is None or not report.outcome:
+            return
+
+        found = {_OUTCOME: report.outcome, _WAIT: report.wait_seconds, _RUN: report.run_seconds}
+        trace.get_current_span().set_attributes({name: value for name, value in found.items() if value is not None})
+        self._job_instruments.record(_shown(message.destination), report)
+
+    def on_error(self, message: Message, context: InterceptContext, error: BaseException) -> None:
         """Record the error on the current span."""
         _failed(trace.get_current_span(), error)
+        self.post_receive(message, context)
+
+    @cached_property
+    def _job_instruments(self) -> _JobInstruments:
+        return _JobInstruments(self._meter_provider)
 
 
-def instrument(tracer_provider: TracerProvider | None = None) -> None:
+class _JobInstruments:
+    """The metrics of jobs. A job's id would make a series of each job, so only its exemplar leads to it."""
+
+    def __init__(self, provider: MeterProvider | None) -> None:
+        meter = metrics.get_meter("openmessaging", meter_provider=provider)
+        histogram = partial(meter.create_histogram, unit="s", explicit_bucket_boundaries_advisory=BUCKETS)
+        self._attempts = meter.create_counter("openmessaging.job.attempts", "{attempt}", "Attempts that have ended")
+        self._waits = histogram(_WAIT, description="Time from when a job is due until its first attempt")
+        self._runs = histogram(_RUN, description="Running time of an attempt")
+
+    def record(self, queue: str, report: AttemptReport) -> None:
+        attributes = {"messaging.destination.name": queue, _TASK: report.task}
+        self._attempts.add(1, {**attributes, _OUTCOME: report.outcome})
+        if report.queue_seconds is not None:
+            self._waits.record(report.queue_seconds, attributes)
+        if report.run_seconds is not None:
+            self._runs.record(report.run_seconds, attributes)
+
+
+def instrument(tracer_provider: TracerProvider | None = None, *, meter_provider: MeterProvider | None = None) -> None:
     """Trace every producer, consumer, service and app created from now on. Calling it twice is harmless.
 
     Args:
         tracer_provider: receives the spans; None: the global provider.
+        meter_provider: receives the metrics of jobs; None: the global provider.
     """
     for_producers[:] = [partial(ProducerTracing, tracer_provider)]
-    for_consumers[:] = [partial(ConsumerTracing, tracer_provider)]
+    for_consumers[:] = [partial(ConsumerTracing, tracer_provider, meter_provider=meter_provider)]
 
 
 def uninstrument() -> None:
@@ -167,7 +219,7 @@ def _handling(
         attributes |= _about(messages[0])
     else:
         attributes["messaging.batch.message_count"] = len(messages)
-    name = f"{operation} {attributes.get('messaging.destination.name', '(several)')}"
+    name = f"{operation} {attributes.get(_TASK) or attributes.get('messaging.destination.name', '(several)')}"
     above = None if called else contexts[0] if len(messages) == 1 else Context()
     kind = SpanKind.CONSUMER if operation == "process" else SpanKind.CLIENT
     with trace.use_span(_start(tracer, name, above, kind, attributes, links), end_on_exit=True) as span:
@@ -227,12 +279,16 @@ _HEADERS = {
 
 
 def _about(message: Message) -> dict[str, Any]:
-    """Span attributes of a message; never its key, properties or body."""
+    """Span attributes of a message; never its key, its body or the program's own properties."""
     found: dict[str, Any] = {"messaging.message.body.size": len(message.data)}
     for header, attribute in _HEADERS.items():
         value = message.get_header(header)
         if value is not None:
             found[attribute] = str(value) if header == "partition" else value
+
+    if (task := task_name_of(message)) is not None:
+        found[_TASK] = task
+        found["openmessaging.job.id"] = job_id_of(message)
     return found
 
 

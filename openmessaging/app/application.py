@@ -30,7 +30,6 @@ from openmessaging.model.destination import DEFAULT_NAMESPACE
 from openmessaging.model.driver.checking import Problem
 from openmessaging.model.errors import Code, bad_argument, error
 from openmessaging.model.formats.codec import Codec, JsonCodec
-from openmessaging.model.passwords import hide_account_passwords
 from openmessaging.model.timing import Seconds, seconds
 from openmessaging.runtime.aio.access_point import AccessPoint, connect
 from openmessaging.runtime.aio.producing.producer import Producer
@@ -42,6 +41,7 @@ if TYPE_CHECKING:
     from openmessaging.app.outbox.relay import Outbox, Relay
     from openmessaging.app.run.runner import AppResources
     from openmessaging.schemas import Registry
+    from openmessaging.tasks.worker.metrics import TaskStats
 
 logger = logging.getLogger("openmessaging.app")
 F = TypeVar("F", bound=Callable[..., Any])
@@ -315,7 +315,7 @@ class App(Declared, Declarations):
         with StopSignals(self.grace) as signals:
             await self.start(only=only, exclude=exclude)
             async with self:
-                self._log_start()
+                self.running.log_started()
                 restart = RestartCheck(self, signals.came)
                 with restart.watching():
                     if once:
@@ -331,14 +331,9 @@ class App(Declared, Declarations):
         restart.raise_if_needed()
         logger.info("%s has stopped", self.title)
 
-    def _log_start(self) -> None:
-        running = self.running
-        queues = {each.name for each in running.consumers if each.has_tasks}
-        tasks = sum(not queues.isdisjoint(each.queues) for each in self.tasks.by_name.values())
-        parts = f"{tasks} task(s) in {len(queues)} queue(s), " if queues else ""
-        parts += f"{len(running.consumers) - len(queues)} listener(s), {len(running.endpoints)} service(s)"
-        parts += f", {len(running.windows)} window(s)" if running.windows else ""
-        logger.info("%s runs on %s: %s", self.title, hide_account_passwords(self.url), parts)
+    def _job_stats(self) -> list[TaskStats]:
+        running = self._running
+        return [] if running is None else running.job_stats()
 
     def run_sync(self, *, once: bool = False, only: Names = None, exclude: Names = None) -> None:
         """`run` for a script. It blocks, and raises OMSRuntimeException 1418 where an event loop runs."""

@@ -25,6 +25,7 @@ from openmessaging.runtime.positions import SPARSE_OFFSETS
 from openmessaging.system.loops import keep_accepting
 from openmessaging.system.supervisor import failure_counts
 from openmessaging.system.threads import in_thread
+from openmessaging.tasks.worker.metrics import TaskStats, job_families
 
 if TYPE_CHECKING:
     from openmessaging.app.application import App, ASGIApp
@@ -49,7 +50,7 @@ class Endpoints:
 
     async def get(self, path: str) -> Answer:
         """The response to a GET request."""
-        return with_process_metrics(await self.get_of_app(path))
+        return with_process_metrics(await self.get_of_app(path), self._app._job_stats)
 
     async def get_of_app(self, path: str) -> Answer:
         """Respond without the metrics of this process, which the supervisor of `oms run` adds for all workers."""
@@ -76,12 +77,14 @@ class Endpoints:
         return "".join(text(each) for each in made if counts or each.name != LAG)
 
 
-def with_process_metrics(response: Answer) -> Answer:
-    """Add the failures of background tasks to a response, if it is one with metrics."""
+def with_process_metrics(response: Answer, job_stats: Callable[[], list[TaskStats]]) -> Answer:
+    """Add the figures of jobs and the failures of background tasks to a response, if it is one with metrics."""
     status, content_type, body = response
     if content_type != CONTENT_TYPE:
         return response
-    return status, content_type, body + text(background_failures(failure_counts())).encode()
+
+    added = [*job_families(job_stats()), background_failures(failure_counts())]
+    return status, content_type, body + "".join(map(text, added)).encode()
 
 
 def _status(name: str, job: Job) -> WindowStatus | None:

@@ -82,6 +82,7 @@ def _grace(_: click.Context, __: click.Parameter, text: str | None) -> float | N
 @click.option("--only", multiple=True, metavar="NAME", help="Run only this listener or queue; repeat, or use commas.")
 @click.option("--except", "exclude", multiple=True, metavar="NAME", help="Run all but this listener or queue.")
 @click.option("--quiet", is_flag=True, help="Log warnings only.")
+@click.option("--verbose", is_flag=True, help="Also log the start of each job.")
 @click.option("--line", type=int, hidden=True)
 def command(
     target: str,
@@ -93,6 +94,7 @@ def command(
     only: tuple[str, ...],
     exclude: tuple[str, ...],
     quiet: bool,
+    verbose: bool,
     line: int | None,
     **limits: float | None,
 ) -> int:
@@ -109,6 +111,10 @@ def command(
         signal.signal(signal.SIGTERM, end_by)
     if once and (reload or workers > 1):
         raise click.UsageError("--once runs a single worker: leave out --reload and --workers")
+    if quiet and verbose:
+        raise click.UsageError("give either --quiet or --verbose")
+    if verbose:
+        logging.getLogger("openmessaging.jobs").setLevel(logging.DEBUG)
     given = {name: value for name, value in limits.items() if value is not None}
     if line is not None:
         choice = Choice(_names(only) if only else None, _names(exclude))
@@ -116,7 +122,7 @@ def command(
     arguments = [target, f"--workers={workers}", *([] if url is None else [f"--url={url}"])]
     arguments += [f"--only={name}" for name in only] + [f"--except={name}" for name in exclude]
     arguments += [f"--{name.replace('_', '-')}={value}" for name, value in given.items()]
-    arguments += ["--once"] * once + ["--quiet"] * quiet
+    arguments += ["--once"] * once + ["--quiet"] * quiet + ["--verbose"] * verbose
     logging.basicConfig(level=logging.WARNING if quiet else logging.INFO, format=FORMAT)
     status = _supervise(arguments, workers, reload, health)
     if status < 0:

@@ -44,6 +44,18 @@ class Family(msgspec.Struct):
         """Add a sample with labels."""
         self.samples.append(("", labels(names), value))
 
+    def add_histogram(
+        self, bounds: Sequence[float], counts: Sequence[int], total: float, names: Mapping[str, str]
+    ) -> None:
+        """Add the samples of a histogram. `counts` ends with the values above all bounds; `total` is the sum of all."""
+        seen = 0
+        for bound, count in zip([*map(str, bounds), "+Inf"], counts, strict=True):
+            seen += count
+            self.samples.append(("_bucket", labels({**names, "le": bound}), seen))
+
+        self.samples.append(("_sum", labels(names), total))
+        self.samples.append(("_count", labels(names), seen))
+
 
 def single(name: str, kind: Literal["gauge", "counter"], help: str, value: float) -> Family:
     """A family of one sample without labels."""
@@ -85,12 +97,7 @@ class Histogram:
     def family(self, name: str, help: str) -> Family:
         """Export the histogram as a metric family."""
         family = Family(name, "histogram", help)
-        total = 0
-        for bound, count in zip([*map(str, self._bounds), "+Inf"], self.counts(), strict=True):
-            total += count
-            family.samples.append(("_bucket", f'{{le="{bound}"}}', total))
-        family.samples.append(("_sum", "", self._sum))
-        family.samples.append(("_count", "", total))
+        family.add_histogram(self._bounds, self.counts(), self._sum, {})
         return family
 
 

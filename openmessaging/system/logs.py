@@ -8,6 +8,7 @@ from __future__ import annotations
 import logging
 import re
 import sys
+from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
 
@@ -21,6 +22,7 @@ SHARED_LOGGERS = (
     "openmessaging.driver",
     "openmessaging.driver.kafka",
     "openmessaging.emulation",
+    "openmessaging.jobs",
     "openmessaging.ledger",
     "openmessaging.mirror",
     "openmessaging.postgresql",
@@ -96,6 +98,24 @@ def get_logger(name: str) -> logging.Logger:
         base = type(logger)
         logger.__class__ = type(base.__name__, (_PackageLogger, base), {})
     return logger
+
+
+def log_with_fields(
+    logger: logging.Logger,
+    level: int,
+    text: str,
+    arguments: tuple[object, ...],
+    fields: Mapping[str, object],
+    failure: BaseException | None = None,
+) -> None:
+    """Log a record with extra attributes. The caller checks that the level is enabled.
+
+    Unlike `extra=`, this does not raise if the program's record factory sets an attribute of the same name.
+    """
+    exc_info = None if failure is None else (type(failure), failure, failure.__traceback__)
+    record = logger.makeRecord(logger.name, level, __file__, 0, text, arguments, exc_info, "log_with_fields")
+    vars(record).update(fields)
+    logger.handle(record)
 
 
 def create_shared_loggers() -> None:

@@ -14,6 +14,7 @@ from openmessaging.model.errors import Code, error
 from openmessaging.runtime.aio.access_point import AccessPoint
 from openmessaging.streaming.windows.job import Job
 from openmessaging.system import supervisor
+from openmessaging.tasks.worker.metrics import JobTotals
 from openmessaging.testing.servers import SYSTEMS
 from tests.app.outbox.test_relay import Rows
 from tests.app.run.test_stuck import Shop
@@ -159,7 +160,9 @@ async def test_a_task_that_keeps_failing_shows_in_probes_and_metrics(faults, app
         assert app.health().reasons == ["the background task outbox-relay keeps failing with InjectedError"]
         assert (await endpoints.get("/health/live"))[0] == 503
         assert b'oms_background_failures_total{task="outbox-relay"} 3\n' in (await endpoints.get("/metrics"))[2]
-        assert (await probes.get([], "/health/live"))[0] == 503, "the process that supervises workers counts too"
+        assert (await probes.get([], JobTotals(), "/health/live"))[0] == 503, (
+            "the process that supervises workers counts too"
+        )
 
 
 async def test_run_raises_if_a_task_never_recovers(faults, app, monkeypatch):

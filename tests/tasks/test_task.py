@@ -58,7 +58,9 @@ async def test_tasks_of_one_queue_have_their_own_retries_and_limits(app, caplog)
         assert [(job.state, job.attempt) for job in jobs] == [("failed", 2), ("failed", 3), ("failed", 1), ("done", 1)]
         assert "slow took longer than 5 s" in jobs[2].error
         assert len(test.dead_letters("tasks")) == 3
-    assert f"failed on delivery 2 of 2 of {handles[0].id}" in caplog.text
+    assert any(
+        handles[0].id in line and "stays failed" in line and "attempt 2 of 2" in line for line in caplog.messages
+    )
 
 
 async def test_no_attempt_begins_after_the_ttl(app):

@@ -91,6 +91,12 @@ class BackgroundFailures(_Tagged, frozen=True):
     counts: dict[str, int]
 
 
+class JobStats(_Tagged, frozen=True):
+    """The figures of the worker's jobs since its start, as the JSON of a list of `TaskStats`."""
+
+    stats: msgspec.Raw
+
+
 class Beat(_Tagged, frozen=True, omit_defaults=True):
     """A heartbeat. A thread sends it, so there is none while a call holds the GIL."""
 
@@ -117,7 +123,9 @@ class Keep(_Tagged, frozen=True):
 
 
 ToWorker = Welcome | Stop | Get | Kept | Log
-ToSupervisor = Refused | Loaded | Working | Failed | Restart | StoreReplaced | BackgroundFailures | Beat | Got | Keep
+ToSupervisor = (
+    Refused | Loaded | Working | Failed | Restart | StoreReplaced | BackgroundFailures | JobStats | Beat | Got | Keep
+)
 
 
 def encoded(message: ToWorker | ToSupervisor) -> bytes:

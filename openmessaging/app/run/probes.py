@@ -11,12 +11,13 @@ from openmessaging.app.asgi import JSON, SCRAPE_SECONDS, Answer, with_process_me
 from openmessaging.app.run.health import Health
 from openmessaging.app.run.supervised import Supervised
 from openmessaging.system import supervisor
+from openmessaging.tasks.worker.metrics import JobTotals
 
 PROBE_SECONDS = 2.0
 """Seconds that a health check waits for a worker."""
 
 
-async def get(workers: Sequence[Supervised | None], path: str) -> Answer:
+async def get(workers: Sequence[Supervised | None], totals: JobTotals, path: str) -> Answer:
     """The response to a GET request. None stands for a worker that is about to be started again."""
     if (probe := path.rstrip("/")) in ("/health", "/health/live", "/health/ready"):
         found = await asyncio.gather(*map(_health, workers))
@@ -35,7 +36,7 @@ async def get(workers: Sequence[Supervised | None], path: str) -> Answer:
     # Any worker has the app's documents, and reports the whole of each window job.
     for worker in sorted(filter(None, workers), key=lambda each: not each.is_responsive()):
         if (answer := await worker.get(path, SCRAPE_SECONDS + PROBE_SECONDS)) is not None:
-            return with_process_metrics(answer)
+            return with_process_metrics(answer, totals.stats)
     return 503, JSON, b'{"error":"no worker answers; see /health/ready"}'
 
 

@@ -17,6 +17,7 @@ from openmessaging.app.declare.listener import Listener, job_queue
 from openmessaging.app.declare.selection import Selection
 from openmessaging.app.declare.service import Service
 from openmessaging.app.describe import checking
+from openmessaging.app.run import announcement
 from openmessaging.app.run.cron import CronRunner
 from openmessaging.app.run.handler import handler, with_rules
 from openmessaging.app.run.health import Health as Health
@@ -53,6 +54,7 @@ from openmessaging.system.threads import in_thread
 from openmessaging.tasks.definition import TaskDefinition
 from openmessaging.tasks.presence import present
 from openmessaging.tasks.store.queues import driver_for_jobs
+from openmessaging.tasks.worker.metrics import TaskStats
 from openmessaging.tasks.worker.worker import Worker
 
 if TYPE_CHECKING:
@@ -79,6 +81,7 @@ class AppResources(Connection):
         self._pool: Pool | None = None
         self._child_slots: Slots | None = None
         self._task_slots: Slots | None = None
+        self._new_store = announcement.missing_store(access_point.url)
         self._schemas: bool | str | Registry = False
         self._stack = AsyncExitStack()
         self._postponed = PostponedSteps()
@@ -170,6 +173,8 @@ class AppResources(Connection):
                     (consumer.suspend if is_held else consumer.resume)()
 
     async def _start(self, chosen: Selection) -> None:
+        if not self._is_test:
+            self._log_parts(chosen)
         if self._pool is not None:
             await self._pool.open()
         for definition in chosen.windows:  # before a listener acknowledges messages that a window needs
@@ -281,6 +286,23 @@ class AppResources(Connection):
                 async with asyncio.timeout(POLL_INTERVAL):
                     await stop.wait()
 
+    def _log_parts(self, chosen: Selection) -> None:
+        if self._new_store is not None:
+            logger.info("created a new, empty store in %s", self._new_store)
+
+        slots = {queue.name: self._slots_of_worker(queue) for queue in chosen.listeners if queue.has_tasks}
+        announcement.log_parts(self._app, chosen, slots)
+
+    def log_started(self) -> None:
+        """Log that the app is at work, unless it only sends."""
+        if self.chosen is not None:
+            announcement.log_started(self._app, self.chosen)
+
+    def job_stats(self) -> list[TaskStats]:
+        """Return the figures of the jobs that have run here. Any thread may ask."""
+        workers = [consumer for consumer in list(self.consumers.values()) if isinstance(consumer, Worker)]
+        return [stats for worker in workers for stats in worker.stats()]
+
     async def _groups(self) -> list[tuple[Listener, GroupInfo]]:
         bound = [(consumer.get_bind_queues() or (), listener) for listener, consumer in self.consumers.items()]
         pairs = [(queue, listener) for queues, listener in bound for queue in sorted(queues)]
@@ -297,6 +319,9 @@ class AppResources(Connection):
         if self._limits.concurrency or self._uses_children(listener):
             return self._child_slots
         return self._task_slots if listener.has_tasks else None
+
+    def _slots_of_worker(self, queue: Listener) -> Slots:
+        return self._slots_of(queue) or Slots(queue.concurrency or 1)
 
     async def _consumer(self, listener: Listener) -> PushConsumer:
         consumer = self.access_point.create_push_consumer(
@@ -326,13 +351,12 @@ class AppResources(Connection):
         if queue.keep_results is not None:
             await self._stack.enter_async_context(present(self.access_point, queue.name, queue.group))
 
-        slots = self._slots_of(queue) or Slots(queue.concurrency or 1)
         return Worker(
             self.jobs,
             self._app.tasks,
             queue.name,
             self._task_handler,
-            slots,
+            self._slots_of_worker(queue),
             self._app.grace,
             has_middleware=bool(self._app.middlewares),
         )

@@ -23,6 +23,7 @@ from openmessaging.system.processes import OWN_GROUP, SIGKILL, Tether, signal_gr
 from openmessaging.system.signals import BLOCKED
 from openmessaging.system.supervisor import count_failures, detach
 from openmessaging.system.threads import in_thread
+from openmessaging.tasks.worker.metrics import JobTotals
 
 POLL = 0.3
 """Seconds between checks of files and processes."""
@@ -42,6 +43,7 @@ class Supervised(asyncio.Protocol):
         is_sole: leave it in the terminal's foreground. Otherwise Ctrl-C goes to the supervisor alone.
         keep: answers a request about a store; called in a thread.
         say: prints status messages.
+        job_totals: gets the figures of its jobs.
     """
 
     def __init__(
@@ -51,7 +53,9 @@ class Supervised(asyncio.Protocol):
         is_sole: bool,
         keep: Callable[[channel.Keep], channel.Kept],
         say: Callable[[str], None],
+        job_totals: JobTotals,
     ) -> None:
+        self._job_totals = job_totals
         self._is_sole, self._keep, self._say = is_sole, keep, say
         calls = RunningCalls()
         self._socket, other = socket.socketpair()
@@ -189,6 +193,8 @@ class Supervised(asyncio.Protocol):
                 case channel.BackgroundFailures(counts):
                     for name, count in counts.items():
                         count_failures(name, count)
+                case channel.JobStats(stats):
+                    self._job_totals.update(self, stats)
                 case channel.Got(number, answer) if number in self._requests:
                     self._requests.pop(number).set_result(answer)
                 case channel.Keep():
@@ -203,6 +209,7 @@ class Supervised(asyncio.Protocol):
     def connection_lost(self, _: Exception | None) -> None:
         """Expect no more answers."""
         self._closed.set()
+        self._job_totals.retire(self)
         self.is_working = False
         while self._requests:
             self._requests.popitem()[1].set_result(None)

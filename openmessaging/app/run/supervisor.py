@@ -23,6 +23,7 @@ from openmessaging.drivers.embedded.kept_stores import KeptStores
 from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.system.signals import Signals, passed_on
 from openmessaging.system.threads import in_thread
+from openmessaging.tasks.worker.metrics import JobTotals
 from openmessaging.wire import Refusal
 
 logger = logging.getLogger("openmessaging.app")
@@ -68,6 +69,7 @@ class Supervisor:
         self._is_sole = workers == 1 and folder is None
         self._start = partial(Supervised, command, environment, self._is_sole)
         self._workers: list[Supervised | None] = [None] * workers
+        self._job_totals = JobTotals()
         self._stopping = asyncio.Event()
         """Set while the workers stop, for good or for a changed file."""
         self._status: int | None = None
@@ -93,7 +95,9 @@ class Supervisor:
                 from openmessaging.app.asgi import served
                 from openmessaging.app.run.probes import get
 
-                port = await stack.enter_async_context(served(partial(get, self._workers), *self._health))
+                port = await stack.enter_async_context(
+                    served(partial(get, self._workers, self._job_totals), *self._health)
+                )
                 logger.info("health on http://%s:%d/health/ready", self._health[0], port)
             stack.enter_context(self._logging_through_workers(loop))
             stack.callback(self._kill)
@@ -118,7 +122,7 @@ class Supervisor:
         failures, pause = 0, 0.0
         while not self._stopping.is_set():
             since = monotonic()
-            worker = self._workers[place] = self._start(partial(self._keep, place), self._say)
+            worker = self._workers[place] = self._start(partial(self._keep, place), self._say, self._job_totals)
             status = await worker.watch()
             self._was_loaded |= any(each.loaded for each in self._running())
             self._workers[place] = None

@@ -69,6 +69,8 @@ class SupervisorChannel:
         self._abandoned = ""
         self._ended = threading.Event()
         self._reported_failures: dict[str, int] = {}
+        self._reported_jobs = b"[]"
+        self._reporting = threading.Lock()
 
         # A failure closes the socket, and a worker that cannot hear its supervisor could not be stopped.
         SupervisedThread("worker-channel", self._listen, on_failure=lambda _: self._on_closed()).start()
@@ -143,6 +145,7 @@ class SupervisorChannel:
         from openmessaging.app.asgi import Endpoints  # most workers are never asked
 
         async def send(endpoints: Endpoints) -> None:
+            self.report_jobs()
             self.tell(channel.Got(request.number, await endpoints.get_of_app(request.path)))
 
         self._endpoints = self._endpoints or Endpoints(app)
@@ -152,6 +155,7 @@ class SupervisorChannel:
         self._has_turned = True  # A failure may have come before the event loop was asked.
         while not self._ended.wait(channel.BEAT):
             self._report_failures()
+            self.report_jobs()
 
             served, beat = self._served, channel.Beat()
             if served is not None and self._has_turned:
@@ -169,6 +173,19 @@ class SupervisorChannel:
             new = Counter(counts) - Counter(self._reported_failures)
             self.tell(channel.BackgroundFailures(dict(new)))
             self._reported_failures = counts
+
+    def report_jobs(self) -> None:
+        """Send the figures of the app's jobs, if they have changed. Any thread may call this."""
+        served = self._served
+        if served is None:
+            return
+
+        with self._reporting:  # Older figures must not overtake newer ones.
+            stats = served[0]._job_stats()
+            encoded = msgspec.json.encode(stats)
+            if stats and encoded != self._reported_jobs:
+                self.tell(channel.JobStats(msgspec.Raw(encoded)))
+                self._reported_jobs = encoded
 
     def _turn(self, app: App) -> None:
         self._has_turned = True

@@ -35,6 +35,7 @@ def attach(app: App, chosen: Selection, supervisor: SupervisorChannel, started: 
         try:
             yield
         finally:
+            supervisor.report_jobs()
             supervisor.tell(channel.Working(False))
 
     app._watch, app._at_work = supervisor.watch, at_work

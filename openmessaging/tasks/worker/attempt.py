@@ -153,9 +153,13 @@ class JobAttempt:
 
     def _publish_report(self, failure: BaseException | None) -> None:
         job = self._read_job()
-        is_bookkeeping = job.task == JOIN and failure is None
-        if self._report.outcome is not None and not is_bookkeeping:
-            self._services.metrics.count(job, self._report)
+        if job.definition is not None:
+            self._report.task = job.definition.name
+        elif job.task == JOIN and failure is None:  # It is our own bookkeeping.
+            self._report.outcome = ""
+
+        if self._report.outcome:
+            self._services.metrics.count(self._report)
             self._services.log.ended(job, self._report, failure)
 
     def is_caller(self) -> bool:
@@ -218,10 +222,11 @@ class JobAttempt:
         await services.executions.add(execution)
         try:
             await self._start(job, task, execution)
-            services.log.started(job)
-            self._has_called_task = not execution.cancelled
-            await execution.run(services.handler_of(task))
-            self._report.measure(job, execution)
+            if not execution.cancelled:
+                self._has_called_task = True
+                services.log.started(job)
+                await execution.run(services.handler_of(task))
+                self._report.measure(job, execution)
         finally:
             services.executions.remove(execution)
 

@@ -1,4 +1,7 @@
-"""Logs the jobs that fail or cannot run. Many of one kind are summed up, so that an outage does not flood the log."""
+"""Logs a line for each attempt at a job.
+
+Only the first failures of a kind are errors with a traceback, so that an outage does not flood an error tracker.
+"""
 
 from __future__ import annotations
 
@@ -7,19 +10,35 @@ from time import monotonic
 
 from openmessaging.model.dead_letter import queue_of
 from openmessaging.model.jobs.call import is_parked
-from openmessaging.model.jobs.types import JobState
 from openmessaging.runtime.failures import LogLimiter, for_log
 from openmessaging.runtime.interceptor import logger as failure_logger
 from openmessaging.runtime.listener import Refusal, Reject, Retry
+from openmessaging.system.logs import log_with_fields
 from openmessaging.tasks.store.interface import JobQueue
 from openmessaging.tasks.worker.claimed import ClaimedJob
 from openmessaging.tasks.worker.report import AttemptReport
 
 logger = logging.getLogger("openmessaging.app")
+job_logger = logging.getLogger("openmessaging.jobs")
+"""It gets only routine lines, so silencing it hides no warning and no error."""
+
+_ENDINGS = {
+    "done": (logging.INFO, "is done"),
+    "cancelled": (logging.INFO, "is cancelled"),
+    "interrupted": (logging.INFO, "was interrupted, and goes back to its queue"),
+    "returned": (logging.INFO, "was nacked or rejected by middleware"),
+    "moved": (logging.DEBUG, "is moved to the queue of its task"),
+    "postponed": (logging.DEBUG, "is postponed"),
+    "expired": (logging.WARNING, "is dropped: its ttl has ended"),
+    "lost": (logging.WARNING, "has lost its lease: its outcome is stored already, or is dropped"),
+    "failed": (logging.WARNING, "was interrupted, and will not be retried"),
+    "retrying": (logging.INFO, "will be retried"),
+}
+"""The level and the words of each outcome, for attempts that have raised nothing."""
 
 
 class JobLog:
-    """The log of one worker. `interval` is the time between two summaries, in seconds."""
+    """The log of one worker. `interval` is the time between two summaries of failures, in seconds."""
 
     def __init__(self, queue: JobQueue, interval: float) -> None:
         self._queue = queue
@@ -29,70 +48,96 @@ class JobLog:
 
     def started(self, job: ClaimedJob) -> None:
         """Log that a task is about to be called."""
-        logger.debug("the job %s of %s starts", job.id, job.task)
+        if job_logger.isEnabledFor(logging.DEBUG):
+            self._write(job_logger, logging.DEBUG, job, AttemptReport(), "starts")
 
     def ended(self, job: ClaimedJob, report: AttemptReport, failure: BaseException | None) -> None:
         """Log how an attempt has ended."""
-        if report.outcome == "expired":
-            logger.warning("the job %s of %s is dropped: its ttl has ended", job.id, job.task)
-        elif report.outcome == "cancelled":
-            logger.info("the job %s of %s is cancelled", job.id, self._queue.name)
-        elif report.outcome == "lost":
-            logger.warning("the job %s has lost its lease: its outcome is stored already, or is dropped", job.id)
-
         if failure is not None:
-            self._failed(job, failure, JobState(report.outcome) if report.outcome in ("failed", "retrying") else None)
+            self._failed(job, report, failure)
+            return
 
-    def _failed(self, job: ClaimedJob, failure: BaseException, state: JobState | None) -> None:
-        """Log a failed attempt. `state` is the job's new one, or None if that was not this attempt's to set."""
-        self.summarize()
-        is_dead = state is JobState.FAILED
-        if not self._failures.passes((type(failure).__name__, is_dead, job.task), monotonic()):
+        level, event = _ENDINGS[report.outcome]
+        self._write(job_logger if level <= logging.INFO else logger, level, job, report, event)
+
+    def _failed(self, job: ClaimedJob, report: AttemptReport, failure: BaseException) -> None:
+        sequel = self._sequel(report)
+        if report.outcome == "retrying" and isinstance(failure, Retry):
+            self._write(job_logger, logging.INFO, job, report, f"{sequel}: {failure.reason}")
             return
 
         if isinstance(failure, Reject) and not isinstance(failure, Refusal):
             failure = failure.__cause__ or failure  # What a rule has made final is still a failure of the task.
 
-        subject = f"{job.id} of {self._queue.name}"
-        where = f"in the dead-letter queue {self._dead_letters}"
-        if is_dead and isinstance(failure, Refusal):
-            failure_logger.error("%s is %s: %s", subject, where, failure.reason)
+        exception = type(failure).__name__
+        event = f"failed with {exception}, and {sequel}"
+        is_dead = report.outcome == "failed"
+
+        self.summarize()
+        if not self._failures.passes((exception, is_dead, job.task), monotonic()):
+            self._write(job_logger, logging.INFO, job, report, event)
+        elif is_dead and isinstance(failure, Refusal):
+            self._write(failure_logger, logging.ERROR, job, report, f"{sequel}: {failure.reason}")
         elif is_dead and isinstance(failure, Reject):
-            text = "%s is %s, because the task %s rejected it: %s"
-            failure_logger.warning(text, subject, where, job.task, failure.reason)
-        elif state is JobState.RETRYING and isinstance(failure, Retry):
-            failure_logger.info("%s comes again, as the task %s asked: %s", subject, job.task, failure.reason)
+            event = f"{sequel}, because the task rejected it: {failure.reason}"
+            self._write(failure_logger, logging.WARNING, job, report, event)
         else:
-            sequel = {
-                JobState.FAILED: f"it is {where}",
-                JobState.RETRYING: "it comes again",
-                None: "it was settled before",
-            }
-            failure_logger.error(
-                "the task %s of %s (group %s) failed on delivery %d of %d of %s; %s",
-                job.task,
-                self._queue.name,
-                self._queue.group,
-                job.attempt,
-                job.retry.max_delivery,
-                job.id,
-                sequel[state],
-                exc_info=for_log(failure),
-            )
+            self._write(failure_logger, logging.ERROR, job, report, event, for_log(failure))
+
+    def _sequel(self, report: AttemptReport) -> str:
+        """Say what becomes of a job whose attempt has failed."""
+        if report.outcome == "retrying":
+            return f"will be retried in {report.retry_seconds:.1f} s"
+        if report.outcome == "failed":
+            return f"stays failed, in the dead-letter queue {self._dead_letters}"
+        return _ENDINGS[report.outcome][1]
+
+    def _write(
+        self,
+        target: logging.Logger,
+        level: int,
+        job: ClaimedJob,
+        report: AttemptReport,
+        event: str,
+        failure: BaseException | None = None,
+    ) -> None:
+        if not target.isEnabledFor(level):
+            return
+
+        text = "the job %s of %s %s (attempt %d of %d)"
+        arguments: tuple[object, ...] = (
+            job.id,
+            job.task or self._queue.name,
+            event,
+            job.attempt,
+            job.retry.max_delivery,
+        )
+        if report.run_seconds is not None:
+            text = "the job %s of %s %s (attempt %d of %d, waited %.3f s, ran %.3f s)"
+            arguments += (report.wait_seconds, report.run_seconds)
+
+        fields = {
+            "task": job.task,
+            "job_id": job.id,
+            "queue": self._queue.name,
+            "outcome": report.outcome or None,
+            "attempt": job.attempt,
+            "wait_seconds": report.wait_seconds,
+            "run_seconds": report.run_seconds,
+        }
+        log_with_fields(target, level, text, arguments, fields, failure)
 
     def summarize(self) -> None:
-        """Log how many failures were left out, once in each interval."""
+        """Log how many failures were not logged as errors, once in each interval."""
         for kind, count in self._failures.suppressed(monotonic()):
             exception, is_dead, task = kind or ("exceptions of other kinds", False, None)
             failure_logger.error(
-                "%s of %s (group %s) failed %d more times within %g s with %s; %s",
-                f"the task {task}" if task else "tasks",
-                self._queue.name,
-                self._queue.group,
+                "jobs of %s failed %d more times within %g s with %s%s",
+                task or self._queue.name,
                 count,
                 self._failures.interval,
                 exception,
-                f"dead letters are in {self._dead_letters}" if is_dead else "they come again",
+                f"; they are in the dead-letter queue {self._dead_letters}" if is_dead else "",
             )
 
     def put_off(self, job: ClaimedJob, reason: str) -> None:

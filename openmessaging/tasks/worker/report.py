@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import time
 from typing import TYPE_CHECKING
 
 import msgspec
 
 from openmessaging.model.jobs.call import due_ms_of, stored_ms
 from openmessaging.model.jobs.types import EXPIRED, JobOutcome, JobState
+from openmessaging.runtime.clock import now_ms
 
 if TYPE_CHECKING:
     from openmessaging.tasks.worker.claimed import ClaimedJob
@@ -16,25 +16,34 @@ if TYPE_CHECKING:
 
 REPORT = "openmessaging.attempt"
 """The attribute under which interceptors find the report, once the attempt has ended."""
+UNKNOWN_TASK = "(unknown)"
+"""The label of all tasks that the app does not declare. Senders choose their names, so these have no bound."""
 
 
 class AttemptReport(msgspec.Struct, gc=False):
     """How an attempt went. It holds no arguments and no result."""
 
-    outcome: str | None = None
-    """None if there is nothing to report, because the message is not one of our jobs."""
+    task: str = UNKNOWN_TASK
+    outcome: str = ""
+    """It is empty if there is nothing to report, because the message is not one of our jobs."""
     wait_seconds: float | None = None
     """The time from when the job was first due until its task was called. None if it was not called."""
+    queue_seconds: float | None = None
+    """The same, but only of a first attempt. Later ones would measure the task's back-off instead of the backlog."""
     run_seconds: float | None = None
+    retry_seconds: float = 0.0
 
     def measure(self, job: ClaimedJob, execution: Execution) -> None:
         """Take the times of an execution that has just ended."""
         self.run_seconds = execution.now() - execution.since
         due_ms = stored_ms(job.message) if job.redrives and job.was_redriven else due_ms_of(job.message, job.call)
-        self.wait_seconds = max(time.time() - self.run_seconds - due_ms / 1000, 0.0)
+        self.wait_seconds = max((now_ms() - due_ms) / 1000 - self.run_seconds, 0.0)
+        if job.attempt == 1:
+            self.queue_seconds = self.wait_seconds
 
     def stored(self, outcome: JobOutcome, was_returned: bool) -> None:
         """Note the outcome that the store has accepted. `was_returned`: middleware has nacked or rejected the job."""
+        self.retry_seconds = outcome.delay
         if was_returned:
             self.outcome = "returned"
         elif outcome.state is JobState.WAITING:

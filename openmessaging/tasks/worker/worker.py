@@ -35,7 +35,7 @@ from openmessaging.tasks.worker.execution import Executions, TaskHandler
 from openmessaging.tasks.worker.gathering import Gathering
 from openmessaging.tasks.worker.heartbeats import Heartbeats
 from openmessaging.tasks.worker.log import JobLog
-from openmessaging.tasks.worker.metrics import JobMetrics
+from openmessaging.tasks.worker.metrics import JobMetrics, TaskStats
 from openmessaging.tasks.worker.outages import Outages
 
 logger = logging.getLogger("openmessaging.app")
@@ -83,7 +83,7 @@ class Worker(Consumer):
         self._grace = grace
         self._has_middleware = has_middleware
         self._bound.add(self._queue.name)
-        self.metrics = JobMetrics(self._queue, tasks)
+        self._metrics = JobMetrics(queue, self._queue.name, tasks)
 
         self._claimed: deque[ReceivedMessage] = deque()
         """The jobs that wait for a slot."""
@@ -275,7 +275,7 @@ class Worker(Consumer):
             outages=Outages(self._queue, intervals.retry),
             catch_up=CatchUp(self._access_point),
             log=JobLog(self._queue, intervals.log_summary),
-            metrics=self.metrics,
+            metrics=self._metrics,
             worker_name=process_name(),
         )
 
@@ -338,9 +338,10 @@ class Worker(Consumer):
             found += self._services.outages.problems()
         return [f"{self._queue.name}: {problem}" for problem in found]
 
-    def running_tasks(self) -> list[str | None]:
-        """Return the task of each job that runs now."""
-        return [execution.job.task for execution in self._executions.running()]
+    def stats(self) -> list[TaskStats]:
+        """Return the figures of its jobs. Any thread may ask."""
+        running = self._executions.running() if self._attempts else []
+        return self._metrics.stats([execution.job.task for execution in running])
 
     def obstacles(self) -> list[str]:
         """List what holds up some jobs although the worker works."""
