@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import os
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any
 
 from openmessaging.app.declare.declared import Declared
@@ -13,9 +13,11 @@ from openmessaging.drivers.embedded.ownership import directory_of
 from openmessaging.model.arguments.rate import rate_text
 from openmessaging.model.jobs.call import TASK
 from openmessaging.model.passwords import hide_password
+from openmessaging.runtime.listener import name_of
 from openmessaging.runtime.slots import Slots
 from openmessaging.storage.lock import LOCK
 from openmessaging.tasks.definition import TaskDefinition
+from openmessaging.tasks.limits import Limit, times_of
 
 logger = logging.getLogger("openmessaging.app")
 
@@ -83,9 +85,33 @@ def _task_details(task: TaskDefinition) -> Iterator[str]:
     if options.rate_limit is not None:
         yield f"rate limit {rate_text(options.rate_limit)}"
 
+    if (limit := options.limit) is not None:
+        yield f"limit {_bounds(limit)}{_by_key(limit.key)}"
+    if (debounce := options.debounce) is not None:
+        delay, _ = times_of(debounce)
+        yield f"debounce {delay:g} s{_by_key(debounce.key)}"
+
+
+def _bounds(limit: Limit) -> str:
+    bounds = []
+    if limit.concurrency is not None:
+        bounds.append(f"{limit.concurrency} at once")
+    if limit.rate is not None:
+        bounds.append(limit.rate)
+    return " and ".join(bounds) or "none, taking turns"
+
+
+def _by_key(key: str | Callable[..., object] | None) -> str:
+    if key is None:
+        return ""
+    return f" by {key if isinstance(key, str) else name_of(key)}"
+
 
 def _schedule_details(queue: str, settings: Mapping[str, Any]) -> str:
-    timing = [f"{name} {settings[name]}" for name in ("cron", "every", "zone") if settings.get(name) is not None]
+    timing = [f"{name} {settings[name]}" for name in ("cron", "zone") if settings.get(name) is not None]
+    if (every := settings.get("every")) is not None:
+        timing.insert(0, f"every {every} s" if isinstance(every, int | float) else f"every {every}")
+
     task = (settings.get("properties") or {}).get(TASK)
     return "; ".join([*timing, f"task {task}" if task else f"queue {queue}"])
 

@@ -7,6 +7,7 @@ import pytest
 import openmessaging as oms
 from openmessaging.app.declare.selection import select
 from openmessaging.app.run.announcement import log_started
+from openmessaging.jobs import Debounce, Limit
 from tests.app.run.test_stuck import shop as shop
 from tests.servers import memory
 from tests.waiting import PATIENCE
@@ -46,6 +47,12 @@ async def test_it_lists_what_this_process_runs(caplog):
     @app.task(name="welcome", queue="mail")
     async def welcome(customer): ...
 
+    @app.task(name="index", queue="mail", debounce=Debounce(5, key="product"))
+    async def index(product): ...
+
+    @app.task(name="sync", queue="mail", limit=Limit(key="customer", concurrency=2, rate="100/h"))
+    async def sync(customer): ...
+
     @app.task(name="render", queue="video")
     async def render(): ...
 
@@ -55,7 +62,9 @@ async def test_it_lists_what_this_process_runs(caplog):
     app.schedule("yearly", welcome.step(1), cron="0 3 1 1 *")
     await app.run(once=True, exclude="video")
 
-    assert [each.message for each in caplog.records if each.name == "openmessaging.app"][:4] == [
+    assert [each.message for each in caplog.records if each.name == "openmessaging.app"][:6] == [
+        "task index: queue mail; debounce 5 s by product",
+        "task sync: queue mail; limit 2 at once and 100/h by customer",
         "task welcome: queue mail",
         "schedule yearly: cron 0 3 1 1 *; task welcome",
         "listener cook: queue orders; group kitchen; concurrency 2",
