@@ -28,6 +28,7 @@ nav:
       - how-to/write-an-application.md
       - how-to/run-an-application.md
       - how-to/test-your-application.md
+      - how-to/job-context.md
       - how-to/send-on-commit.md
       - how-to/come-from-celery.md
       - how-to/come-from-faststream.md

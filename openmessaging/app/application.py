@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 import logging
 import os
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
+from contextlib import asynccontextmanager, contextmanager
 from functools import partial
 from pathlib import Path
 from types import TracebackType
@@ -33,8 +34,9 @@ from openmessaging.model.formats.codec import Codec, JsonCodec
 from openmessaging.model.timing import Seconds, seconds
 from openmessaging.runtime.aio.access_point import AccessPoint, connect
 from openmessaging.runtime.aio.producing.producer import Producer
+from openmessaging.runtime.listener import function_of
 from openmessaging.runtime.state import ServiceState, not_started
-from openmessaging.tasks.definition import TaskRegistry
+from openmessaging.tasks.definition import EnqueueHook, TaskRegistry
 from openmessaging.tasks.options import Options, TaskOptions, checked
 
 if TYPE_CHECKING:
@@ -77,12 +79,14 @@ class App(Declared, Declarations):
         codec: the default encoding of bodies; None: JSON.
         lifespan: an async context manager, entered before the listeners start and left after they stop. Each
             child process enters it too.
-        middleware: wraps every listener; the first is outermost.
+        middleware: wraps every task and listener; the first is outermost.
+        before_enqueue: functions as for the decorator `before_enqueue`.
         on_error: exception rules for all listeners.
         grace: seconds that `stop` waits for running listeners.
         schemas: register the body types at the start, which fails if one has changed incompatibly. True: in the
             registry of the app's own store. Or a registry's URL, or a client from `openmessaging.schemas.connect`.
         tasks: the defaults for the options of `task`, such as `{"max_processing": 60}`.
+        eager: run each job inside its `enqueue`, for development and tests; see `eager`.
         restrict_tasks: run each task only in the queues that it declares, and keep steps within one queue. Set it
             if accounts have different rights on these queues. By default, any of them can run any task.
         concurrency: the most calls of tasks, listeners and cron functions that a worker runs at once. None: one for
@@ -108,10 +112,12 @@ class App(Declared, Declarations):
         codec: Codec | None = None,
         lifespan: Lifespan | None = None,
         middleware: Iterable[Middleware] = (),
+        before_enqueue: Iterable[EnqueueHook] = (),
         on_error: Rules | None = None,
         grace: Seconds = 30.0,
         schemas: bool | str | Registry = False,
         tasks: TaskOptions | None = None,
+        eager: bool = False,
         restrict_tasks: bool = False,
         concurrency: int | None = None,
         max_jobs: int | None = None,
@@ -150,7 +156,29 @@ class App(Declared, Declarations):
         self._running: AppResources | None = None
         self._child: Connection | None = None
         """The connection, in a worker's child process."""
+        self.eager = eager
+        for hook in before_enqueue:
+            self.before_enqueue(hook)
         set_up_with_migrations(self)
+
+    @property
+    def eager(self) -> bool:
+        """Whether `enqueue` runs jobs at once, without a worker or a store. A test may change it at any time.
+
+        `enqueue` then raises the exception of a job that fails. Only `oms.Retry` is retried, and nothing is delayed.
+        """
+        return self.tasks.is_eager
+
+    @eager.setter
+    def eager(self, eager: bool) -> None:
+        is_eager = convert(eager, bool, "eager")
+        if is_eager and not hasattr(self, "_eager_history"):
+            from openmessaging.app.eager.history import JobHistory
+
+            self._eager_history = JobHistory()
+
+        self.tasks.is_eager = is_eager
+        vars(self)["eager"] = is_eager  # Otherwise `mock.patch.object` would end by deleting the property.
 
     def include(self, *modules: Module) -> None:
         """Add what modules declare, now and later. Raises as their decorators would on the app."""
@@ -178,6 +206,18 @@ class App(Declared, Declarations):
     def middleware(self, function: Middleware) -> Middleware:
         """Decorate a function that wraps every listener, inside the middleware added earlier."""
         self.middlewares.append(function)
+        return function
+
+    def before_enqueue(self, function: EnqueueHook) -> EnqueueHook:
+        """Decorate a function that `enqueue` calls with each new `Job`, in the caller's thread and context.
+
+        It may return a dict of texts, which middleware finds in `message.properties` at each attempt. A value of None
+        is left out. If it raises, nothing is enqueued. Raises TypeError unless it is a plain function.
+        """
+        if not callable(function) or inspect.iscoroutinefunction(function_of(function)):
+            raise TypeError(f"before_enqueue takes a plain function, not {function!r}. Write `def hook(job):`")
+
+        self.tasks.enqueue_hooks.append(function)
         return function
 
     def exception_handler(self, kind: type[Exception] | tuple[type[Exception], ...]) -> Callable[[F], F]:
@@ -268,10 +308,10 @@ class App(Declared, Declarations):
 
         It creates the declared queues. No listener runs, and the app's lifespan is not entered. Sending also works
         without this, but then a wrong URL shows only at the first send. If the app runs already, as under `TestApp`,
-        this does nothing.
+        or is eager, this does nothing.
         """
         del framework
-        if self._running is not None or self._child is not None:
+        if self._running is not None or self._child is not None or self.eager:
             yield
             return
         self._borrowed = True
@@ -280,6 +320,24 @@ class App(Declared, Declarations):
             yield
         finally:
             await self.stop()
+
+    @contextmanager
+    def _lent_to_test(self) -> Iterator[None]:
+        """Set aside what would keep jobs from a test kit's store: the eager mode, and the connection of `sending`."""
+        was_eager = self.eager
+        self.eager = False
+
+        before = self._running, self._started_in, self._borrowed
+        is_sending = self._running is not None and self._running.chosen is None
+        if is_sending:
+            self._end()
+
+        try:
+            yield
+        finally:
+            self.eager = was_eager
+            if is_sending:
+                self._running, self._started_in, self._borrowed = before
 
     async def stop(self) -> None:
         """Stop receiving, wait up to `grace` for running calls, release the remaining messages and leave the
@@ -312,8 +370,13 @@ class App(Declared, Declarations):
         from openmessaging.app.run.restarting import RestartCheck
         from openmessaging.system.signals import StopSignals
 
+        if self.eager:
+            text = "%s is eager: jobs run where they are enqueued, and never reach this worker. Set eager=False"
+            logger.warning(text, self.title)
+
         with StopSignals(self.grace) as signals:
             await self.start(only=only, exclude=exclude)
+            self._borrowed |= once  # A script or a notebook goes on, and may enqueue again.
             async with self:
                 self.running.log_started()
                 restart = RestartCheck(self, signals.came)
@@ -414,13 +477,14 @@ class App(Declared, Declarations):
         self._child = self._standalone[os.getpid()] = StandaloneConnection(self._connect(), partial(asyncio.sleep, 0))
         return self._child
 
-    def _connection(self) -> Connection:
+    def _connection(self, *, reopen: bool = False) -> Connection:
         pid = os.getpid()  # a forked child inherits neither connection
         if self._started_in == pid:
-            if self._running is None:
+            if self._running is not None:
+                return self._running
+            if not reopen:
                 step = "Start it again, or enter `app.sending()`"
                 raise error(Code.SERVICE_NOT_AVAILABLE, "the app has stopped", next_step=step)
-            return self._running
         if self._child_imports == "script":
             step = 'Put that under `if __name__ == "__main__":`'
             raise bad_argument("the script sends when it is imported, as each child process does", next_step=step)

@@ -2,19 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any, TypeVar, overload
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from typing import TYPE_CHECKING, Any, TypeVar, overload
 
 from openmessaging.app.declare.listener import job_queue, task_queues
 from openmessaging.app.sender import Sender
-from openmessaging.model.errors import bad_argument
+from openmessaging.model.errors import OMSRuntimeException, bad_argument
 from openmessaging.model.formats.codec import Codec
 from openmessaging.model.timing import Seconds, seconds
+from openmessaging.system.loops import runs_here
 from openmessaging.tasks.client import JobClient
 from openmessaging.tasks.definition import TaskRegistry
 from openmessaging.tasks.job import RESULT_TIMEOUT, Job, decode_job, result_of
 from openmessaging.tasks.request import EnqueueRequest
 from openmessaging.tasks.store.interface import JobQueue
+
+if TYPE_CHECKING:
+    from openmessaging.app.eager.history import JobHistory
+    from openmessaging.app.eager.run import EagerRun
 
 T = TypeVar("T")
 
@@ -47,8 +52,11 @@ class JobMethods(Sender):
         """
         job_id = _checked(job_id)
         timeout = seconds(wait, "wait")
-        codecs = self._job_queues(job_id, queue, group)
+        if history := self._eager_history_for(job_id, queue):
+            found_in, record = await history.find(job_id, timeout)
+            return decode_job(record, found_in, self.codec, kind)
 
+        codecs = self._job_queues(job_id, queue, group)
         found_in, record = await self._run_connected(lambda client: client.find(list(codecs), job_id, timeout))
         codec = self.codec if found_in is None else codecs.get(found_in, self.codec)
         return decode_job(record, found_in, codec, kind)
@@ -90,7 +98,7 @@ class JobMethods(Sender):
         goes on; OMSDestinationException 1404 if it is unknown; otherwise as `job`.
         """
         length = seconds(timeout, "timeout")
-        return result_of(await self.job(job_id, kind, wait=length, queue=queue, group=group), length)
+        return self._result_of(await self.job(job_id, kind, wait=length, queue=queue, group=group), length)
 
     @overload
     def job_result_sync(
@@ -122,12 +130,37 @@ class JobMethods(Sender):
         Arguments and errors as `job`.
         """
         job_id = _checked(job_id)
+        if history := self._eager_history_for(job_id, queue):
+            return history.cancel(job_id)
+
         queues = list(self._job_queues(job_id, queue, group))
         return await self._run_connected(lambda client: client.cancel(queues, job_id))
 
     def cancel_job_sync(self, job_id: str, *, queue: str | None = None, group: str | None = None) -> bool:
         """`cancel_job` for sync code. It blocks, and raises as `cancel_job` and `send_sync`."""
         return self._block(lambda: self.cancel_job(job_id, queue=queue, group=group))
+
+    def _eager_history_for(self, job_id: str, queue: str | None) -> JobHistory | None:
+        """Return the history of eager jobs, or None if the store may have the job, as it has those of listeners."""
+        app = self._declared()
+        if not app.tasks.is_eager:
+            return None
+
+        queue = queue or app.tasks.queue_of(job_id)
+        if queue is None:
+            may_be_stored = any(listener.keep_results for listener in app.listeners)
+        else:
+            may_be_stored = queue not in app.tasks.queues
+
+        if may_be_stored and app._eager_history.get(job_id) is None:
+            return None
+        return app._eager_history
+
+    def _eager_run(self, request: EnqueueRequest) -> EagerRun:
+        from openmessaging.app.eager.run import EagerRun
+
+        app = self._declared()
+        return EagerRun(app, self._job_client(), app._eager_history, request)
 
     def _job_queues(self, job_id: str, queue: str | None, group: str | None) -> dict[JobQueue, Codec]:
         """Return the queues in which to look for a job, each with the codec of its results."""
@@ -164,13 +197,32 @@ class JobMethods(Sender):
         return self._declared().tasks
 
     def _job_client(self) -> JobClient:
-        return self._connection().jobs
+        return self._connection(reopen=True).jobs
 
     def _run_connected(self, call: Callable[[JobClient], Coroutine[Any, Any, T]]) -> Awaitable[T]:
-        return self._connection().run(lambda connection: call(connection.jobs))
+        return self._connection(reopen=True).run(lambda connection: call(connection.jobs))
 
     def _await_job(self, find: Callable[..., Awaitable[T]], wait: float) -> Awaitable[T]:
-        return self._connection().await_job(find, wait)
+        return self._connection(reopen=True).await_job(find, wait)
+
+    def _result_of(self, job: Job[T], waited: float, earlier: Sequence[tuple[str, str]] = ()) -> T | None:
+        try:
+            return result_of(job, waited)
+        except OMSRuntimeException as failure:
+            errors = self._connection(reopen=True).job_errors
+            for job_id in (job.id, *(step_id for step_id, _ in earlier)):
+                if job_id in errors:
+                    raise failure from errors[job_id]
+            raise
+
+    def _run_eagerly(self, request: EnqueueRequest) -> str | None:
+        loop = self._own_loop()
+        if loop is not None and runs_here(loop):  # A task that sends would wait for this loop forever.
+            raise bad_argument("enqueue() would block the app's event loop", next_step="Write `await task.aenqueue(…)`")
+        return self._eager_run(request).run()
+
+    async def _arun_eagerly(self, request: EnqueueRequest) -> str | None:
+        return await self._eager_run(request).arun()
 
     async def _enqueue_joined(self, connection: object, request: EnqueueRequest) -> str | None:
         from openmessaging.app import joined

@@ -7,6 +7,7 @@ import os
 import re
 import sys
 import traceback
+from collections.abc import Callable
 from importlib.util import find_spec
 
 from openmessaging.app.application import App
@@ -18,6 +19,7 @@ _DJANGO_NOT_SET_UP = ("ImproperlyConfigured", "AppRegistryNotReady")
 def load(target: str) -> App:
     """Import the app `module:name` (default name `app`). The current directory is searched too.
 
+    With `module:function()`, the app is what that function returns.
     Where DJANGO_SETTINGS_MODULE names a project's settings, Django is set up first.
 
     Raises OMSRuntimeException 1418 when there is none, and with the file and line where importing it failed.
@@ -26,10 +28,30 @@ def load(target: str) -> App:
         step = f"Name it as in an import: in its directory, write `{path[1]}{path[2] or ''}`"
         raise bad_argument(f"{target} is a path, not a module", next_step=step, field="target")
     name, _, attribute = target.partition(":")
-    found = find(name, attribute or "app")
+    found = find(name, attribute.removesuffix("()") or "app")
+    if attribute.endswith("()") and callable(found):
+        return _from_factory(target, found)
+
     if not isinstance(found, App):
-        raise bad_argument(f"{target} is not an oms.App", next_step="Write module:name", field="target")
+        step = "Write module:name, or 'module:function()' for a function that takes no arguments and returns the app"
+        raise bad_argument(f"{target} is not an oms.App", next_step=step, field="target")
     return found
+
+
+def _from_factory(target: str, factory: Callable[[], object]) -> App:
+    try:
+        app = factory()
+    except OMSRuntimeException:
+        raise
+    except Exception as cause:
+        raise _failed(f"calling {target}", cause) from cause
+
+    if not isinstance(app, App):
+        text = f"{target} returned {type(app).__name__}, not an oms.App"
+        raise bad_argument(text, next_step="Name a function that returns the app of your tasks", field="target")
+
+    app._factory = target
+    return app
 
 
 def find(name: str, attribute: str) -> object:
@@ -42,21 +64,21 @@ def find(name: str, attribute: str) -> object:
         module = importlib.import_module(name)
     except ModuleNotFoundError as cause:
         if cause.name != name and not name.startswith(f"{cause.name}."):
-            raise _failed(name, cause) from cause
+            raise _failed(f"importing {name}", cause) from cause
         step = "Name it as in an import, and run this where it can be imported"
         raise bad_argument(f"there is no module {name}", next_step=step, field="target") from cause
     except OMSRuntimeException:
         raise  # already has a helpful message
     except Exception as cause:
-        raise _failed(name, cause) from cause
+        raise _failed(f"importing {name}", cause) from cause
     found: object = module
     for part in attribute.split("."):
         found = getattr(found, part, None)
     return found
 
 
-def _failed(name: str, cause: Exception) -> OMSRuntimeException:
-    """The error for a failed import of the user's module, with file and line."""
+def _failed(action: str, cause: Exception) -> OMSRuntimeException:
+    """The error for a failure in the user's module or factory, with file and line."""
     if isinstance(cause, SyntaxError):
         where, what = f"{cause.filename}, line {cause.lineno}", cause.msg
     else:
@@ -65,7 +87,7 @@ def _failed(name: str, cause: Exception) -> OMSRuntimeException:
         stack = traceback.extract_tb(cause.__traceback__)
         frames = [each for each in stack if not each.filename.startswith(skipped)] or stack
         where, what = f"{frames[-1].filename}, line {frames[-1].lineno}", str(cause)
-    text = f"importing {name} failed in {where}: {type(cause).__name__}: {what}"
+    text = f"{action} failed in {where}: {type(cause).__name__}: {what}"
     step = "Fix it, and run this again"
     if type(cause).__name__ in _DJANGO_NOT_SET_UP and "DJANGO_SETTINGS_MODULE" not in os.environ:
         step = "Set DJANGO_SETTINGS_MODULE=mysite.settings, so that Django is set up first"

@@ -56,8 +56,8 @@ class Module(Declarations):
             declaration(app)
         self._declarations.append(declaration)
 
-    def _connection(self) -> Connection:
-        return self._app._connection()
+    def _connection(self, *, reopen: bool = False) -> Connection:
+        return self._app._connection(reopen=reopen)
 
     def _own_loop(self) -> asyncio.AbstractEventLoop | None:
         return self._app._own_loop()

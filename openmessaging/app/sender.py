@@ -110,6 +110,8 @@ class Connection:
         self.jobs = JobClient(access_point, self.producer)
         self.unawaited: set[asyncio.Task[Any]] = set()
         """The calls of `in_background` that have not ended."""
+        self.job_errors: dict[str, BaseException] = {}
+        """The exceptions of jobs by their ids, which only a test kit collects."""
 
     def run(self, call: Callable[[Connection], Coroutine[Any, Any, T]]) -> Awaitable[T]:
         """Make a call in the connection's event loop, from any."""
@@ -496,8 +498,8 @@ class Sender:
         """The app's settings and parts."""
         raise NotImplementedError
 
-    def _connection(self) -> Connection:
-        """This process's connection. Raises OMSRuntimeException 1503 after the app has stopped."""
+    def _connection(self, *, reopen: bool = False) -> Connection:
+        """This process's connection. Raises OMSRuntimeException 1503 after the app has stopped, unless `reopen`."""
         raise NotImplementedError
 
     def _own_loop(self) -> asyncio.AbstractEventLoop | None:

@@ -64,20 +64,40 @@ class Backend(BaseTaskBackend):
     def enqueue(self, task: Task, args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskResult:
         """Store a job. Raises InvalidTask, TypeError for arguments that do not fit, and as `App.send_sync`."""
         adapter = self._adapter(task)
+        if self.app.eager:
+            return self._run_eagerly(adapter, task, args, kwargs)
+
         with _as_invalid_task():
             step, job = adapter.prepare(task, args, kwargs)
             result = adapter.result(replace(job, id=step.enqueue().id))
+        self._announce(result, adapter.database or adapter.options.on_commit or self._own_database())
+        return result
+
+    def _run_eagerly(self, adapter: Adapter, task: Task, args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskResult:
+        with _as_invalid_task():
+            step, job = adapter.prepare(task, args, kwargs)
+            submission = step._submission()
+
+        result = adapter.result(replace(job, id=submission.handle.id))
+        self._announce(result, adapter.options.on_commit)  # This signal must come before `task_started`.
+        submission.send()
+
+        job = self.app.job_sync(result.id)
+        return adapter.result(job) if job.ended else result
+
+    def _announce(self, result: TaskResult, database: str | bool | None) -> None:
+        """Send `task_enqueued`, after the commit of a database if one is given."""
         announce = partial(task_enqueued.send, type(self), task_result=result)
-        if database := adapter.database or adapter.options.on_commit or self._own_database():
+        if database:
             transaction.on_commit(announce, None if database is True else database)
         else:
             announce()
-        return result
 
     async def aenqueue(self, task: Task, args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskResult:
         """`enqueue` for asyncio."""
         adapter = self._adapter(task)
-        if adapter.database or adapter.options.on_commit or self.app._joins_django():  # a thread has the transaction
+        needs_transaction = self.app.eager or adapter.database or adapter.options.on_commit or self.app._joins_django()
+        if needs_transaction:  # A thread has it.
             return await super().aenqueue(task, args, kwargs)
         with _as_invalid_task():
             step, job = adapter.prepare(task, args, kwargs)
@@ -121,6 +141,9 @@ class Backend(BaseTaskBackend):
         return adapter.result(job)
 
     def _has(self, capability: Capability) -> bool:
+        if self.app.eager:
+            return True
+
         async def ask(connection: Connection) -> bool:
             await connection.jobs.store()
             return capability in connection.jobs.capabilities

@@ -130,7 +130,8 @@ class Adapter:
         if isinstance(failure, Reject | Retry):
             return isinstance(failure, Reject)
         rules = {**self._app.rules, **self._rules}
-        rule = next((rules[kind] for kind in type(failure).__mro__ if kind in rules), Retry)
+        default = Reject if self._app.eager else Retry
+        rule = next((rules[kind] for kind in type(failure).__mro__ if kind in rules), default)
         return rule is Reject or isinstance(rule, Reject)
 
     def _finish(self, job: Job[Any]) -> None:

@@ -15,9 +15,9 @@ from openmessaging.app.declare.callee import unwatched
 from openmessaging.app.run.providing import allow_ordered_runs
 from openmessaging.model.errors import bad_argument
 from openmessaging.model.jobs.call import read_call
+from openmessaging.system.pausing import PausingLoop
 from openmessaging.system.user_threads import around_call, stand_in
 from openmessaging.tasks.task import Task
-from openmessaging.testing.pausing import PausingLoop
 
 __all__ = ["enqueued", "run_jobs"]
 

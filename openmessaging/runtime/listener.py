@@ -126,6 +126,13 @@ def reason_of(failure: BaseException) -> str:
     return storable(failure.reason if isinstance(failure, Reject | Retry) else failure)
 
 
+def cause_of(failure: BaseException) -> BaseException:
+    """Return the exception behind a `Reject` or a `Retry` if there is one, and otherwise the failure itself."""
+    if isinstance(failure, Reject | Retry) and failure.__cause__ is not None:
+        return failure.__cause__
+    return failure
+
+
 def name_of(listener: Callable[..., Any]) -> str:
     """The name of a listener or of a task's function, for logs and errors."""
     if isinstance(listener, partial) and not hasattr(listener, "__name__"):

@@ -18,11 +18,14 @@ from openmessaging.model.jobs.types import TaskLimits
 from openmessaging.model.spi import Backoff
 from openmessaging.runtime.listener import function_of, name_of
 from openmessaging.tasks.arguments.parameters import Parameters
+from openmessaging.tasks.job import Job
 from openmessaging.tasks.limits import check_key, stored_limit
 from openmessaging.tasks.options import Options
 from openmessaging.tasks.store.interface import LEASE_SECONDS
 from openmessaging.tasks.store.queues import retention_for
 
+EnqueueHook = Callable[[Job[Any]], Mapping[str, str | None] | None]
+"""A function for `App.before_enqueue`."""
 GROUP_RETRY = Backoff(max_delivery=999_999)
 """The retries of a group. Each of its tasks has its own, so workers decide when a job has failed, not the broker.
 From a million on, the RabbitMQ driver would count an attempt for jobs that a stopping worker had only prefetched."""
@@ -56,6 +59,9 @@ class TaskRegistry:
         self.defaults = defaults
         self.restricted = restricted
         """Whether a task runs only in the queues that it declares."""
+        self.is_eager = False
+        """See `App.eager`."""
+        self.enqueue_hooks: list[EnqueueHook] = []
         self.group = "default"
         """The consumer group of the app's workers."""
         self.by_name: dict[str, TaskDefinition] = {}

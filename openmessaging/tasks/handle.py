@@ -13,7 +13,7 @@ from openmessaging.model.arguments.other_words import explains_attributes
 from openmessaging.model.errors import bad_argument
 from openmessaging.model.jobs.types import JobState
 from openmessaging.model.timing import Seconds, seconds
-from openmessaging.tasks.job import PROGRESS, RESULT_TIMEOUT, Job, decode_job, result_of
+from openmessaging.tasks.job import PROGRESS, RESULT_TIMEOUT, Job, decode_job
 from openmessaging.tasks.owner import TaskOwner
 
 R_co = TypeVar("R_co", covariant=True)
@@ -75,8 +75,12 @@ class JobHandle(Generic[R_co]):
         if self._queue is None or (self._is_uncommitted and self._is_uncommitted()):
             return None
 
+        tasks = self._app._task_registry()
+        if tasks.is_eager:
+            return None
+
         client = self._app._job_client()
-        queue = client.queue(self._app._task_registry(), self._queue)
+        queue = client.queue(tasks, self._queue)
         record = client.find_directly(queue, self.id, wait)
         if record is None:
             return None
@@ -96,12 +100,12 @@ class JobHandle(Generic[R_co]):
         goes on; OMSDestinationException 1404 if it is unknown.
         """
         length = seconds(timeout, "timeout")
-        return cast(R_co, result_of(self.job(length), length))
+        return cast(R_co, self._app._result_of(self.job(length), length, self._earlier))
 
     async def aresult(self, timeout: Seconds = RESULT_TIMEOUT) -> R_co:
         """`result` for asyncio."""
         length = seconds(timeout, "timeout")
-        return cast(R_co, result_of(await self.ajob(length), length))
+        return cast(R_co, self._app._result_of(await self.ajob(length), length, self._earlier))
 
     def cancel(self) -> bool:
         """Cancel the job as `App.cancel_job` does, and the steps that were enqueued with it.

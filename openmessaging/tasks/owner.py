@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import Any, Protocol, TypeVar
 
 from openmessaging.model.timing import Seconds
@@ -37,6 +37,15 @@ class TaskOwner(Protocol):
 
     def _block(self, call: Callable[[], Awaitable[T]]) -> T:
         """Await a call from sync code."""
+
+    def _result_of(self, job: Job[T], waited: float, earlier: Sequence[tuple[str, str]] = ()) -> T | None:
+        """Return as `result_of`. Under a test kit, its error is caused by that of the job or of an `earlier` step."""
+
+    def _run_eagerly(self, request: EnqueueRequest) -> str | None:
+        """Run jobs here and now. Returns as `JobClient.enqueue`, and raises what has made the first one fail."""
+
+    async def _arun_eagerly(self, request: EnqueueRequest) -> str | None:
+        """Do as `_run_eagerly`, for asyncio."""
 
     def _joins_django(self) -> bool:
         """Return whether jobs from here are stored on a connection of Django, because the app's URL names one."""

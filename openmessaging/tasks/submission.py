@@ -6,6 +6,8 @@ import sys
 from collections.abc import Sequence
 from typing import Generic, TypeVar
 
+from msgspec.structs import replace
+
 from openmessaging.model.errors import bad_argument
 from openmessaging.tasks.handle import JobHandle
 from openmessaging.tasks.options import Options
@@ -27,10 +29,16 @@ class Submission(Generic[R_co]):
         """The database connection whose transaction the jobs join, or None."""
         self._owner = owner
         self._options = options
+        self._tasks = owner._task_registry()
+
+        if self._tasks.enqueue_hooks:
+            from openmessaging.tasks.hooks import with_properties
+
+            self.request = replace(request, steps=with_properties(request.steps, owner))
 
     def send(self) -> JobHandle[R_co]:
         """Enqueue the jobs from sync code."""
-        if self.connection is not None:
+        if self.connection is not None and not self._tasks.is_eager:
             self._store_joined(self.connection)
         elif database := _database_of(self._options):
             self._store_on_commit(database)
@@ -40,7 +48,10 @@ class Submission(Generic[R_co]):
 
     async def asend(self) -> JobHandle[R_co]:
         """Enqueue the jobs from asyncio."""
-        if self.connection is not None:
+        is_eager = self._tasks.is_eager
+        if is_eager and not _database_of(self._options):
+            self._note_holder(await self._owner._arun_eagerly(self.request))
+        elif self.connection is not None and not is_eager:
             self._note_holder(await self._owner._enqueue_joined(self.connection, self.request))
         elif _database_of(self._options) or self._owner._joins_django():
             from asgiref.sync import sync_to_async
@@ -51,12 +62,16 @@ class Submission(Generic[R_co]):
         return self.handle
 
     def _store_blocking(self) -> None:
+        if self._tasks.is_eager:
+            self._note_holder(self._owner._run_eagerly(self.request))
+            return
+
         if (connection := self._owner._django_connection()) is not None:
             self._store_joined(connection)
             return
 
         client = self._owner._job_client()
-        if not client.enqueue_directly(self._owner._task_registry(), self.request):
+        if not client.enqueue_directly(self._tasks, self.request):
             self._owner._block(self._store)
 
     def _store_joined(self, connection: object) -> None:
@@ -69,8 +84,7 @@ class Submission(Generic[R_co]):
             self.handle._is_uncommitted = watch_transaction(connection)
 
     async def _store(self) -> None:
-        tasks = self._owner._task_registry()
-        self._note_holder(await self._owner._run_connected(lambda client: client.enqueue(tasks, self.request)))
+        self._note_holder(await self._owner._run_connected(lambda client: client.enqueue(self._tasks, self.request)))
 
     def _note_holder(self, holder: str | None) -> None:
         """Point the handle at the job that holds the unique key, if another does."""
@@ -79,22 +93,21 @@ class Submission(Generic[R_co]):
 
     def _check(self) -> None:
         owner = self._owner
-        tasks = owner._task_registry()
-        if not owner._job_client().check_unconnected(tasks, self.request):
-            owner._block(lambda: owner._run_connected(lambda client: client.messages(tasks, self.request)))
+        if not owner._job_client().check_unconnected(self._tasks, self.request):
+            owner._block(lambda: owner._run_connected(lambda client: client.messages(self._tasks, self.request)))
 
     def _store_on_commit(self, database: str) -> None:
         connection = sys.modules["django.db"].connections[database]
-        if connection is self._owner._django_connection():  # Joining is better: no crash can come in between.
-            self._store_joined(connection)
+        if not self._tasks.is_eager and connection is self._owner._django_connection():
+            self._store_joined(connection)  # Joining is better: no crash can come in between.
             return
 
         if connection.connection is None and not connection.in_atomic_block:  # Django would connect to find that out.
             self._store_blocking()
             return
 
-        if connection.in_atomic_block:  # A refusal after the commit could not undo it, and would drop the later hooks.
-            self._check()
+        if connection.in_atomic_block and not self._tasks.is_eager:
+            self._check()  # A refusal after the commit could not undo it, and would drop the later hooks.
 
         self.handle._awaits_commit = True
         connection.on_commit(self._store_unless_withdrawn)

@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 import uuid
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import ExitStack
 from contextvars import ContextVar
+from functools import partial
 from random import Random
 from types import TracebackType
 from typing import Any, NoReturn, Self, Unpack
@@ -37,6 +39,7 @@ from openmessaging.system.threads import in_thread
 from openmessaging.tasks.definition import TaskDefinition
 from openmessaging.tasks.task import Task
 from openmessaging.testing.chaos import Chaos
+from openmessaging.testing.failures import JobFailures
 from openmessaging.testing.time import Stopwatch, VirtualTime
 
 IDLE_ITERATIONS = 10
@@ -97,7 +100,10 @@ class Recording:
 
     def calls(self, function: Callable[..., Any]) -> list[Call]:
         """The calls of a task, a listener or a service that have ended, in order."""
-        return list(self._kit._calls.get(function.__wrapped__ if isinstance(function, Task) else function, ()))
+        calls = list(self._kit._calls.get(function.__wrapped__ if isinstance(function, Task) else function, ()))
+        if any(call.error is not None for call in calls):
+            self._kit._failures.mark_seen()
+        return calls
 
     def received(self, function: Callable[..., Any]) -> list[Any]:
         """The bodies that a listener was called with, in order, redeliveries included."""
@@ -139,7 +145,10 @@ class Recording:
 
     def dead_letters(self, queue: str, group: str | None = None) -> list[Message]:
         """The dead letters of a group of a queue; `properties["dead-letter.reason"]` says why."""
-        return self.messages(f"{queue}.{group or self.app.group}.dead-letter")
+        letters = self.messages(f"{queue}.{group or self.app.group}.dead-letter")
+        if letters:
+            self._kit._failures.mark_seen()
+        return letters
 
 
 class TestApp(Recording):
@@ -154,6 +163,9 @@ class TestApp(Recording):
         chaos: a seed. With it, the deliveries to tasks and listeners are reordered, interrupted and repeated, as they
             may be in production. What was done is logged, and added to the test's failure. Leaving raises
             AssertionError if a call has succeeded and then failed when it was repeated.
+        raise_errors: with True, a task's exception is raised in the test, by the call that has let the job run, unless
+            it is an `oms.Retry` or a rule makes it one. With None, leaving warns of a failed job that the test has not
+            looked at. With False, it does not.
     """
 
     def __init__(
@@ -162,6 +174,7 @@ class TestApp(Recording):
         *,
         overrides: Mapping[Callable[..., Any], Callable[..., Any]] | None = None,
         chaos: int | None = None,
+        raise_errors: bool | None = None,
     ) -> None:
         super().__init__(app, self)
         if chaos is not None and type(chaos) is not int:
@@ -171,6 +184,9 @@ class TestApp(Recording):
         self._failure: BaseException | None = None
         """What a sync test has raised."""
         self._jobs = _SentJobs()
+        self._raise_errors = raise_errors
+        self._failures = JobFailures(raise_errors)
+        self._cleanup = ExitStack()
         self._overrides = dict(overrides or {})
         self._calls: dict[Callable[..., Any], list[Call]] = {}
         self._running: set[_Running] = set()
@@ -203,6 +219,7 @@ class TestApp(Recording):
         try:
             access_point = connect(f"oms:memory:{name}", kept, namespace=namespace)
             access_point._is_test_kit = True
+            self._cleanup.enter_context(self.app._lent_to_test())
             await self.app.launch(access_point, self._watch)
         except BaseException:
             self._close()
@@ -212,8 +229,29 @@ class TestApp(Recording):
             self.app.dependency_overrides.update(before)
         if self.app.tasks.by_name:
             self.app.producer.add_interceptor(self._jobs)
-        await self.settle()
+            self._collect_failures()
+        await self._settle(STUCK)
         return self
+
+    def _collect_failures(self) -> None:
+        running = self.app.running
+        running.job_errors = self._failures.by_job
+        running.jobs.find = partial(self._find_job, running.jobs.find)  # type: ignore[method-assign] # it ends with the test
+        for listener, worker in running.consumers.items():
+            if listener.has_tasks:
+                worker.add_interceptor(self._failures)
+
+    async def _find_job(self, find: Callable[..., Awaitable[Any]], queues: Any, job_id: str, wait: float = 0.0) -> Any:
+        """Look a job up as `JobClient.find` does, and note whether that shows a failure to the test."""
+        if wait and self._raise_errors and _current.get(None) is None:
+            await self.settle()
+
+        queue, job = await find(queues, job_id, wait)
+        if job.error:
+            for _ in range(IDLE_ITERATIONS):  # The worker reports an exception only after it has stored it.
+                await asyncio.sleep(0)
+            self._failures.mark_seen()
+        return queue, job
 
     async def __aexit__(
         self, kind: type[BaseException] | None, value: BaseException | None, trace: TracebackType | None
@@ -224,6 +262,7 @@ class TestApp(Recording):
             self._close()
         if self._chaos is not None:
             self._chaos.conclude(value or self._failure)
+        self._failures.conclude()
 
     async def send(
         self,
@@ -289,6 +328,10 @@ class TestApp(Recording):
         A call that waits for the clock, or runs longer than ten real seconds, is left running. `advance` then takes
         it to its time limit.
         """
+        await self._settle(stuck)
+        self._failures.raise_first()
+
+    async def _settle(self, stuck: float) -> None:
         await self._settle_calls(stuck)
         while await self._step_windows():
             await self._settle_calls(stuck)
@@ -364,6 +407,7 @@ class TestApp(Recording):
         return None if due_ms is None else (due_ms - runner.clock.now_ms()) / 1000
 
     def _close(self) -> None:
+        self._cleanup.close()
         if self._chaos is not None:
             self.app.middlewares.remove(self._chaos.middleware)
         self._driver.close()

@@ -15,9 +15,9 @@ from openmessaging.app.application import App
 from openmessaging.model.arguments.keywords import Properties, SendHeaders
 from openmessaging.model.formats.codec import Codec
 from openmessaging.runtime.result import SendResult
+from openmessaging.system.pausing import PausingLoop
 from openmessaging.system.user_threads import stand_in
 from openmessaging.testing.app import Recording, TestApp
-from openmessaging.testing.pausing import PausingLoop
 
 T = TypeVar("T")
 
@@ -33,6 +33,7 @@ class SyncTestApp(Recording):
         app: the app as it is; its access point is not opened.
         overrides: functions that stand in for dependencies while the test lasts.
         chaos: as for `TestApp`.
+        raise_errors: as for `TestApp`.
     """
 
     def __init__(
@@ -41,8 +42,9 @@ class SyncTestApp(Recording):
         *,
         overrides: Mapping[Callable[..., Any], Callable[..., Any]] | None = None,
         chaos: int | None = None,
+        raise_errors: bool | None = None,
     ) -> None:
-        self._test = TestApp(app, overrides=overrides, chaos=chaos)
+        self._test = TestApp(app, overrides=overrides, chaos=chaos, raise_errors=raise_errors)
         super().__init__(app, self._test)
 
     def __enter__(self) -> Self:

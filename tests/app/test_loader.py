@@ -77,3 +77,16 @@ app.relay(DjangoOutbox())
     environment = os.environ | {"DJANGO_SETTINGS_MODULE": "shop_settings", "PYTHONPATH": path}
     done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=60)
     assert "relay of a project" in done.stdout, done.stderr
+
+
+@pytest.mark.parametrize(
+    ("target", "text"),
+    [
+        ("json:JSONDecoder", r"'module:function\(\)'"),
+        ("json:JSONDecoder()", "returned JSONDecoder, not an oms.App"),
+        ("json:loads()", r"calling json:loads\(\) failed .* TypeError"),
+    ],
+)
+def test_a_wrong_factory_is_explained(target, text):
+    with pytest.raises(oms.OMSRuntimeException, match=text):
+        load(target)

@@ -2,6 +2,8 @@
 
 import asyncio
 import inspect
+import subprocess
+import sys
 import threading
 from pathlib import Path
 from unittest import mock
@@ -12,6 +14,7 @@ import pytest
 import openmessaging as oms
 from openmessaging import blocking
 from openmessaging.testing import TestApp
+from openmessaging.testing.servers.oms import child_environment
 from tests.platforms import (
     windows_lacks,
 )
@@ -47,6 +50,26 @@ async def test_nothing_is_sent_after_the_stop() -> None:
             await send("q", "x")
     with pytest.raises(oms.OMSRuntimeException, match="1503"):
         app.send_sync("q", "x")
+
+
+@pytest.mark.parametrize("script", ["app.run_sync(once=True); add.enqueue(0, 0)", "asyncio.run(work())"])
+def test_a_result_is_read_after_the_stop(tmp_path: Path, script: str) -> None:
+    program = f"""
+import asyncio
+import openmessaging as oms
+
+app = oms.App("./store")
+add = app.task(lambda x, y: x + y, name="add", run_in="thread")
+
+async def work():
+    async with app:
+        await handle.aresult()
+
+handle = add.enqueue(1, 2)
+{script}
+assert handle.result(0) == 3
+"""
+    subprocess.run([sys.executable, "-c", program], cwd=tmp_path, env=child_environment(), check=True)
 
 
 async def test_a_stream_needs_a_running_app() -> None:

@@ -289,3 +289,18 @@ def test_a_plain_redis_url_has_delays_and_priorities(django_project, redis_serve
     with override_settings(TASKS={"plain": {"BACKEND": BACKEND, "OPTIONS": {"url": redis_server.url}}}):
         assert task_backends["plain"].supports_defer
         assert task_backends["plain"].supports_priority
+
+
+@pytest.mark.parametrize("name", ["echo", "aecho"])
+def test_an_eager_backend_returns_the_finished_result(name, shop, heard):
+    with override_settings(TASKS={"default": entry(eager=True)}):
+        chosen = getattr(shop, name).using(priority=33, run_after=timezone.now() + timedelta(hours=1))
+        for result in (chosen.enqueue(1), async_to_sync(chosen.aenqueue)(1)):
+            assert result.return_value == chosen.get_result(result.id).return_value == [1, {}]
+    assert heard == ["READY", "RUNNING", "SUCCESSFUL"] * 2
+
+
+def test_hooks_add_properties(shop, start):
+    test = start(before_enqueue=[lambda job: {"for": job.task}])
+    shop.echo.enqueue(1)
+    assert test.messages("default")[0].properties["for"] == shop.echo.module_path

@@ -21,7 +21,7 @@ def raising(app, failure, **options):
 
 async def test_an_exception_that_a_rule_makes_final_has_its_task_and_traceback(app, caplog):
     pay = raising(app, failure := ValueError("no card"), on_error={Exception: oms.Reject})
-    async with TestApp(app) as test:
+    async with TestApp(app, raise_errors=False) as test:
         await pay.aenqueue()
         await test.settle()
     [line] = [each for each in caplog.records if "dead-letter" in each.message]

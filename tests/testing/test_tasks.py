@@ -5,6 +5,8 @@ from datetime import date
 from unittest import mock
 
 import pytest
+from fastapi import FastAPI
+from fastapi.testclient import TestClient
 
 import openmessaging as oms
 from openmessaging.testing import SyncTestApp
@@ -80,3 +82,20 @@ async def test_enqueue_can_be_patched_also_behind_using(app, autospec):
     aenqueue.assert_awaited_once_with("ann")
     mock.create_autospec(mail).enqueue("ann")
     assert mail.enqueue.__self__ is mail
+
+
+@pytest.mark.parametrize("client_first", [True, False])
+def test_a_test_client_is_entered_before_or_after_the_kit(app, client_first):
+    double = app.task(name="double")(lambda n: 2 * n)
+    site = FastAPI(lifespan=app.sending)
+
+    @site.post("/")
+    async def view():
+        return (await double.aenqueue(2)).id
+
+    client, kit = TestClient(site), SyncTestApp(app)
+    outer, inner = (client, kit) if client_first else (kit, client)
+    with outer:
+        with inner:
+            assert double.handle(client.post("/").json()).result() == 4
+        assert app.running.ready

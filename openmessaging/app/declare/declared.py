@@ -17,6 +17,7 @@ from openmessaging.runtime.drivers import split_password
 from openmessaging.tasks.definition import TaskDefinition, TaskRegistry
 
 if TYPE_CHECKING:
+    from openmessaging.app.eager.history import JobHistory
     from openmessaging.app.outbox.relay import Relay
     from openmessaging.app.run.channel import ToSupervisor
     from openmessaging.streaming.windows.definition import Definition as Window
@@ -48,6 +49,10 @@ class Declared:
     max_jobs: int | None
     max_memory: int | None
     state: dict[str, Any]
+    _eager_history: JobHistory
+    """The state of its eager jobs. It exists once the app has been eager."""
+    _factory: str | None = None
+    """The `module:function()` with which a command has made the app."""
     _all: ClassVar[WeakSet[Declared]] = WeakSet()
     """The apps of this process. A child looks here for one that is in no variable, as when settings have built it."""
     _child_imports: ClassVar[Literal["module", "script"] | None] = None

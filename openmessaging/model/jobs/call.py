@@ -78,6 +78,8 @@ class TaskCall(msgspec.Struct, frozen=True, omit_defaults=True):
     secret_args: dict[int, SecretPaths] = {}
     """The secrets in `args`, by position. An empty list says that an argument was searched and has none."""
     secret_kwargs: dict[str, SecretPaths] = {}
+    properties: dict[str, str] = {}
+    """The user's properties for its message. They are here too because a worker or a relay may make that message."""
     key: str = ""
     """The key of its task's limit. The message repeats it as a property, where a store reads it."""
     burst: Burst | None = None

@@ -228,7 +228,7 @@ class QueueJobStore(ABC):
 
 def job_message(job: NewJob) -> Message:
     """Return the message that calls a job's task."""
-    properties = {TASK: job.task}
+    properties = {**job.call.properties, TASK: job.task}
     if job.id is not None:
         properties[JOB_ID] = job.id
     if job.call.key:

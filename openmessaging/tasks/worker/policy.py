@@ -19,7 +19,7 @@ from openmessaging.model.jobs.types import JobOutcome, JobState
 from openmessaging.model.message import Message
 from openmessaging.model.timing import MAX_SECONDS
 from openmessaging.runtime.failures import class_and_traceback, storable
-from openmessaging.runtime.listener import ASKED, Refusal, Reject, Retry, reason_of
+from openmessaging.runtime.listener import ASKED, Refusal, Reject, Retry, cause_of, reason_of
 from openmessaging.runtime.sending import is_pending
 from openmessaging.tasks.definition import TaskDefinition
 from openmessaging.tasks.worker.claimed import ClaimedJob
@@ -49,13 +49,10 @@ def time_limit(job: ClaimedJob, task: TaskDefinition) -> float:
 
 def outcome_of_failure(job: ClaimedJob, failure: BaseException, drawn: float) -> JobOutcome:
     """Decide whether and when a job is tried again. `drawn` is a random number from 0 to 1, for the jitter."""
-    cause = failure
-    if isinstance(failure, Reject | Retry):
-        cause = failure.__cause__ or failure
     if isinstance(failure, Retry) and failure.reason == ASKED:
         failure.reason = "the task asked for another attempt"
 
-    exception, traceback = class_and_traceback(cause)
+    exception, traceback = class_and_traceback(cause_of(failure))
     outcome = JobOutcome(JobState.FAILED, error=reason_of(failure), exception=exception, traceback=traceback)
 
     was_acknowledged_early = not is_pending(job.message)

@@ -195,3 +195,13 @@ async def test_a_relay_of_the_third_release_leaves_the_row_and_says_why(sql, ech
         enqueue(echo.step(1))
     assert orders.ORDERS in released.run(released.released(released.THIRD), "-c", OLD_RELAY, directory=tmp_path)
     assert len(await outbox.pending(9)) == 1
+
+
+async def test_a_row_keeps_the_properties_of_its_hooks(app, echo):
+    request_ids = iter(["at the write", "at the relay"])
+    app.before_enqueue(lambda job: {"request_id": next(request_ids)})
+    app.relay(rows := Rows(0), interval=3600)
+    add(rows, echo.step(1))
+    async with TestApp(app) as test:
+        [call] = await until_async(lambda: test.calls(echo))
+    assert call.message.properties["request_id"] == "at the write"

@@ -40,6 +40,8 @@ class Recipe(msgspec.Struct):
     attributes: dict[str, Any]
     emulate: str | list[str]
     logging: logs.Settings
+    factory: str | None
+    """The `module:function()` that makes the app, if importing does not."""
 
 
 def command() -> list[str]:
@@ -71,23 +73,25 @@ def recipe_of(app: Declared, entry_module: str | None) -> bytes:
         {name: each for name, each in (app.attributes or {}).items() if isinstance(each, str | int | float | None)},
         app.emulate if isinstance(app.emulate, str) else list(app.emulate),
         logs.settings(),
+        app._factory,
     )
     return msgspec.msgpack.encode(recipe)
 
 
 def app_of(recipe: Recipe) -> Declared:
     """In a child, import the app. Raises OMSRuntimeException 1418 if that does not make the worker's."""
-    from openmessaging.app.loader import find  # it imports `App`, which runs pools
+    from openmessaging.app.loader import find, load  # it imports `App`, which runs pools
 
     sys.argv[:] = recipe.argv
     Declared._child_imports = "module"
+    made = [load(recipe.factory)] if recipe.factory else []
     for name in recipe.modules:
         if name != "__main__":
             find(name, "")
         elif recipe.script is not None and os.path.isfile(recipe.script):
             _run_script(recipe.script, recipe.script_name)
     Declared._child_imports = None
-    named = [getattr(sys.modules[module], name, None) for module, name in recipe.homes]
+    named = made or [getattr(sys.modules[module], name, None) for module, name in recipe.homes]
     apps = {each for each in named if isinstance(each, Declared)}
     apps = apps or {each for each in Declared._all if each.title == recipe.title}
     fitting = [each for each in apps if recipe.parts <= _parts(each)]

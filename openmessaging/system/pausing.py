@@ -1,4 +1,4 @@
-"""An event loop that shares the test's thread with blocking functions."""
+"""An event loop that shares its thread with blocking functions."""
 
 from __future__ import annotations
 
