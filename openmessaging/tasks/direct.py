@@ -13,7 +13,7 @@ from openmessaging.runtime.listener import ListenerContext
 from openmessaging.tasks.context import NO_NEW_CHECKPOINT, JobContext, Operation, WorkerLink, current, is_suspension
 
 
-class _LocalLink(WorkerLink):
+class LocalLink(WorkerLink):
     """Keeps a checkpoint in memory. `outer` is the link of the job that has called the task."""
 
     def __init__(self, outer: WorkerLink) -> None:
@@ -32,19 +32,22 @@ class _LocalLink(WorkerLink):
 def job_without_worker() -> JobContext:
     """Return the context for code that runs in no job."""
     job = JobContext(Message(Record(b""), ""), ListenerContext((), {}), lambda *_: None)
-    job._link = _LocalLink(job._link)
+    job._link = LocalLink(job._link)
     return job
 
 
 class DirectCall:
-    """One call of a task's function, which is repeated at once whenever it suspends itself."""
+    """One call of a task's function, which is repeated at once whenever it suspends itself.
 
-    def __init__(self, function: Callable[[], Any]) -> None:
+    With a `link`, it continues from the checkpoint of an earlier call.
+    """
+
+    def __init__(self, function: Callable[[], Any], link: LocalLink | None = None) -> None:
         self._function = function
 
         # Inside another job it has that job's id and progress. With its checkpoint too, a second call would skip work.
         self._job = copy(current.get(None) or job_without_worker())
-        self._link = _LocalLink(self._job._link)
+        self._link = link or LocalLink(self._job._link)
         self._job._link = self._link
         self._job._checkpoint_class = None
 

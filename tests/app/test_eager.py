@@ -13,7 +13,7 @@ from django.db import connection, transaction
 
 import openmessaging as oms
 from openmessaging.app.eager import history
-from openmessaging.jobs import current_job, group
+from openmessaging.jobs import Debounce, Limit, current_job, group
 from openmessaging.testing import SyncTestApp
 
 user = ContextVar("user", default="nobody")
@@ -121,6 +121,29 @@ def test_a_unique_key_is_held_while_its_job_runs(app):
 
     first, second = again.enqueue(), again.enqueue()
     assert first.result() == first.id != second.id
+
+
+def test_limits_and_debouncing_hold_nothing_back(app):
+    @app.task(limit=Limit(concurrency=1, rate="1/h"), debounce=Debounce(60, key="shop"))
+    def count(shop, left):
+        return 1 + count.enqueue(shop, left - 1).result(0) if left else 0
+
+    assert count.enqueue("a", 2).result(0) == 2
+
+
+def test_a_checkpoint_outlasts_a_suspension_and_a_retry(app):
+    @app.task
+    def export():
+        job = current_job()
+        page = job.load_checkpoint(0)
+        job.save_checkpoint(page + 1)
+        if page == 0:
+            job.suspend()
+        if page == 1:
+            raise oms.Retry
+        return [page, job.attempt]
+
+    assert export.enqueue().result() == export.enqueue().result() == [2, 2]
 
 
 def test_endless_enqueuing_is_explained(app):

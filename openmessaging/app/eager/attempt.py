@@ -7,6 +7,7 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
+from functools import partial
 from typing import Any
 
 from openmessaging.app.declare.callee import unwatched
@@ -21,6 +22,7 @@ from openmessaging.system.pausing import PausingLoop
 from openmessaging.system.user_threads import in_user_thread, stand_in
 from openmessaging.tasks.arguments.parameters import TaskResult
 from openmessaging.tasks.context import ATTRIBUTE, JobContext
+from openmessaging.tasks.direct import DirectCall, LocalLink
 from openmessaging.tasks.store.base import job_message
 from openmessaging.tasks.store.changes import NewJob
 
@@ -31,18 +33,22 @@ nesting: ContextVar[int] = ContextVar("nesting", default=0)
 class EagerAttempt:
     """An attempt at a job. After `call` or `acall`, it has a `result` or a `failure`."""
 
-    def __init__(self, app: Declared, job: NewJob, record: JobRecord) -> None:
+    def __init__(self, app: Declared, job: NewJob, record: JobRecord, link: LocalLink) -> None:
         self.result: TaskResult | None = None
         self.failure: BaseException | None = None
         self._app = app
         self._task = app.tasks.by_name[job.task]
         self._record = record
+        self._link = link
 
         delivery: Any = _Delivery(record)
         self._delivery = delivery
         self._message = ReceivedMessage(job_message(job).record, job.queue, delivery, 0, delivery, 0, delivery)
         self.context = ListenerContext([self._message], {})
-        self.context.attributes[ATTRIBUTE] = JobContext(self._message, self.context, self._note_progress)
+
+        job_context = JobContext(self._message, self.context, self._note_progress)
+        job_context._link = link
+        self.context.attributes[ATTRIBUTE] = job_context
 
     def call(self) -> None:
         """Run the task in this thread. A plain function sees no event loop, so it may use Django's ORM."""
@@ -73,7 +79,7 @@ class EagerAttempt:
         nesting.set(nesting.get() + 1)
         handler = task_handler(self._task, self._app, unwatched)
         try:
-            self.result = await handler(self._message, self.context)
+            self.result = await DirectCall(partial(handler, self._message, self.context), self._link).run()
             self.failure = self._delivery.failure
         except BaseException as failure:  # It is raised to the caller, once the job's state is recorded.
             self.failure = failure

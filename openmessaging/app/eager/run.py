@@ -22,6 +22,8 @@ from openmessaging.runtime.failures import class_and_traceback
 from openmessaging.runtime.listener import Retry, cause_of, reason_of
 from openmessaging.tasks.arguments.parameters import ArgumentMismatch
 from openmessaging.tasks.client import JobClient
+from openmessaging.tasks.context import WorkerLink
+from openmessaging.tasks.direct import LocalLink
 from openmessaging.tasks.request import EnqueueRequest
 from openmessaging.tasks.store.changes import Changes, CompletedGroup, GroupEntry, GroupPlan, NewJob, StepOutcome
 from openmessaging.tasks.workflow import jobs_in
@@ -93,7 +95,9 @@ class EagerRun:
             task = step.task if isinstance(step, TaskStep) else GROUP
             jobs.append(self._new_job(step.queue, step.id, task))
 
-        jobs[0].unique = self._request.unique
+        is_debounced = bool(self._request.max_wait)
+        if not is_debounced:
+            jobs[0].unique = self._request.unique
         return self._history.add(jobs)
 
     def _new_job(self, queue: str, job_id: str, task: str) -> EagerJob:
@@ -110,10 +114,11 @@ class EagerRun:
         task = self._app.tasks.by_name[new.task]
         job.record.call = task.parameters.mark_secrets(msgspec.json.encode(new.call))
         retry = new.call.retry or task.options.retry
+        link = LocalLink(WorkerLink())  # It keeps the checkpoint from one attempt to the next.
 
         outcome = StepOutcome(JobState.CANCELLED, job_id=new.id)
         while not job.is_cancelled:
-            attempt = self._begin_attempt(new, job)
+            attempt = self._begin_attempt(new, job, link)
             yield attempt
             if job.is_cancelled:
                 break
@@ -128,13 +133,13 @@ class EagerRun:
         workflow.follow(new.call.then, outcome)
         self._apply(workflow.changes)
 
-    def _begin_attempt(self, new: NewJob, job: EagerJob) -> EagerAttempt:
+    def _begin_attempt(self, new: NewJob, job: EagerJob, link: LocalLink) -> EagerAttempt:
         record = job.record
         record.state = JobState.RUNNING
         record.attempt += 1
         record.attempts.append(AttemptRecord(record.attempt, f"{socket.gethostname()}:{os.getpid()}", now_ms()))
 
-        attempt = EagerAttempt(self._app, new, record)
+        attempt = EagerAttempt(self._app, new, record, link)
         job.context = attempt.context
         return attempt
 

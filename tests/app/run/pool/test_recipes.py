@@ -70,10 +70,12 @@ if __name__ == "__main__":
 """
 
 
-@pytest.fixture(scope="module")
-def noted(tmp_path_factory):
+@pytest.fixture(scope="module", params=["as usual", pytest.param("importing children", marks=pytest.mark.slow)])
+def noted(request, tmp_path_factory):
     folder = tmp_path_factory.mktemp("recipes")
     recipes = [text for _, _, text in blocks(ROOT / "docs/how-to/job-context.md") if "def use_" in text]
+    if request.param == "importing children":
+        recipes.append("from openmessaging.app.run.pool import pool; pool.FORKS = False")
     (folder / "shop.py").write_text("\n".join([*recipes, SHOP]))
 
     for arguments in (["shop.py"], ["-m", "openmessaging", "run", "shop:create_jobs()", "--once"]):
