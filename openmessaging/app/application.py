@@ -14,6 +14,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from openmessaging.app.compat.call_site import runs_if_discarded
+from openmessaging.app.declare import late
 from openmessaging.app.declare.callee import Middleware, Rule, Rules, Watch, unwatched
 from openmessaging.app.declare.declared import Declared, Lifespan, StartedInChild
 from openmessaging.app.declare.decorators import Declarations
@@ -199,12 +200,15 @@ class App(Declared, Declarations):
         """
         from openmessaging.app.outbox.relay import Relay
 
+        late.refuse_if_running(self, f"the relay {name}")
         made = Relay(self, outbox, name, interval, batch)
         self.relays.append(made)
         return made
 
     def middleware(self, function: Middleware) -> Middleware:
         """Decorate a function that wraps every listener, inside the middleware added earlier."""
+        if self._is_worker() and self.running.ready:
+            logger.warning("middleware that is added after the start may be left out. Add it before the app starts")
         self.middlewares.append(function)
         return function
 
@@ -470,6 +474,16 @@ class App(Declared, Declarations):
 
     def _declared(self) -> Declared:
         return self
+
+    def _is_worker(self) -> bool:
+        return self._own_loop() is not None and self.running.chosen is not None
+
+    def _is_connected(self) -> bool:
+        if self._started_in == os.getpid():
+            return self._running is not None
+
+        connection = self._standalone.get(os.getpid())
+        return connection is not None and connection.producer.current_state is ServiceState.STARTED
 
     def _become_child(self, url: str) -> Connection:
         self.url, self._started_in = url, None

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar, overload
+from uuid import UUID
 
 from openmessaging.app.declare.listener import job_queue, task_queues
 from openmessaging.app.sender import Sender
@@ -13,6 +14,7 @@ from openmessaging.model.timing import Seconds, seconds
 from openmessaging.system.loops import runs_here
 from openmessaging.tasks.client import JobClient
 from openmessaging.tasks.definition import TaskRegistry
+from openmessaging.tasks.handle import JobHandle
 from openmessaging.tasks.job import RESULT_TIMEOUT, Job, decode_job, result_of
 from openmessaging.tasks.request import EnqueueRequest
 from openmessaging.tasks.store.interface import JobQueue
@@ -26,6 +28,33 @@ T = TypeVar("T")
 
 class JobMethods(Sender):
     """The job methods of `App`. A job is a call of a task, or a message to a listener with `keep_results`."""
+
+    @overload
+    def handle(
+        self, job_id: str | UUID, kind: type[T], *, queue: str | None = None, group: str | None = None
+    ) -> JobHandle[T]: ...
+    @overload
+    def handle(
+        self, job_id: str | UUID, kind: Any = Any, *, queue: str | None = None, group: str | None = None
+    ) -> JobHandle[Any]: ...
+    def handle(
+        self, job_id: str | UUID, kind: Any = Any, *, queue: str | None = None, group: str | None = None
+    ) -> JobHandle[Any]:
+        """Return the handle of a job of any task, cron function or listener. It does no I/O.
+
+        For an id that comes from a user, prefer `Task.handle`, which finds only that task's jobs.
+
+        Args:
+            job_id: `id` of a task's handle, or `message_id` of a send.
+            kind: the type of the result; by default, the one that its task returns.
+            queue: its queue; None: any of this app. It may be another app's.
+            group: its group, if several that keep results consume the queue.
+        """
+        from openmessaging.app.any_job import AnyJobHandle  # A process that only enqueues needs none of it.
+
+        if isinstance(job_id, UUID):
+            job_id = str(job_id)
+        return AnyJobHandle(self, _checked(job_id), kind, queue, group)
 
     @overload
     async def job(
@@ -237,6 +266,6 @@ class JobMethods(Sender):
 
 def _checked(job_id: object) -> str:
     if not isinstance(job_id, str):
-        step = "Give message_id of what send returned"
-        raise bad_argument(f"job_id: a str is wanted, not {type(job_id).__name__}", next_step=step, field="job_id")
+        step = "Give the id of a handle, or the message_id of a send"
+        raise bad_argument(f"job_id must be a string, not {type(job_id).__name__}", next_step=step, field="job_id")
     return job_id.encode(errors="replace").decode()

@@ -7,6 +7,7 @@ import logging
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator, Sequence
 from contextlib import asynccontextmanager
+from types import FrameType
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar, Unpack, overload
 
 from openmessaging.app import django_alias
@@ -539,15 +540,30 @@ class Sender:
         """Await a call in the app's event loop, or in the background if it has none, and block until it returns."""
         loop = self._own_loop() or _background_loop()
         if runs_here(loop):
-            step = "Await the method without `_sync`, or call this code with `await asyncio.to_thread(…)`"
+            step = f"{_advice_for_asyncio()}, or call this code with `await asyncio.to_thread(…)`"
             if is_patched():
                 step = "gevent has made all threads part of that loop's. Run listeners in a process without its patches"
-            raise bad_argument("a sync call in the app's event loop would wait for itself", next_step=step)
+            raise bad_argument("a blocking call in the app's event loop would wait for itself", next_step=step)
         if loop.is_closed():
             raise not_started("app", ServiceState.STOPPED)
         if self._is_paused():
             return loop.run_until_complete(self._in_own_loop(call))
         return block_on(loop, self._in_own_loop(call))
+
+
+def _advice_for_asyncio() -> str:
+    """Name the twin for asyncio of the blocking method through which the caller has entered this package."""
+    advice = "Await its version for asyncio"
+    frame: FrameType | None = sys._getframe(1)
+
+    while frame is not None and frame.f_globals.get("__name__", "").startswith("openmessaging."):
+        name = frame.f_code.co_name
+        twin = name.removesuffix("_sync") if name.endswith("_sync") else f"a{name}"
+        if not name.startswith("_") and hasattr(frame.f_locals.get("self"), twin):
+            advice = f"Await `{twin}` instead of calling `{name}`"
+        frame = frame.f_back
+
+    return advice
 
 
 def _background_loop() -> asyncio.AbstractEventLoop:

@@ -16,7 +16,7 @@ def command() -> None:
     """Send messages regularly, at intervals or by cron.
 
     Messages are sent while a program has the store open. Those missed in between are sent when it is opened again.
-    On PostgreSQL and Redis, that program is a worker whose app declares a schedule or has emulate=schedule.
+    On PostgreSQL and Redis, that program is a worker that has tasks, schedules or emulate=schedule.
     """
 
 
@@ -57,9 +57,7 @@ def create(name: str, queue: str, body: str, key: str | None, url: str | None, a
             name, queue, body.encode(errors="surrogateescape"), message_key=key, **options
         )
         if access_point.get_driver().clients_send_schedules:
-            click.echo(
-                "It is sent while a worker runs whose app declares a schedule or has emulate=schedule.", err=True
-            )
+            click.echo("It is sent while a worker runs that has tasks, schedules or emulate=schedule.", err=True)
     print_result(info, f"{info.name} sends to {info.queue} {_rule(info)}, next at {as_time(info.next_ms)}", as_json)
 
 

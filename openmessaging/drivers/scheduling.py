@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 class SchedulingDriver(PartialDriver):
     """A driver that provides SCHEDULE with the scheduler of `emulation/schedules.py`.
 
-    The scheduler is loaded by the first call about a schedule, and starts with the first change of one.
+    The scheduler is loaded by the first call about a schedule, and starts with the first change of one or in a worker.
     """
 
     clients_send_schedules = True
@@ -23,23 +23,23 @@ class SchedulingDriver(PartialDriver):
 
     async def create_schedule(self, spec: ScheduleSpec, replace: bool) -> ScheduleInfo:
         """Create a schedule, or with `replace` change the one of its name. Raises 1404, 1405, 1413, 1418."""
-        return await self._get_scheduler().create_schedule(spec, replace)
+        return await self.scheduler().create_schedule(spec, replace)
 
     async def list_schedules(self) -> list[ScheduleInfo]:
         """Describe all schedules, sorted by name."""
-        return await self._get_scheduler().list_schedules()
+        return await self.scheduler().list_schedules()
 
     async def read_schedule(self, name: str) -> ScheduleSpec:
         """Return a schedule's definition, with its message. Raises 1404."""
-        return await self._get_scheduler().read_schedule(name)
+        return await self.scheduler().read_schedule(name)
 
     async def pause_schedule(self, name: str, paused: bool) -> ScheduleInfo:
         """Pause a schedule, or resume it with the next occurrence from now. Raises 1404."""
-        return await self._get_scheduler().pause_schedule(name, paused)
+        return await self.scheduler().pause_schedule(name, paused)
 
     async def delete_schedule(self, name: str) -> None:
         """Delete a schedule, but not the messages it has sent. Raises 1404."""
-        await self._get_scheduler().delete_schedule(name)
+        await self.scheduler().delete_schedule(name)
 
     async def tail(self, queue: str, offset: int, max_messages: int, wait: float) -> list[Delivery]:
         """Read a queue's first partition, and wait cheaply at its end. A driver whose `read` polls overrides this."""
@@ -53,7 +53,8 @@ class SchedulingDriver(PartialDriver):
         finally:
             await super().close()
 
-    def _get_scheduler(self) -> ScheduleLayer:
+    def scheduler(self) -> ScheduleLayer:
+        """Return the scheduler, which is loaded but not started."""
         if self._closed:
             raise closed()
 

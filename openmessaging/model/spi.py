@@ -262,7 +262,7 @@ class DriverDefaults(Protocol):
     """The `JobTable` of a system that keeps a row for each job. That interface is not public."""
     clients_send_schedules: bool = False
     """Whether the driver has SCHEDULE although the system only stores schedules. Their messages are sent by the clients
-    that have changed a schedule, and with `emulate="schedule"` also by those that have a consumer."""
+    that have changed a schedule, by workers of tasks, and with `emulate="schedule"` by all that have a consumer."""
 
     def recent_partition_count(self, destination: str) -> int | None:  # noqa: ARG002 - the default knows none
         """Return a queue's number of partitions if it is cached, else None. Thread-safe, and never waits."""

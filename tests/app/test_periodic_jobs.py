@@ -1,5 +1,7 @@
 """The runs of cron functions and scheduled tasks, on our own store, PostgreSQL and Redis."""
 
+import asyncio
+
 import pytest
 
 import openmessaging as oms
@@ -7,7 +9,8 @@ from openmessaging.jobs import JobState
 from openmessaging.tasks.catalog import Catalog
 from openmessaging.tasks.store.interface import JobFilter
 from openmessaging.testing.servers.plugin import serve
-from tests.waiting import until_async
+from tests import released
+from tests.waiting import ENDLESS, until_async
 
 ONCE = oms.Backoff(max_delivery=1)
 SERVERS = [pytest.param(name, marks=pytest.mark.system(name)) for name in ("postgresql", "redis")]
@@ -63,6 +66,8 @@ async def test_a_failed_cron_run_is_listed_and_can_be_retried(url, skips):
         jobs = await until_async(lambda: jobs_of(app), lambda jobs: {job.state for job in jobs} == {"done"})
         assert failed.id in [job.id for job in jobs]
         assert {job.task for job in jobs} == {"cron.backup"}
+        assert (await app.handle(failed.id).ajob()).state == "done"
+        assert (await app.handle("no-such-job").ajob()).state == "unknown"
 
 
 @pytest.mark.parametrize("catch_up", [1, 3])
@@ -92,9 +97,80 @@ async def test_a_worker_that_is_behind_skips_nothing(tmp_path):
     async with app:
         manager = app.access_point.resource_manager()
         await manager.pause_group("tasks", "default")
-        app.schedule("often", digest.step("ann"), every=0.1, count=3, catch_up=1)
-        await app.provide(app.access_point)
+        await app.aadd_schedule("often", digest.step("ann"), every=0.1, count=3, catch_up=1)
         await until_async(lambda: manager.describe_schedule("often"), lambda info: info.over)
 
         await manager.resume_group("tasks", "default")
         await until_async(lambda: len(runs) == 3)
+
+
+VIEW = """
+import sys
+import openmessaging as oms
+
+app = oms.App(sys.argv[1])
+digest = app.task(name="digest")(lambda user: None)
+app.add_schedule("ann", digest.step("ann"), every=0.5)
+"""
+
+
+async def test_a_schedule_is_added_by_another_process_and_outlasts_a_restart(url, caplog):
+    runs = []
+    app, digest = shop_on(url, runs)
+
+    async with app:
+        await asyncio.to_thread(released.run, released.ROOT, "-c", VIEW, url)
+        runs.clear()
+        await until_async(lambda: len(runs) >= 3)
+
+    runs.clear()
+    async with app:
+        await until_async(lambda: len(runs) >= 3)
+
+        await app.aadd_schedule("ann", digest.step("anna"), every=0.2)
+        await until_async(lambda: "anna" in runs)
+        assert [(each.name, each.every) for each in await app.alist_schedules()] == [("ann", 0.2)]
+
+        assert await asyncio.to_thread(app.remove_schedule, "ann")
+        assert not await app.aremove_schedule("ann")
+        assert await asyncio.to_thread(app.list_schedules) == []
+    assert "no longer declares" not in caplog.text
+
+
+async def test_an_added_schedule_can_take_over_from_a_declared_one(url, caplog):
+    old, digest = shop_on(url, [])
+    old.schedule("ann", digest.step("ann"), every=ENDLESS)
+    async with old:
+        with pytest.raises(oms.OMSRuntimeException, match="next start would undo"):
+            await old.aremove_schedule("ann")
+
+    new, digest = shop_on(url, [])
+    new.schedule("other", digest.step("all"), every=ENDLESS)
+    async with new.sending():
+        await new.aadd_schedule("ann", digest.step("ann"), every=ENDLESS)
+    async with new:
+        assert "no longer declares" not in caplog.text
+
+
+WORKER = """
+import sys
+import openmessaging as oms
+
+app = oms.App(sys.argv[1])
+
+@app.task
+def subscribe():
+    app.add_schedule("added", subscribe.step(), every=3600)
+    app.schedule("late", subscribe.step(), every=3600)
+    print(*(each.name for each in app.list_schedules()), flush=True)
+
+if __name__ == "__main__":
+    subscribe.enqueue()
+    app.run_sync(once=True)
+"""
+
+
+def test_a_task_adds_schedules_in_a_child_process(url, tmp_path_factory):
+    script = tmp_path_factory.mktemp("project") / "worker.py"
+    script.write_text(WORKER)
+    assert "added late" in released.run(released.ROOT, str(script), url)

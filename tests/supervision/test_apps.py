@@ -16,6 +16,7 @@ from openmessaging.streaming.windows.job import Job
 from openmessaging.system import supervisor
 from openmessaging.tasks.worker.metrics import JobTotals
 from openmessaging.testing.servers import SYSTEMS
+from openmessaging.testing.servers.plugin import serve
 from tests.app.outbox.test_relay import Rows
 from tests.app.run.test_stuck import Shop
 from tests.app.run.test_supervisor_channel import Above
@@ -149,6 +150,20 @@ async def test_an_app_is_not_ready_until_its_postponed_schedules_have_started(fa
         assert (health.live, health.ready) == (True, False)
         assert health.reasons == ["the schedules will start when the store has room"]
         await until_async(app.health, lambda health: health.ready)
+
+
+@pytest.mark.system("redis")
+async def test_a_worker_still_finds_the_first_schedule(faults, request):
+    for server in serve(request, "redis"):
+        app = oms.App(server.url)
+        app.task(double)
+        fault = faults.inject("first-schedule")
+
+        async with app:
+            await fault.struck_async()
+            async with oms.connect(server.url) as mq:
+                await mq.resource_manager().create_schedule("beat", "beats", b"", every=1)
+            await until_async(app.alist_schedules, lambda found: found[0].sent >= 2)
 
 
 async def test_a_task_that_keeps_failing_shows_in_probes_and_metrics(faults, app):

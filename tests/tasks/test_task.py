@@ -207,7 +207,7 @@ def bound(job: JobContext): ...
         (lambda app, task: app.task(name="one")(lambda: 1), "two tasks"),
         (lambda app, task: app.task(rate_limit=1)(lambda: 1), "queue= of its own"),
         (lambda app, task: app.listener("tasks")(lambda: 1), "would share"),
-        (lambda app, task: app.schedule("s", task.using(unique=True).step(1), every=1), "app.cron"),
+        (lambda app, task: app.schedule("s", task.using(unique=True).step(1), every=1), "Schedule another task"),
     ],
 )
 def test_a_mistake_is_refused_with_the_next_step(app, mistake, advice):

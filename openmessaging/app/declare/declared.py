@@ -9,14 +9,15 @@ from weakref import WeakSet
 
 from openmessaging.app.declare.callee import Middleware, Rule
 from openmessaging.app.declare.listener import Listener
-from openmessaging.app.declare.route import AppRoute
 from openmessaging.app.declare.service import Service
+from openmessaging.app.schedule_methods import ScheduleDefinition
 from openmessaging.app.sender import Connection, Publisher
 from openmessaging.model.formats.codec import Codec
 from openmessaging.runtime.drivers import split_password
 from openmessaging.tasks.definition import TaskDefinition, TaskRegistry
 
 if TYPE_CHECKING:
+    from openmessaging.app.declare.route import AppRoute
     from openmessaging.app.eager.history import JobHistory
     from openmessaging.app.outbox.relay import Relay
     from openmessaging.app.run.channel import ToSupervisor
@@ -53,6 +54,7 @@ class Declared:
     """The state of its eager jobs. It exists once the app has been eager."""
     _factory: str | None = None
     """The `module:function()` with which a command has made the app."""
+    _child: Connection | None
     _all: ClassVar[WeakSet[Declared]] = WeakSet()
     """The apps of this process. A child looks here for one that is in no variable, as when settings have built it."""
     _child_imports: ClassVar[Literal["module", "script"] | None] = None
@@ -69,7 +71,7 @@ class Declared:
         self.services: list[Service] = []
         self.queues: dict[str, tuple[int, dict[str, Any]]] = {}
         """Partitions and settings of the declared queues; read when the app starts."""
-        self.schedules: dict[str, tuple[str, bytes, dict[str, Any]]] = {}
+        self.schedules: dict[str, ScheduleDefinition] = {}
         """Queue, body and settings of the declared schedules; read when the app starts."""
         self.routes: list[AppRoute] = []
         self.windows: list[Window] = []
@@ -101,6 +103,14 @@ class Declared:
         """The functions that run in child processes, by `key_of`."""
         functions: list[TaskDefinition | Listener] = [*self.tasks.by_name.values(), *self.listeners]
         return {key_of(each): each for each in functions if runs_in_child(each)}
+
+    def _is_worker(self) -> bool:
+        """Return whether this process has started the app's tasks and listeners, or is starting them."""
+        raise NotImplementedError
+
+    def _is_connected(self) -> bool:
+        """Return whether this process has an open connection, to work or to send."""
+        raise NotImplementedError
 
     def _become_child(self, url: str) -> Connection:
         """Make this the app of a child process, and return its connection, which is not open yet."""

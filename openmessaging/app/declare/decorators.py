@@ -3,34 +3,33 @@
 from __future__ import annotations
 
 import inspect
+import logging
 import math
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, NoReturn, ParamSpec, TypeVar, Unpack, overload
 
-import msgspec
 from msgspec.structs import replace
 
+from openmessaging.app.declare import late
 from openmessaging.app.declare.callee import Callee, Middleware, Rules, is_body
 from openmessaging.app.declare.listener import CRON_KEY, CRON_PREFIX, Listener, queues_of
 from openmessaging.app.declare.listener import listener as make_listener
-from openmessaging.app.declare.route import route as make_route
 from openmessaging.app.declare.service import Service
 from openmessaging.app.declare.service import service as make_service
 from openmessaging.app.declare.signature import bad, marker, signature, without_none
 from openmessaging.app.job_methods import JobMethods
+from openmessaging.app.schedule_methods import ScheduleDefinition, ScheduleMethods, check_settings, task_schedule
 from openmessaging.app.sender import Publisher
 from openmessaging.model.arguments.keywords import QueueSettings, ScheduleSettings
-from openmessaging.model.arguments.other_words import explains_keywords, unknown_keyword
+from openmessaging.model.arguments.other_words import explains_keywords
 from openmessaging.model.arguments.rate import per_second
 from openmessaging.model.destination import check_name
 from openmessaging.model.driver.routing import Operator
 from openmessaging.model.errors import bad_argument
 from openmessaging.model.formats.codec import Codec, JsonCodec, encode
 from openmessaging.model.formats.pydantic_types import is_field
-from openmessaging.model.headers import FIELDS, NAMES
-from openmessaging.model.jobs.call import TASK
 from openmessaging.model.spi import Backoff
 from openmessaging.model.timing import Seconds, seconds
 from openmessaging.runtime.arguments import NO_BODY, backoff_of, count_of, either
@@ -39,12 +38,13 @@ from openmessaging.tasks.arguments.parameters import Parameters
 from openmessaging.tasks.context import JobContext
 from openmessaging.tasks.definition import TaskDefinition, task_name
 from openmessaging.tasks.options import TaskOptions, checked, kept_for
-from openmessaging.tasks.steps import Invocation, Step
+from openmessaging.tasks.steps import Step
 from openmessaging.tasks.task import Task, new_task
 
 if TYPE_CHECKING:
     from openmessaging.app.declare.declared import Declared
 
+logger = logging.getLogger("openmessaging.app")
 F = TypeVar("F", bound=Callable[..., Any])
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -52,7 +52,7 @@ _CALLER = 2
 """The depth of the frame that calls a decorator, past that of `explains_keywords`."""
 
 
-class Declarations(JobMethods):
+class Declarations(JobMethods, ScheduleMethods):
     """The declaring methods of `App` and `Module`."""
 
     @overload
@@ -125,6 +125,7 @@ class Declarations(JobMethods):
                 made = TaskDefinition(title, function, parameters, replace(app.tasks.defaults, **own), on_error or {})
                 app.tasks.group = app.group
                 _make_room(app, made)
+                _warn_if_unread(app, made)
                 app.tasks.add(made)
 
             self._declare(add)
@@ -301,7 +302,7 @@ class Declarations(JobMethods):
             if made.bodies:
                 raise bad(function, made.bodies[0].name, "a cron function gets no body", "Give it a default")
             _add_listener(app, made)
-            app.schedules[queue] = (queue, b"", {**timing, "key": CRON_KEY})
+            app.schedules[queue] = ScheduleDefinition(queue, b"", {**timing, "key": CRON_KEY})
 
         return self._decorator(add)
 
@@ -384,9 +385,9 @@ class Declarations(JobMethods):
         """Declare a queue to create at startup, as with `ResourceManager.create_queue`.
 
         An existing queue gets the settings and keeps its partitions. Starting raises OMSRuntimeException 1418 naming an
-        invalid setting.
+        invalid setting. If the app is connected already, the queue is created now.
         """
-        self._declare(lambda app: app.queues.update({queue: (partitions, dict(settings))}))
+        self._declare(lambda app: late.declare_queue(app, queue, partitions, dict(settings)))
 
     def schedule(
         self,
@@ -400,6 +401,7 @@ class Declarations(JobMethods):
         """Declare a schedule, created or updated at each start. It keeps sending while the app is not running.
 
         If an app of this `title` later starts without it, it warns that the schedule is still there.
+        In a view or a running app, it is stored now. Prefer `add_schedule` there, which always reports errors.
 
         Args:
             name: the schedule's name.
@@ -410,17 +412,18 @@ class Declarations(JobMethods):
 
         Starting raises the errors of `create_schedule`.
         """
-        known = ScheduleSettings.__annotations__
-        for word in settings.keys() - known.keys() - FIELDS.keys() - NAMES.keys():
-            raise unknown_keyword("App.schedule", word, known)
+        check_settings("App.schedule", settings)
         if isinstance(queue, Step) != (value is NO_BODY):
             raise TypeError("schedule() takes a name, and then a queue and a value, or task.step(…) alone")
-        if isinstance(queue, Step):
-            self._declare(partial(_schedule_task, name, queue, settings))
-            return
-        self._declare(
-            lambda app: app.schedules.update({name: (queue, encode(codec or app.codec, value), {**settings})})
-        )
+
+        def add(app: Declared) -> None:
+            if isinstance(queue, Step):
+                schedule = task_schedule(name, queue, settings)
+            else:
+                schedule = ScheduleDefinition(queue, encode(codec or app.codec, value), {**settings})
+            late.declare_schedule(app, name, schedule)
+
+        self._declare(add)
 
     @explains_keywords
     def route(
@@ -457,6 +460,8 @@ class Declarations(JobMethods):
         Raises OMSRuntimeException 1418 for an unfillable parameter or an invalid operator. Starting raises
         OMSDestinationException 1406 if a route of that name has different settings.
         """
+        from openmessaging.app.declare.route import route as make_route  # Most apps have no route.
+
         names = sys._getframe(_CALLER).f_locals
 
         def add(function: Callable[..., Any], app: Declared) -> None:
@@ -546,6 +551,7 @@ class Declarations(JobMethods):
         is_interactive = caller.get("__name__") == "__main__" and "__file__" not in caller
 
         def add(app: Declared) -> None:
+            late.refuse_if_running(app, f"the window {made.name}")
             if is_interactive:  # it may have no function that would tell a cell that runs again
                 app.windows[:] = [each for each in app.windows if (each.name, each.queues) != (made.name, made.queues)]
             if any(each.name == made.name for each in app.windows):
@@ -565,8 +571,12 @@ class Declarations(JobMethods):
         raise NotImplementedError
 
     def _decorator(self, add: Callable[[Callable[..., Any], Declared], object]) -> Callable[[F], F]:
+        def add_in_time(function: Callable[..., Any], app: Declared) -> None:
+            late.refuse_if_running(app, name_of(function))
+            add(function, app)
+
         def decorate(function: F) -> F:
-            self._declare(partial(add, function))
+            self._declare(partial(add_in_time, function))
             return function
 
         return decorate
@@ -631,18 +641,11 @@ def _make_room(app: Declared, made: Listener | Service | TaskDefinition) -> None
     app.services[:] = [each for each in app.services if each not in earlier]
 
 
-def _schedule_task(name: str, step: Step[Any], settings: Mapping[str, Any], app: Declared) -> None:
-    first, *more = step._parts
-    if more or not isinstance(first, Invocation):
-        raise bad_argument("a schedule sends a single task", next_step="Schedule a task that enqueues these steps")
-    options = first.task._options
-    for option in filter(partial(getattr, options), ("unique", "job_id", "delay", "deliver_at", "connection")):
-        text = f"the schedule {name} cannot apply {option}, since the broker sends its jobs"
-        raise bad_argument(text, next_step="Enqueue the task from a function with @app.cron", field=option)
-    fields = {**settings, "properties": {**(settings.get("properties") or {}), TASK: first.task.name}}
-    if options.priority is not None:
-        fields.setdefault("priority", options.priority)
-    app.schedules[name] = options.queue[0], msgspec.json.encode(first.to_step().call), fields
+def _warn_if_unread(app: Declared, task: TaskDefinition) -> None:
+    """Warn of a late task that the running worker will not run. It is not refused, because it can be enqueued."""
+    if app._is_worker() and task.queues[0] not in app.tasks.queues:
+        text = "this worker will not run %s, whose queue %s is declared after the start. Import its module earlier"
+        logger.warning(text, task.name, task.queues[0])
 
 
 def _add_listener(app: Declared, made: Listener) -> None:

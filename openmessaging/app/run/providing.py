@@ -7,8 +7,9 @@ would delete those of the new one.
 from __future__ import annotations
 
 import logging
+from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
@@ -25,6 +26,8 @@ from openmessaging.model.spi import Capability
 if TYPE_CHECKING:
     from openmessaging.app.declare.declared import Declared
     from openmessaging.app.run.postponing import PostponedSteps
+    from openmessaging.app.schedule_methods import ScheduleDefinition
+    from openmessaging.model.driver.schedule import ScheduleInfo
     from openmessaging.runtime.aio.access_point import AccessPoint
 
 logger = logging.getLogger("openmessaging.app")
@@ -61,16 +64,31 @@ async def provide(app: Declared, access_point: AccessPoint, postponed: Postponed
 
 async def create_queues(app: Declared, access_point: AccessPoint) -> None:
     """Create the declared queues, or update their settings."""
-    if not app.queues:  # A process that only enqueues is spared the import of the manager.
+    for name, (partitions, settings) in list(app.queues.items()):
+        await create_queue(name, partitions, settings, access_point)
+
+
+async def create_queue(name: str, partitions: int, settings: dict[str, Any], access_point: AccessPoint) -> None:
+    """Create a queue, or update its settings."""
+    manager = access_point.resource_manager()
+    with unless_exists():
+        await manager.create_queue(name, partitions, **settings)
         return
 
+    if settings:
+        await manager.update_queue(name, **settings)
+
+
+async def store_schedule(name: str, schedule: ScheduleDefinition, access_point: AccessPoint) -> ScheduleInfo:
+    """Create or replace a schedule that no app owns, so that no start reports it as no longer declared."""
     manager = access_point.resource_manager()
-    for queue, (partitions, settings) in app.queues.items():
-        with unless_exists():
-            await manager.create_queue(queue, partitions, **settings)
-            continue
-        if settings:
-            await manager.update_queue(queue, **settings)
+    info = await manager.create_schedule(name, schedule.queue, schedule.body, replace=True, **schedule.settings)
+
+    with suppress(OMSSecurityException, OMSUnsupportException):
+        owners = await schedule_owners(access_point)
+        if owners.get(name):  # An earlier version of the app has declared it.
+            await access_point.send(OWNERS, b"", key=name)
+    return info
 
 
 async def _provide_schedules(app: Declared, access_point: AccessPoint) -> None:

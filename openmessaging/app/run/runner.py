@@ -199,9 +199,21 @@ class AppResources(Connection):
             functions = {route.title: routing(route, self._app, self._watch) for route in chosen.routes}
             self.router = self.access_point.create_router(functions)
             await self.router.start()
+        await self._send_added_schedules()
         if Capability.PAUSE in self.access_point.capabilities:
             with suppress(OMSRuntimeException):  # only a hint
                 await self._warn_of_held_groups()
+
+    async def _send_added_schedules(self) -> None:
+        """Look out for schedules that are added at run time. An app that declares one already sends them all."""
+        if self._is_test or self._app.schedules or not self._app.tasks.by_name:
+            return
+
+        driver = await self.access_point.get_driver()
+        if driver.clients_send_schedules:
+            from openmessaging.app.run.scheduler import sending_schedules  # Our own broker needs none of it.
+
+            await self._stack.enter_async_context(sending_schedules(driver, self.access_point.intervals.first_schedule))
 
     async def _start_cron(self, listener: Listener) -> None:
         """Start a cron function's consumer. A failed attempt leaves nothing behind, so it can be repeated."""

@@ -11,6 +11,7 @@ import random
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
+from typing import Any
 
 import msgspec
 
@@ -24,6 +25,7 @@ from openmessaging.drivers.emulation.lookup import partitions_of
 from openmessaging.drivers.emulation.occurrences import OccurrenceSender
 from openmessaging.drivers.emulation.replica import View, encoded
 from openmessaging.drivers.emulation.state import logger, shared_state, state_obstacle
+from openmessaging.drivers.scheduling import SchedulingDriver
 from openmessaging.model.driver.schedule import ScheduleInfo, ScheduleSpec
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.jobs.call import TASK
@@ -43,7 +45,7 @@ _AT_ONCE = 100
 _LOOK_EVERY, _LOOK_FOR_QUEUE_EVERY = 1.0, 5.0
 _OVERDUE_MS = 30_000
 """The lateness from which a schedule is reported as having no sender."""
-_NO_SENDER = "it is overdue, and no client sends it. Run an app that declares a schedule, or one with emulate=schedule"
+_NO_SENDER = "it is overdue, and no client sends it. Run a worker with tasks or schedules, or one with emulate=schedule"
 
 
 class Kept(msgspec.Struct, frozen=True, array_like=True):
@@ -96,7 +98,7 @@ class ScheduleLayer(Layer):
         """Join a consumer group."""
         subscription = await self.inner.subscribe(spec)
         if self.adds:
-            self._start()
+            self.start()
         return subscription
 
     async def create_schedule(self, spec: ScheduleSpec, replace: bool) -> ScheduleInfo:
@@ -195,11 +197,12 @@ class ScheduleLayer(Layer):
     async def _change(self, name: str, decide: Callable[[View], Kept]) -> Kept:
         kept = await self._commits.update(decide)
         self._retry_ms.pop(name, None)
-        self._start()
+        self.start()
         self._wake.set()
         return kept
 
-    def _start(self) -> None:
+    def start(self) -> None:
+        """Send due messages from now on."""
         if self._timer is None:
             self._timer = supervise("cron-timer", self._run)
             self._commits.watch()
@@ -264,6 +267,16 @@ class ScheduleLayer(Layer):
     def _report(self, name: str, problem: str, view: View) -> None:
         if (found := self._find(view, name)) is not None:
             _put(view, msgspec.structs.replace(found, problem=problem))
+
+
+def start_scheduler(driver: Any) -> None:
+    """Have a driver with `clients_send_schedules` send them, through its emulations if it has any."""
+    if isinstance(driver, ScheduleLayer):
+        driver.start()
+    elif isinstance(driver, SchedulingDriver):
+        driver.scheduler().start()
+    else:  # It is another layer, or the wrapper that applies the timeout.
+        start_scheduler(driver.inner)
 
 
 def _put(view: View, kept: Kept) -> Kept:

@@ -24,7 +24,7 @@ _TASK = "Write @app.task, and start a job with task.enqueue(…)"
 _THEN = "Write task.step(…).then(other_task).enqueue()"
 _GROUP = "Write oms.jobs.group(task.step(x) for x in …), with .then(other_task) for a job after all, and .enqueue()"
 _ON_FAILURE = "Write task.step(…).on_failure(other_task).enqueue()"
-_CRON = 'Write @app.cron("0 3 * * *"), or app.schedule(name, task.step(…), every=seconds)'
+_CRON = 'Write app.schedule(name, task.step(…), cron="0 3 * * *"), or app.add_schedule while the app runs'
 _KEEP = "Give the listener keep_results=, and write"
 _CHAIN = 'A listener with sends_to="queue" passes its result on; one that returns a list of messages fans out'
 
@@ -147,8 +147,9 @@ ATTRIBUTES: dict[Owner, dict[str, str]] = {
         "publish": f"Write {_SEND}",
         "periodic_task add_periodic_task": _CRON,
         "include_router autodiscover_tasks": "Declare tasks and listeners on an oms.jobs.Module(), and app.include it",
-        "AsyncResult backend fetch_job": "Write task.handle(id), or app.job_sync(id)",
-        "control revoke": "Write app.cancel_job_sync(id). To pause or limit workers, see `oms group --help`",
+        "AsyncResult backend fetch_job": "Write task.handle(id), or app.handle(id)",
+        "ajob": "Write await app.handle(id).ajob()",
+        "control revoke": "Write app.handle(id).cancel(). To pause or limit workers, see `oms group --help`",
         "on_startup after_startup on_shutdown after_shutdown": "Write oms.App(url, lifespan=…)",
         "conf config_from_object": "Settings are arguments of oms.App, @app.task and @app.listener",
         "add_middleware": "Write @app.middleware",
@@ -204,9 +205,9 @@ ATTRIBUTES: dict[Owner, dict[str, str]] = {
     },
     "result": {
         "id task_id job_id": "Write result.message_id",
-        "get get_result result": f"{_KEEP} app.job_result_sync(result.message_id)",
-        "ready state status get_status": f"{_KEEP} app.job_sync(result.message_id)",
-        "revoke abort": f"{_KEEP} app.cancel_job_sync(result.message_id)",
+        "get get_result result": f"{_KEEP} app.handle(result.message_id).result()",
+        "ready state status get_status": f"{_KEEP} app.handle(result.message_id).job()",
+        "revoke abort": f"{_KEEP} app.handle(result.message_id).cancel()",
     },
 }
 """Their attributes, by the object of ours that they are tried on, with the advice."""
