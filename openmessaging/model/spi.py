@@ -769,7 +769,7 @@ def next_step_for(capability: Capability, enabled_by: Mapping[Capability, str] |
     """Return the next step to suggest when a capability is missing; `enabled_by` is the driver's."""
     if enabled_by and capability in enabled_by:
         return f"Add {enabled_by[capability]} to the URL"
-    other = f"use a system that has {capability.value!r}, as embedded, oms and http do"
+    other = f"use a system that has {capability.value!r}, such as the embedded store (a directory) or `oms serve`"
     if capability in (Capability.PAUSE, Capability.RATE_LIMIT):  # a server of 0.1.0 or 0.2.0 lacks them too
         return f"Use a system that has {capability.value!r}: an up-to-date `oms serve`, the embedded store, or Redis"
     if capability in EMULATIONS:

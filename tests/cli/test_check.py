@@ -28,7 +28,9 @@ def test_an_app_is_checked_and_run_on_another_system(tmp_path, redis_server):
     refused = run(tmp_path, "check", "shop", "--url", url, "--json")
     found = json.loads(refused.stdout)
     assert (refused.returncode, found["runs"]) == (1, False)
-    assert [each["reason"] for each in found["problems"] if each["fatal"]] == ["filter= of bill needs filter"]
+    assert [each["reason"] for each in found["problems"] if each["fatal"]] == [
+        "filter= of bill needs the feature 'filter'"
+    ]
 
     allowed = run(tmp_path, "check", "shop", "--url", f"{url}?emulate=filter")
     assert (allowed.returncode, "shop can run on" in allowed.stdout) == (0, True)

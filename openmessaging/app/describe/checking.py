@@ -65,7 +65,7 @@ async def missing_features(
 
     unmet = [(who, needed) for who, needed in _needs(app, chosen) if needed not in has]
     unmet += [(who, needed) for who, needed in _needs_of_tasks(_tasks(app, chosen)) if needed not in tasks_have]
-    found = [Problem(f"{who} needs {needed}", step_for(needed)) for who, needed in unmet]
+    found = [Problem(f"{who} needs the feature {needed.value!r}", step_for(needed)) for who, needed in unmet]
 
     lacks = [lack_of_support(each, access_point) for each in chosen.listeners]
     keeping = any(each.has_tasks and each.keep_results for each in chosen.listeners)
@@ -88,7 +88,7 @@ async def missing_features(
     calls = feature_calls([*functions, *(each.function for each in _tasks(app, chosen))], has, tasks_have)
     for call in calls:
         if call.what != STEPS:
-            text = f"{call.place} seems to use {call.what}, which needs {call.capability}"
+            text = f"{call.place} seems to use {call.what}, which needs the feature {call.capability.value!r}"
             found.append(Problem(text, step_for(call.capability), fatal=False))
     may_use_steps = is_asked or any(call.what == STEPS for call in calls)
     if app.tasks.by_name and may_use_steps and not has_job_table:  # A job table stores each step once.

@@ -32,7 +32,12 @@ PARTITIONS = 16
 """Partitions of the states and the notes that a client of `oms:http` creates. It reads only one for a lookup."""
 CANCELLATION_AGE = 30 * 86_400.0
 """Seconds that a request to cancel lasts without tables, unless its job is delayed for longer."""
-NEEDED = frozenset((Capability.ADMIN, Capability.BROWSE, Capability.KEEP))
+_ABILITIES = {
+    Capability.ADMIN: "create queues",
+    Capability.BROWSE: "read messages without consuming them",
+    Capability.KEEP: "keep messages for later consumers",
+}
+NEEDED = frozenset(_ABILITIES)
 
 
 def stem_of(queue: JobQueue) -> str:
@@ -73,8 +78,8 @@ def driver_for_jobs(access_point: AccessPoint, driver: Driver) -> Driver:
 
 def require_support(access_point: AccessPoint) -> None:
     """Raise OMSUnsupportException if the system cannot keep the state of jobs."""
-    if missing := sorted(NEEDED - access_point.capabilities):
-        text = f"keep_results needs {', '.join(missing)}, which this system lacks"
+    if reason := _missing_abilities(access_point.capabilities):
+        text = f"keep_results is not supported, because {reason}"
         step = "Write keep_results=None, or use a system that can replay its queues; see `oms check`"
         if option := _option_for_results(access_point):
             step = f"Add {option} to the URL"
@@ -90,11 +95,18 @@ def task_capabilities(capabilities: frozenset[Capability], *, has_job_table: boo
 
 def why_no_results(system: str, capabilities: frozenset[Capability]) -> str | None:
     """Return a clause that says why tasks cannot keep results on a system; None if they can."""
-    if missing := sorted(NEEDED - capabilities):
-        return f"this system lacks {', '.join(missing)}"
+    if reason := _missing_abilities(capabilities):
+        return reason
     if system == "rocketmq":
         return "RocketMQ deletes what is noted of a job after some days, even if that still waits"
     return None
+
+
+def _missing_abilities(capabilities: frozenset[Capability]) -> str | None:
+    missing = [ability for capability, ability in _ABILITIES.items() if capability not in capabilities]
+    if not missing:
+        return None
+    return f"this system cannot {' or '.join(missing)}"
 
 
 def obstacle_to_tasks(access_point: AccessPoint) -> OMSUnsupportException | None:

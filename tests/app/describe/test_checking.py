@@ -69,9 +69,9 @@ async def test_the_check_and_the_start_name_everything(app):
 
     problems = await app.check()
     assert fatal(problems) == [
-        "the schedule nightly needs schedule",
-        "order= of bill needs key-order",
-        "filter= of bill needs filter",
+        "the schedule nightly needs the feature 'schedule'",
+        "order= of bill needs the feature 'key-order'",
+        "filter= of bill needs the feature 'filter'",
         "no right on secret",
     ]
     warnings = " ".join(each.reason for each in problems if not each.fatal)
@@ -181,15 +181,17 @@ async def test_the_options_of_tasks_are_checked_in_declarations_and_in_the_sourc
     for number in range(5):
         app.task(name=f"t{number}", delay=5, ttl=5)(lambda: None)
     problems = await app.check()
-    assert fatal(problems) == ["delay= of t0, t1, t2 and 2 more needs delay"]
-    with pytest.raises(oms.errors.OMSUnsupportException, match="needs delay"):
+    assert fatal(problems) == ["delay= of t0, t1, t2 and 2 more needs the feature 'delay'"]
+    with pytest.raises(oms.errors.OMSUnsupportException, match="needs the feature 'delay'"):
         await app.start()
 
     def send(task):
         task.using(deliver_at=None, ttl=5).enqueue()
         task.using(deliver_at=1).step().then(task).enqueue()
 
-    hint = f"test_checking.py:{send.__code__.co_firstlineno + 2} seems to use deliver_at=, which needs delay"
+    hint = (
+        f"test_checking.py:{send.__code__.co_firstlineno + 2} seems to use deliver_at=, which needs the feature 'delay'"
+    )
     assert hint in [each.reason for each in problems]
 
 
