@@ -37,6 +37,7 @@ import msgspec
 
 from openmessaging.model.arguments.other_words import check_keywords
 from openmessaging.model.errors import OMSRuntimeException, bad_argument
+from openmessaging.model.formats.times import from_numpy_time
 from openmessaging.model.keys import key_of_bytes
 from openmessaging.model.passwords import hide_password
 
@@ -56,11 +57,27 @@ def shown(value: object) -> str:
     return text if len(text) <= 80 else f"{text[:77]}..."
 
 
+def is_numpy_scalar(value: object) -> bool:
+    """Return whether a value is a scalar of numpy, or an array without dimensions. Numpy is not imported for this."""
+    return type(value).__module__ == "numpy" and getattr(value, "shape", None) == ()
+
+
+def from_numpy(scalar: Any) -> Any:
+    """Return the built-in value that equals a numpy scalar. Raises TypeError if there is none."""
+    if scalar.dtype.kind in "mM":
+        return from_numpy_time(scalar)
+
+    value = scalar.item()
+    if type(value) not in (bool, int, float, str, bytes):  # A long double stays one, since a float would round it.
+        raise TypeError(f"{with_article(type(scalar))} cannot be written")
+    return value
+
+
 def unwrapped(value: Any) -> Any:
     """The built-in value that an enum member, a numpy scalar or a subclass stands for; any other value as it is."""
     if isinstance(value, Enum):
         return unwrapped(value.value)
-    if type(value).__module__ == "numpy" and getattr(value, "shape", None) == ():
+    if is_numpy_scalar(value):
         return value.item() if value.dtype.kind in "biufSU" else WRONG  # its times would lose their unit
     if isinstance(value, str):
         return str.__str__(value)

@@ -14,7 +14,7 @@ from typing import Annotated, Any, Literal, Protocol, Union, get_args, get_origi
 
 import msgspec
 
-from openmessaging.model.arguments.conversion import with_article
+from openmessaging.model.arguments.conversion import from_numpy, is_numpy_scalar, with_article
 from openmessaging.model.formats.dataclass_defaults import completing, parts_of
 from openmessaging.model.formats.pydantic_types import adapter, hiding_input, inline_schema, reader, written
 from openmessaging.model.formats.pydantic_types import is_pydantic as is_pydantic
@@ -164,6 +164,8 @@ def to_builtins(value: Any) -> Any:
             return plain(value)
     if type(value).__name__ in _LAZY_TEXTS or isinstance(value, PurePath):
         return str.__str__(str(value))
+    if is_numpy_scalar(value):
+        return from_numpy(value)
     failure = _Unwritable(f"{with_article(type(value))} cannot be written")
     failure.value = value
     raise failure

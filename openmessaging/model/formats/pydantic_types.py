@@ -14,6 +14,7 @@ from typing import Annotated, Any, NamedTuple, get_args, get_origin
 
 import msgspec
 
+from openmessaging.model.arguments.conversion import from_numpy, is_numpy_scalar, with_article
 from openmessaging.model.formats.nesting import objects_in
 from openmessaging.model.formats.secrets import MASK, names_secret
 from openmessaging.model.formats.times import inexact_time, is_exact_time
@@ -129,10 +130,23 @@ def written(value: Any) -> Any:
         # The model may exclude that field, or have a serializer for it.
         _check_times(dump(**options), partial(dump, mode="json", **options))
 
-    result = dump(mode="json", **options)
+    try:
+        result = dump(mode="json", **options)
+    except ValueError:
+        if not any(map(is_numpy_scalar, objects_in(value))):
+            raise
+        # This is not the first try, because a model's own `model_dump` may not take a fallback.
+        result = dump(mode="json", fallback=_numpy_fallback, **options)
+
     if has_secrets or MASK.encode() in _json(result):  # a field of type Any may hold one too
         return _unmasked(result, dump(**options))
     return result
+
+
+def _numpy_fallback(value: object) -> Any:
+    if not is_numpy_scalar(value):
+        raise TypeError(f"{with_article(type(value))} cannot be written")
+    return from_numpy(value)
 
 
 def _has_inexact_time(value: Any) -> bool:

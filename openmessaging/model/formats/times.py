@@ -1,11 +1,12 @@
-"""Detects the subclasses of `datetime` and `timedelta` whose value the base class cannot hold.
+"""Detects the times and durations of pandas and numpy whose value `datetime` and `timedelta` cannot hold.
 
 Encoders read only the fields of the base class. There, `pandas.NaT` is the year 1, and nanoseconds are missing.
 """
 
 from __future__ import annotations
 
-from datetime import datetime, timedelta
+from datetime import date, datetime, timedelta
+from typing import Any
 
 
 def is_exact_time(value: object) -> bool:
@@ -18,6 +19,18 @@ def is_exact_time(value: object) -> bool:
     if isinstance(value, timedelta):
         return value == timedelta.__pos__(value)
     return True
+
+
+def from_numpy_time(scalar: Any) -> date | timedelta:
+    """Convert a `datetime64` or a `timedelta64`. Raises TypeError if that would change it."""
+    rounded = scalar
+    if scalar.dtype.name.endswith("[ns]"):
+        rounded = scalar.astype(f"{scalar.dtype.kind}8[us]")
+
+    value = rounded.item()  # This is None for NaT, and a bare number for what Python's types cannot hold.
+    if not isinstance(value, date | timedelta) or rounded != scalar:
+        raise inexact_time(scalar)
+    return value
 
 
 def inexact_time(value: object) -> TypeError:

@@ -10,6 +10,7 @@ import inspect
 import re
 import sys
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from dataclasses import fields, is_dataclass
 from datetime import date, time, timedelta
 from decimal import Decimal
@@ -22,7 +23,7 @@ from uuid import UUID
 
 import msgspec
 
-from openmessaging.model.arguments.conversion import with_article
+from openmessaging.model.arguments.conversion import from_numpy, is_numpy_scalar, with_article
 from openmessaging.model.formats import pydantic_types
 from openmessaging.tasks.arguments import models
 
@@ -76,6 +77,8 @@ def converter(kind: Any) -> Convert:
 
 
 def _class_converter(kind: type, arguments: tuple[Any, ...]) -> Convert:
+    if _is_numpy_scalar_class(kind):
+        return partial(_to_numpy, kind)
     if issubclass(kind, (*_SCALARS, PurePath)):
         return partial(_to_scalar, kind)
     if is_dataclass(kind) or issubclass(kind, msgspec.Struct) or hasattr(kind, "__required_keys__"):
@@ -106,6 +109,27 @@ def _to_scalar(kind: type[Any], value: Any) -> Any:
     if kind.__base__ in (str, int, float) and kind is not bool:  # such as Django's SafeString
         return kind(msgspec.convert(value, kind.__base__))
     return msgspec.convert(value, kind)  # other languages send dates and the like as text
+
+
+def _is_numpy_scalar_class(kind: type) -> bool:
+    """Return whether a class is a scalar type of numpy that has instances, unlike `numpy.integer`."""
+    return kind.__module__ == "numpy" and kind in sys.modules["numpy"].ScalarType
+
+
+def _to_numpy(kind: type, value: Any) -> Any:
+    """Make a numpy scalar if it equals the value. Otherwise the value stays as it is, since numpy would round it."""
+    numpy = sys.modules["numpy"]
+    would_drop_zone = getattr(value, "tzinfo", None) is not None
+    would_be_a_size = issubclass(kind, numpy.flexible) and not isinstance(value, str | bytes)
+    if would_drop_zone or would_be_a_size:
+        return value
+
+    with suppress(TypeError, ValueError, ArithmeticError), numpy.errstate(all="ignore"):
+        scalar = kind(value)
+        is_nan = value != value and scalar != scalar
+        if is_numpy_scalar(scalar) and (is_nan or from_numpy(scalar) == value):
+            return scalar
+    return value
 
 
 def _to_literal(allowed: tuple[Any, ...], value: Any) -> Any:

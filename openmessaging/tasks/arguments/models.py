@@ -14,6 +14,7 @@ from types import NoneType
 from typing import Any
 from uuid import UUID
 
+from openmessaging.model.arguments.conversion import from_numpy, is_numpy_scalar
 from openmessaging.model.formats import pydantic_types
 
 _SCALARS = (str, int, float, bytes, NoneType, date, time, timedelta, Decimal, UUID, PurePath)
@@ -74,8 +75,8 @@ def _completed(dumped: Any, source: Any) -> Any:
     if dumped is source:
         return dumped
     if _is_data(source):
-        with suppress(ValueError):  # where they differ, the model has a serializer of its own
-            if to_json(source, inf_nan_mode="null") == to_json(dumped, inf_nan_mode="null"):
+        with suppress(TypeError, ValueError):  # where they differ, the model has a serializer of its own
+            if to_json(source, inf_nan_mode="null", fallback=from_numpy) == to_json(dumped, inf_nan_mode="null"):
                 return source
         return dumped
     if _is_root(source):
@@ -134,4 +135,6 @@ def _is_data(value: Any) -> bool:
     """Whether a value needs no annotation."""
     if isinstance(value, dict):
         return all(map(_is_data, value.items()))
-    return all(map(_is_data, value)) if type(value) in (list, tuple, set, frozenset) else isinstance(value, _SCALARS)
+    if type(value) in (list, tuple, set, frozenset):
+        return all(map(_is_data, value))
+    return isinstance(value, _SCALARS) or (is_numpy_scalar(value) and not isinstance(value, complex))

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 from msgspec import Raw, json
 
-from openmessaging.model.arguments.conversion import with_article
+from openmessaging.model.arguments.conversion import from_numpy, is_numpy_scalar, with_article
 from openmessaging.model.formats.pydantic_types import is_pydantic
 from openmessaging.model.formats.secrets import names_secret
 from openmessaging.model.jobs.call import SecretPaths, TaskCall, read_call
@@ -231,6 +231,9 @@ def describe_change(sent: Any, arrived: Any, *, needs_class: bool = True, in_mod
     """Say which object in a value would arrive without its class, or which model with other content; or nothing."""
     if type(sent) in values.PLAIN and (not in_model or sent == arrived):
         return ""
+    if is_numpy_scalar(sent) and type(arrived) is not type(sent):
+        with suppress(TypeError):
+            sent = from_numpy(sent)
     fields, is_validated = values.fields_of(sent), is_pydantic(type(sent))
     has_class = fields is not None or isinstance(sent, Enum) or hasattr(sent, "_fields") or is_validated
     # A member of an enum of texts or numbers, such as Django's choices, equals its value.
