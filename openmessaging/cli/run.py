@@ -24,12 +24,12 @@ import click
 
 from openmessaging.cli.failure import report
 from openmessaging.cli.options import address, app_url_option, duration, load_app
-from openmessaging.system.logs import EscapingFormatter, escape_for_terminal
+from openmessaging.system.console_log import FORMAT, ConsoleHandler
+from openmessaging.system.logs import escape_for_terminal
 from openmessaging.system.supervisor import detach_thread
 
 LINGER = 2.0
 """Seconds that threads and coroutines of an app have to end after the app has."""
-FORMAT = "%(asctime)s %(levelname)s %(message)s"
 _WORKER = (
     "import json, os, sys; sys.path[:] = json.loads(os.environ.pop('OMS_WORKER_PATH')); "
     "from openmessaging.cli import main; main()"
@@ -218,9 +218,7 @@ def _log_meanwhile(quiet: bool) -> Callable[[], None]:
 
     Returns the function to call once the app has had its say, which adds that handler if there still is none.
     """
-    before, handler = logging.lastResort, logging.StreamHandler()
-    handler.setFormatter(EscapingFormatter(FORMAT))
-    handler.addFilter(_is_unprinted)
+    before, handler = logging.lastResort, ConsoleHandler()
     logging.lastResort = handler
     logging.root.setLevel(logging.WARNING if quiet else logging.INFO)
 
@@ -231,17 +229,6 @@ def _log_meanwhile(quiet: bool) -> Callable[[], None]:
             logging.root.setLevel(max(logging.root.level, logging.WARNING))
 
     return settle
-
-
-def _is_unprinted(record: logging.LogRecord) -> bool:
-    """Whether no logger below the root has written a record to standard error, as Django's does with DEBUG."""
-    logger = logging.getLogger(record.name)
-    while logger.parent is not None:
-        for each in logger.handlers:
-            if getattr(each, "stream", None) is sys.stderr and record.levelno >= each.level and each.filter(record):
-                return False
-        logger = logger.parent
-    return True
 
 
 def _end_soon(failure: BaseException | None, loop: asyncio.AbstractEventLoop) -> None:

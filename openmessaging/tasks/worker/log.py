@@ -13,6 +13,7 @@ from openmessaging.model.jobs.call import is_parked
 from openmessaging.runtime.failures import LogLimiter, for_log
 from openmessaging.runtime.interceptor import logger as failure_logger
 from openmessaging.runtime.listener import Refusal, Reject, Retry
+from openmessaging.system.console_log import sole_console
 from openmessaging.system.logs import log_with_fields
 from openmessaging.tasks.store.interface import JobQueue
 from openmessaging.tasks.worker.claimed import ClaimedJob
@@ -105,16 +106,17 @@ class JobLog:
             return
 
         text = "the job %s of %s %s (attempt %d of %d)"
-        arguments: tuple[object, ...] = (
-            job.id,
-            job.task or self._queue.name,
-            event,
-            job.attempt,
-            job.retry.max_delivery,
-        )
+        task = job.task or self._queue.name
+        arguments: tuple[object, ...] = (job.id, task, event, job.attempt, job.retry.max_delivery)
         if report.run_seconds is not None:
             text = "the job %s of %s %s (attempt %d of %d, waited %.3f s, ran %.3f s)"
             arguments += (report.wait_seconds, report.run_seconds)
+
+        # A record adds about a tenth to the CPU time of a short job, and the default log shows none of its fields.
+        console = sole_console(target) if level == logging.INFO else None
+        if console is not None and (line := text % arguments).isprintable():
+            console.write_info(line)
+            return
 
         fields = {
             "task": job.task,
