@@ -21,9 +21,11 @@ class LocalLink(WorkerLink):
         self.checkpoint = b""
 
     def lift_time_limit(self) -> None:
+        """See `WorkerLink.lift_time_limit`."""
         self._outer.lift_time_limit()
 
     def call(self, operation: Operation, *arguments: Any) -> Any:
+        """See `WorkerLink.call`."""
         if operation == "save_checkpoint":
             [self.checkpoint] = arguments
         return self.checkpoint
