@@ -7,7 +7,8 @@ from collections import deque
 from collections.abc import Awaitable
 from typing import TypeVar
 
-from openmessaging.system.threads import Job
+from openmessaging.system.loops import runs_here
+from openmessaging.system.threads import Job, start
 
 T = TypeVar("T")
 BUSY_ITERATIONS = 1_000
@@ -26,7 +27,11 @@ class PausingLoop(asyncio.SelectorEventLoop):
         self._check: asyncio.Handle | None = None
 
     def pause_for(self, job: Job) -> None:
-        """Queue a job."""
+        """Queue a job. One from another event loop gets a thread, since that loop runs inside an earlier job."""
+        if not runs_here(self):
+            start(job)
+            return
+
         self._jobs.append(job)
         if self._check is None:
             self._check = self.call_soon(self._stop_if_idle, BUSY_ITERATIONS)

@@ -185,6 +185,14 @@ async def test_coroutines_and_aenqueue(app, invert):
             await invert.aenqueue(0)
 
 
+def test_a_plain_task_may_run_an_event_loop(app, invert):
+    @app.task
+    def outer():
+        return asyncio.run(invert.aenqueue(2)).result()
+
+    assert app.handle(outer.enqueue().id).result() == 0.5
+
+
 async def test_cancelling_the_caller_ends_its_jobs(app, invert):
     started = asyncio.Event()
 
