@@ -179,7 +179,7 @@ class JobMethods(Sender):
         if queue is None:
             may_be_stored = any(listener.keep_results for listener in app.listeners)
         else:
-            may_be_stored = queue not in app.tasks.queues
+            may_be_stored = queue not in (*app.tasks.queues, *app.tasks.defaults.queue)
 
         if may_be_stored and app._eager_history.get(job_id) is None:
             return None
@@ -218,6 +218,8 @@ class JobMethods(Sender):
 
         text = f"no listener{f' of the group {group}' if group else ''} keeps results"
         step = "Write @app.listener(…, keep_results=86400), or give the queue= of another app's job"
+        if not app.tasks.by_name:
+            step += ". For the job of a task, import that task's module first"
         raise bad_argument(text, next_step=step, field="keep_results")
 
     # ---- the methods of `TaskOwner` ----------------------------------------------------------------------------------

@@ -91,7 +91,7 @@ def app_of(recipe: Recipe) -> Declared:
         elif recipe.script is not None and os.path.isfile(recipe.script):
             _run_script(recipe.script, recipe.script_name)
     Declared._child_imports = None
-    named = made or [getattr(sys.modules[module], name, None) for module, name in recipe.homes]
+    named: list[Any] = made or [getattr(sys.modules[module], name, None) for module, name in recipe.homes]
     apps = {each for each in named if isinstance(each, Declared)}
     apps = apps or {each for each in Declared._all if each.title == recipe.title}
     fitting = [each for each in apps if recipe.parts <= _parts(each)]
