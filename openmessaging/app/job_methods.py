@@ -13,6 +13,7 @@ from openmessaging.model.formats.codec import Codec
 from openmessaging.model.timing import Seconds, seconds
 from openmessaging.system.loops import runs_here
 from openmessaging.tasks.client import JobClient
+from openmessaging.tasks.context import current
 from openmessaging.tasks.definition import TaskRegistry
 from openmessaging.tasks.handle import JobHandle
 from openmessaging.tasks.job import RESULT_TIMEOUT, Job, decode_job, result_of
@@ -86,9 +87,19 @@ class JobMethods(Sender):
             return decode_job(record, found_in, self.codec, kind)
 
         codecs = self._job_queues(job_id, queue, group)
-        found_in, record = await self._run_connected(lambda client: client.find(list(codecs), job_id, timeout))
-        codec = self.codec if found_in is None else codecs.get(found_in, self.codec)
-        return decode_job(record, found_in, codec, kind)
+
+        async def find(wait: float) -> Job[Any]:
+            found_in, record = await self._run_connected(lambda client: client.find(list(codecs), job_id, wait))
+            codec = self.codec if found_in is None else codecs.get(found_in, self.codec)
+            return decode_job(record, found_in, codec, kind)
+
+        waiter = current.get(None)
+        if waiter is None:
+            return await find(timeout)
+
+        from openmessaging.tasks.waiting import wait_in_job
+
+        return await wait_in_job(find, timeout, waiter._link)
 
     @overload
     def job_sync(

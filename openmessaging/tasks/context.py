@@ -24,7 +24,7 @@ MAX_CHECKPOINT_BYTES = 64 << 10
 NO_NEW_CHECKPOINT = "the job was suspended without a new checkpoint. Call save_checkpoint before suspend"
 
 T = TypeVar("T")
-Operation = Literal["load_checkpoint", "save_checkpoint"]
+Operation = Literal["load_checkpoint", "save_checkpoint", "report_wait", "end_wait"]
 """What a job can ask of its worker."""
 
 

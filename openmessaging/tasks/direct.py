@@ -30,6 +30,11 @@ class LocalLink(WorkerLink):
             [self.checkpoint] = arguments
         return self.checkpoint
 
+    async def acall(self, operation: Operation, *arguments: Any) -> Any:
+        if operation in ("report_wait", "end_wait"):  # It is the outer job that holds a slot.
+            return await self._outer.acall(operation, *arguments)
+        return self.call(operation, *arguments)
+
 
 def job_without_worker() -> JobContext:
     """Return the context for code that runs in no job."""

@@ -13,6 +13,7 @@ from openmessaging.model.arguments.other_words import explains_attributes
 from openmessaging.model.errors import bad_argument
 from openmessaging.model.jobs.types import JobState
 from openmessaging.model.timing import Seconds, seconds
+from openmessaging.tasks.context import current
 from openmessaging.tasks.job import PROGRESS, RESULT_TIMEOUT, Job, decode_job
 from openmessaging.tasks.owner import TaskOwner
 
@@ -73,6 +74,8 @@ class JobHandle(Generic[R_co]):
         """Look the job up on this thread. Returns None if that takes the event loop."""
         self._kept()
         if self._queue is None or (self._is_uncommitted and self._is_uncommitted()):
+            return None
+        if wait and current.get(None) is not None:  # A job has to tell its worker that it waits.
             return None
 
         tasks = self._app._task_registry()

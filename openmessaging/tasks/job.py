@@ -21,6 +21,7 @@ from openmessaging.tasks.store.interface import JobQueue
 
 T = TypeVar("T")
 PROGRESS = JsonCodec()
+INSTEAD_OF_WAITING = "Chain the tasks as steps, as in first.step().then(second), or give the awaited task a queue and a worker of its own"
 RESULT_TIMEOUT = 30.0
 
 
@@ -216,6 +217,19 @@ def result_of(job: Job[T], waited: float) -> T | None:
         case JobState.UNKNOWN:
             step = "Check the id; a job is forgotten keep_results seconds after its end"
             raise error(Code.DESTINATION_NOT_FOUND, f"the job {job.id} is unknown", next_step=step)
-    text = f"the job {job.id} is still {job.state} after {waited:g} s"
-    text += f", and its last attempt has failed: {job.error}" if job.error else ""
-    raise error(Code.REQUEST_TIMEOUT, text, next_step="Wait again, and check that a worker runs")
+    raise _timeout_error(job, waited)
+
+
+def _timeout_error(job: Job[Any], waited: float) -> OMSRuntimeException:
+    from openmessaging.tasks.context import current_job  # That module imports this one.
+
+    if job.state is not JobState.RUNNING and current_job().id:
+        text = f"the job {job.id} is still {job.state}, and the job that waits for it holds a slot that it may need"
+        step = INSTEAD_OF_WAITING
+    else:
+        step = "Wait again, and check that a worker runs"
+        text = f"the job {job.id} is still {job.state} after {waited:g} s"
+
+    if job.error:
+        text += f", and its last attempt has failed: {job.error}"
+    return error(Code.REQUEST_TIMEOUT, text, next_step=step)

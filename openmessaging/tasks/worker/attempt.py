@@ -64,6 +64,7 @@ from openmessaging.tasks.worker import policy
 from openmessaging.tasks.worker.bursts import end_burst, take_newest_call
 from openmessaging.tasks.worker.catch_up import CatchUp
 from openmessaging.tasks.worker.claimed import ClaimedJob, read_job
+from openmessaging.tasks.worker.deadlocks import Deadlocks
 from openmessaging.tasks.worker.execution import Execution, Executions, TaskHandler
 from openmessaging.tasks.worker.gathering import Gathering
 from openmessaging.tasks.worker.heartbeats import Heartbeats
@@ -91,6 +92,7 @@ class WorkerServices:
     has_middleware: bool
     gathering: Gathering
     executions: Executions
+    deadlocks: Deadlocks
     heartbeats: Heartbeats
     outages: Outages
     catch_up: CatchUp

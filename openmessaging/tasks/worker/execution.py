@@ -9,7 +9,7 @@ import os
 import threading
 from collections.abc import Awaitable, Callable, Collection
 from contextvars import ContextVar
-from typing import Any
+from typing import Any, NamedTuple
 
 from openmessaging.model.jobs.types import ClaimStatus, EncodedValue
 from openmessaging.runtime.aio.consuming.message import ReceivedMessage, begin
@@ -34,6 +34,15 @@ _STOPPING_FROM = 0.8
 _current: ContextVar[Execution | None] = ContextVar("execution", default=None)
 
 
+class AwaitedJob(NamedTuple):
+    """A job for whose end another job waits."""
+
+    id: str
+    queue: str
+    task: str | None
+    is_running: bool
+
+
 class Execution(Call):
     """One call of a task. Middleware gets it as its context.
 
@@ -53,6 +62,7 @@ class Execution(Call):
         self.is_given_back = False
         self.is_shutting_down = False
         self.has_new_checkpoint = False
+        self.awaited_jobs: dict[str, AwaitedJob] = {}
         self.on_stopping: Callable[[], object] | None = None
         """Called once `is_stopping` is true, to tell a child process."""
 

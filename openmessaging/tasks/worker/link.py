@@ -14,7 +14,7 @@ from openmessaging.model.jobs.types import ClaimStatus, JobHeartbeat
 from openmessaging.runtime.listener import Refusal
 from openmessaging.system.loops import runs_here
 from openmessaging.tasks.context import Operation, WorkerLink
-from openmessaging.tasks.worker.execution import Execution
+from openmessaging.tasks.worker.execution import AwaitedJob, Execution
 
 if TYPE_CHECKING:
     from openmessaging.tasks.worker.attempt import WorkerServices
@@ -99,6 +99,16 @@ class ExecutionLink(WorkerLink):
 
             self._checkpoint = data
             execution.has_new_checkpoint = data != self._first_checkpoint
+
+    async def report_wait(self, job_id: str, queue: str, task: str | None, is_running: bool) -> bool:
+        """Note that the job waits for another. Returns True if that is a deadlock, so that it must stop waiting."""
+        awaited = AwaitedJob(job_id, queue, task, is_running)
+        self._execution.awaited_jobs[job_id] = awaited
+        return await self._services.deadlocks.must_give_up(self._execution, awaited)
+
+    async def end_wait(self, job_id: str) -> None:
+        """Note that the job no longer waits for another."""
+        self._execution.awaited_jobs.pop(job_id, None)
 
     @cached_property
     def _checkpoint_lock(self) -> asyncio.Lock:

@@ -31,6 +31,7 @@ from openmessaging.tasks.definition import GROUP_RETRY, TaskDefinition, TaskRegi
 from openmessaging.tasks.store.interface import LEASE_SECONDS
 from openmessaging.tasks.worker.attempt import JobAttempt, WorkerServices
 from openmessaging.tasks.worker.catch_up import CatchUp
+from openmessaging.tasks.worker.deadlocks import deadlocks_of
 from openmessaging.tasks.worker.execution import Executions, TaskHandler
 from openmessaging.tasks.worker.gathering import Gathering
 from openmessaging.tasks.worker.heartbeats import Heartbeats
@@ -271,6 +272,7 @@ class Worker(Consumer):
             has_middleware=self._has_middleware,
             gathering=self._gathering,
             executions=self._executions,
+            deadlocks=deadlocks_of(self._slots),
             heartbeats=Heartbeats(store, self._queue, self._subscription, self._executions),
             outages=Outages(self._queue, intervals.retry),
             catch_up=CatchUp(self._access_point),
@@ -278,6 +280,7 @@ class Worker(Consumer):
             metrics=self._metrics,
             worker_name=process_name(),
         )
+        self._services.deadlocks.queues[self._queue.name] = self._services
 
         self._renewals = Heartbeat(LEASE_SECONDS / 3, self._renew_leases, self._renew_leases_from_thread)
         self._main = supervise("job-claims", self._run)
@@ -287,6 +290,7 @@ class Worker(Consumer):
         self._access_point.detach(self)
         self._is_stopping = True
         self._executions.announce_shutdown()
+        self._services.deadlocks.queues.pop(self._queue.name, None)
         self._share.close()
         self._subscription.interrupt()
         self._wake()
@@ -345,7 +349,7 @@ class Worker(Consumer):
 
     def obstacles(self) -> list[str]:
         """List what holds up some jobs although the worker works."""
-        obstacle = self._subscription.obstacle()
+        obstacle = self._subscription.obstacle() or self._services.deadlocks.problem()
         return [f"{self._queue.name}: {obstacle}"] if obstacle else []
 
 

@@ -44,6 +44,8 @@ FORKS = sys.platform not in ("win32", "darwin")
 """Whether children may be forks. The libraries of macOS crash in one."""
 START_TIMEOUT = 300.0
 """Seconds for a child to import the app and enter its lifespan."""
+SLOW_START = 10.0
+"""Seconds for the start of the first child, above which the worker says how to avoid loading things twice."""
 PAUSES = (0.25, 30.0)
 """The first and the longest pause after a failed start, in seconds."""
 _THREADS = 'run the functions with run_in="thread", as App(tasks={"run_in": "thread"}) does for all tasks'
@@ -91,6 +93,7 @@ class Pool:
     async def open(self) -> None:
         """Start the first child. Raises OMSRuntimeException 1418 with the reason if that fails."""
         self._is_opening = True
+        began = self._loop.time()
         if (child := await self._wait()) is None:
             assert self._failure is not None
             text = f"a child process cannot start: {text_of(self._failure)}"
@@ -99,6 +102,14 @@ class Pool:
             raise bad_argument(text, next_step=step, field="run_in") from self._failure
         self._is_opening = False
         self._offer(child)
+
+        seconds = self._loop.time() - began
+        if self._app.lifespan is not None and seconds > SLOW_START:
+            logger.warning(
+                "the first child process took %.0f s to start, and has entered the lifespan again after the worker. "
+                "Load what only jobs need, such as a model, in a function with @functools.cache that they call",
+                seconds,
+            )
 
     async def close(self) -> None:
         """End all children, after they have left their lifespans."""

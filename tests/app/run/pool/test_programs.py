@@ -179,3 +179,28 @@ def test_bad_jobs_harm_no_others():
 
     [table] = bad_jobs.measure(0.03)
     assert [count for _, count in table.rows[:4]] == ["297 of 297", "1 of 1", "1 of 1", "1 of 1"]
+
+
+METERED = """
+from opentelemetry import metrics
+from opentelemetry.sdk.metrics import MeterProvider, export
+metrics.set_meter_provider(MeterProvider([export.PeriodicExportingMetricReader(export.ConsoleMetricExporter())]))
+@app.task
+def count():
+    metrics.get_meter("shop").create_counter("mails_sent").add(1)
+if __name__ == "__main__":
+    count.enqueue()
+    app.run_sync(once=True)
+"""
+
+
+@both_kinds
+def test_a_child_exports_its_pending_metrics_when_it_ends(write, forks):
+    write(forks, METERED)
+    assert "mails_sent" in subprocess.check_output([sys.executable, "shop.py"], text=True, timeout=PATIENCE)
+
+
+def test_a_worker_says_how_to_avoid_a_slow_lifespan_in_its_children(write):
+    write(False, "import contextlib\napp.lifespan = contextlib.nullcontext\npool.SLOW_START = 0")
+    with running("-m", "openmessaging.cli", "run", "shop:app"):
+        until(lambda: "has entered the lifespan again" in logged())

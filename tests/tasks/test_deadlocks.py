@@ -1,0 +1,91 @@
+"""Jobs that wait for other jobs."""
+
+import asyncio
+from types import SimpleNamespace
+
+import pytest
+
+import openmessaging as oms
+from tests.tasks.test_checkpoints import IN_CHILD
+from tests.tasks.test_checkpoints import url as url
+from tests.tasks.test_systems import ONCE
+from tests.tasks.test_systems import queue as queue
+from tests.waiting import ENDLESS, PATIENCE, until_async
+
+pytestmark = pytest.mark.slow
+
+
+def shop_on(url, queue, concurrency, run_in="thread", inner_queue=None):
+    app = oms.App(url, concurrency=concurrency, tasks={"queue": queue, "retry": ONCE, "run_in": run_in})
+    gate = asyncio.Event()
+
+    @app.task(name="inner", queue=inner_queue or queue)
+    def inner():
+        return 7
+
+    @app.task(name="outer")
+    def outer(delay=None):
+        return inner.using(delay=delay).enqueue().result(ENDLESS)
+
+    @app.task(name="outermost")
+    async def outermost():
+        return await (await outer.aenqueue()).aresult(ENDLESS)
+
+    @app.task(name="busy")
+    async def busy():
+        await gate.wait()
+
+    return SimpleNamespace(**locals())
+
+
+async def start(task, **arguments):
+    handle = await task.aenqueue(**arguments)
+    await until_async(handle.ajob, lambda job: job.state == "running")
+    return handle
+
+
+@pytest.mark.parametrize("run_in", ["thread", IN_CHILD[0]])
+async def test_one_job_fails_with_the_cure_and_the_other_gets_its_result(url, queue, run_in, caplog):
+    shop = shop_on(url, queue, 2, run_in)
+    async with shop.app.sending():
+        handles = [await shop.outer.aenqueue() for _ in range(2)]
+    async with shop.app:
+        done, failed = sorted([await handle.ajob(PATIENCE) for handle in handles], key=lambda job: job.state)
+        assert shop.app.health().ready
+
+    assert done.result == 7
+    assert "holds a slot" in failed.error
+    assert "as steps" in failed.error
+    assert "all 2 slot(s) of this worker are held by jobs of outer" in caplog.text
+
+
+async def test_nested_waits_across_queues_that_share_the_slots_are_detected(url, queue):
+    shop = shop_on(url, queue, 2, inner_queue=f"{queue}-inner")
+    async with shop.app:
+        job = await (await shop.outermost.aenqueue()).ajob(PATIENCE)
+    assert "holds a slot" in job.error
+
+
+async def test_beside_a_busy_worker_the_job_goes_on_waiting_and_health_says_why(url, queue):
+    other = shop_on(url, queue, 1)
+    shop = shop_on(url, queue, 1)
+    async with other.app:
+        await start(other.busy)
+        async with shop.app:
+            handle = await start(shop.outer)
+            health = await until_async(shop.app.health, lambda health: not health.ready)
+            assert health.live
+            assert "as steps" in health.reasons[0]
+            assert (await handle.ajob(wait=2)).state == "running"
+
+            other.gate.set()
+            assert await handle.aresult(PATIENCE) == 7
+            assert shop.app.health().ready
+
+
+async def test_a_job_may_wait_for_a_delayed_one_that_an_idle_worker_will_run(url, queue, caplog):
+    url += "?emulate=all" if url.startswith("redis") else ""
+    shop = shop_on(url, queue, 1)
+    async with shop.app, shop_on(url, queue, 1).app:
+        assert await (await shop.outer.aenqueue(delay=6)).aresult(PATIENCE) == 7
+    assert "slot(s)" not in caplog.text
