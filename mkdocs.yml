@@ -22,6 +22,7 @@ nav:
       - how-to/background-jobs.md
       - how-to/limit-jobs.md
       - how-to/steps.md
+      - how-to/long-jobs.md
       - how-to/django-tasks.md
       - how-to/django-database.md
       - how-to/jobs-in-sql.md

@@ -8,7 +8,7 @@ from typing import Any, Generic, TypeVar
 import msgspec
 from msgspec.structs import asdict, astuple, replace
 
-from openmessaging.model.errors import Code, error
+from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.model.formats.codec import Codec, JsonCodec, decoder, encode
 from openmessaging.model.jobs.call import read_call
 from openmessaging.model.jobs.types import ENDED, EXPIRED, TAGGED, AttemptRecord, EncodedValue, JobRecord
@@ -21,7 +21,9 @@ from openmessaging.tasks.store.interface import JobQueue
 
 T = TypeVar("T")
 PROGRESS = JsonCodec()
-INSTEAD_OF_WAITING = "Chain the tasks as steps, as in first.step().then(second), or give the awaited task a queue and a worker of its own"
+INSTEAD_OF_WAITING = (
+    "Chain the tasks as steps, as in first.step().then(second), or give the awaited task its own queue and worker"
+)
 RESULT_TIMEOUT = 30.0
 
 

@@ -28,7 +28,7 @@ async def wait_in_job(find: Callable[[float], Awaitable[Job[Any]]], timeout: flo
 
     try:
         while not is_over(job):
-            is_deadlocked = await _tell(link, "report_wait", job.id, job.queue, job.task, job.state is JobState.RUNNING)
+            is_deadlocked = await _tell(link, "report_wait", job.id, job.queue, job.state is JobState.RUNNING)
             if is_deadlocked:
                 break
             job = await find(min(max(deadline - now(), 0.0), _INTERVAL))

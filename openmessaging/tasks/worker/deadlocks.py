@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-import math
+from collections.abc import Collection
 from time import monotonic
 from typing import TYPE_CHECKING
 from weakref import WeakKeyDictionary
@@ -24,6 +24,24 @@ _PATIENCE = 2.0
 """Seconds in which a worker with a free slot would have taken a due job."""
 
 
+class _Stall:
+    """A time in which the same executions fill all slots and wait."""
+
+    def __init__(self, executions: set[Execution]) -> None:
+        self.executions = executions
+        self.since = monotonic()
+        self.has_other_workers = False
+        self._lag = 0
+
+    def observe(self, groups: Collection[GroupInfo]) -> None:
+        """Look for signs of other workers: jobs that they hold, or have finished since the last look."""
+        in_flight = sum(group.in_flight for group in groups)
+        lag = sum(group.lag for group in groups)
+        if in_flight > len(self.executions) or lag < self._lag:
+            self.has_other_workers = True
+        self._lag = lag
+
+
 class Deadlocks:
     """Watches the queues that share `slots` slots. It works only when a job reports a wait."""
 
@@ -31,8 +49,7 @@ class Deadlocks:
         self._slots = slots
         self.queues: dict[str, WorkerServices] = {}
         """Those that are served now, by their full names."""
-        self._stalled: set[Execution] = set()
-        self._stalled_since = math.inf
+        self._stall = _Stall(set())
         self._warnings = LogLimiter(60.0)
 
     async def must_give_up(self, execution: Execution, awaited: AwaitedJob) -> bool:
@@ -46,9 +63,9 @@ class Deadlocks:
             return False
 
         blocked = self._blocked()
-        if blocked != self._stalled:
-            self._stalled = blocked
-            self._stalled_since = monotonic()
+        if blocked != self._stall.executions:
+            self._stall = _Stall(blocked)
+        self._stall.observe(groups.values())
 
         problem = self.problem()
         if problem is None:
@@ -59,21 +76,22 @@ class Deadlocks:
             logger.warning("%s: %s", awaited.queue, problem)
 
         # A worker that is busy now will get to the job later, and so will an idle one when a limit allows it.
-        has_other_workers = sum(each.in_flight for each in groups.values()) > len(blocked)
-        if group is None or has_other_workers or self._is_limited(group):
+        if group is None or self._stall.has_other_workers or _is_limited(group, self.queues[awaited.queue]):
             return False
 
-        execution.awaited_jobs.pop(awaited.id, None)  # One free slot is enough, so the others go on waiting.
+        # One free slot is enough, so the other jobs go on waiting.
+        execution.awaited_jobs.pop(awaited.id, None)
+        self._stall = _Stall(set())
         return True
 
     def problem(self) -> str | None:
         """Describe the stall, if there is one."""
-        if self._stalled and self._stalled != self._blocked():
-            self._stalled = set()
-        if not self._stalled or monotonic() < self._stalled_since + _PATIENCE:
+        if self._stall.executions and self._stall.executions != self._blocked():
+            self._stall = _Stall(set())
+        if not self._stall.executions or monotonic() < self._stall.since + _PATIENCE:
             return None
 
-        tasks = ", ".join(sorted({str(execution.job.task) for execution in self._stalled}))
+        tasks = ", ".join(sorted({str(execution.job.task) for execution in self._stall.executions}))
         cause = f"all {self._slots} slot(s) of this worker are held by jobs of {tasks} that wait for other jobs"
         return f"{cause}, which need a slot too. {INSTEAD_OF_WAITING}"
 
@@ -91,9 +109,6 @@ class Deadlocks:
 
     def _needs_slot(self, job: AwaitedJob) -> bool:
         return job.queue in self.queues and not job.is_running
-
-    def _is_limited(self, group: GroupInfo) -> bool:
-        return group.rate_limit is not None
 
     async def _describe_groups(self) -> dict[str, GroupInfo]:
         """Return the group of each queue, or none if the system cannot tell what other workers hold."""
@@ -119,3 +134,10 @@ def deadlocks_of(slots: Slots) -> Deadlocks:
 
 def _has_due_jobs(group: GroupInfo) -> bool:
     return not group.paused and group.lag > group.in_flight + group.retrying
+
+
+def _is_limited(group: GroupInfo, services: WorkerServices) -> bool:
+    """Whether a limit may keep the due jobs of a queue from an idle worker."""
+    limited_tasks = [task for task in services.tasks.by_name.values() if task.options.limit is not None]
+    limited_queues = {services.client.full_name(queue) for task in limited_tasks for queue in task.queues}
+    return group.rate_limit is not None or services.queue.name in limited_queues

@@ -39,7 +39,6 @@ class AwaitedJob(NamedTuple):
 
     id: str
     queue: str
-    task: str | None
     is_running: bool
 
 

@@ -100,9 +100,9 @@ class ExecutionLink(WorkerLink):
             self._checkpoint = data
             execution.has_new_checkpoint = data != self._first_checkpoint
 
-    async def report_wait(self, job_id: str, queue: str, task: str | None, is_running: bool) -> bool:
+    async def report_wait(self, job_id: str, queue: str, is_running: bool) -> bool:
         """Note that the job waits for another. Returns True if that is a deadlock, so that it must stop waiting."""
-        awaited = AwaitedJob(job_id, queue, task, is_running)
+        awaited = AwaitedJob(job_id, queue, is_running)
         self._execution.awaited_jobs[job_id] = awaited
         return await self._services.deadlocks.must_give_up(self._execution, awaited)
 
