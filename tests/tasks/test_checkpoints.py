@@ -307,7 +307,11 @@ async def test_each_direct_call_has_a_checkpoint_of_its_own(tmp_path):
 def test_a_job_resumes_in_the_test_kit():
     app = oms.App("memory://never-opened")
     task = app.task(turn_pages)
+    in_own_loop = app.task(lambda: asyncio.run(turn_pages_in_a_task_group()), name="in_own_loop")
+    waiter = app.task(lambda: task.enqueue().result(), name="waiter")
     with SyncTestApp(app):
+        assert in_own_loop.enqueue().result() == 3
+        assert waiter.enqueue().result()[0] == 3
         assert task.enqueue().result()[0] == 3
 
 

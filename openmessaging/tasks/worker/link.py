@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import concurrent.futures
+import threading
 from collections.abc import Awaitable, Callable
 from contextvars import Context
 from functools import cached_property
@@ -33,6 +34,7 @@ class ExecutionLink(WorkerLink):
     def __init__(self, execution: Execution, services: WorkerServices) -> None:
         self._execution = execution
         self._services = services
+        self._calling = threading.Lock()
 
     def is_stopping(self) -> bool:
         """See `WorkerLink.is_stopping`."""
@@ -44,16 +46,25 @@ class ExecutionLink(WorkerLink):
 
     def call(self, operation: Operation, *arguments: Any) -> Any:
         """See `WorkerLink.call`."""
-        if runs_here(self._execution.ended.get_loop()):
+        loop = self._execution.ended.get_loop()
+        if runs_here(loop):
             raise Refusal(f"{operation} would block the worker's event loop. Write `await job.a{operation}(…)`")
 
+        with self._calling:
+            future = self.submit(operation, *arguments)
+            if not future.done() and not loop.is_running():  # The sync test kit pauses it while a task runs.
+                return loop.run_until_complete(asyncio.wrap_future(future, loop=loop))
+
         try:
-            return self.submit(operation, *arguments).result()
+            return future.result()
         except concurrent.futures.CancelledError:  # The task's `except Exception` would catch this one.
             raise asyncio.CancelledError from None
 
     async def acall(self, operation: Operation, *arguments: Any) -> Any:
         """See `WorkerLink.acall`."""
+        if not self._execution.ended.get_loop().is_running():
+            return self.call(operation, *arguments)
+
         # A save that is given up halfway could reach the store after the next one.
         return await asyncio.shield(asyncio.wrap_future(self.submit(operation, *arguments)))
 
