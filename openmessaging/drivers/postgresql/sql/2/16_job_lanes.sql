@@ -154,9 +154,9 @@ LANGUAGE sql STABLE AS $$
     WHERE lane = _lane.lane AND priority = _lane.priority AND sort_key >= _lane.first_key ORDER BY sort_key LIMIT _count
 $$;
 
-CREATE FUNCTION drop_lane_if_empty(_lane bytea) RETURNS void LANGUAGE plpgsql AS $$
+CREATE FUNCTION drop_empty_lanes(_lanes bytea[]) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
-    DELETE FROM job_lanes l WHERE lane = _lane AND (SELECT row_id FROM first_entries(l, 1)) IS NULL;
+    DELETE FROM job_lanes l WHERE lane = ANY (_lanes) AND (SELECT row_id FROM first_entries(l, 1)) IS NULL;
 END $$;
 
 -- Returns the lane whose turn is next in a round. It may not be open yet.

@@ -95,23 +95,20 @@ CREATE FUNCTION finish(_group groups, _partition int, _first bigint, _last bigin
 LANGUAGE plpgsql AS $$
 DECLARE
     _count int = finish_deliveries(_group, _partition, _first, _last, _token);
-    _lane bytea;
+    _lanes bytea[];
 BEGIN
     IF NOT has_lanes(_group.id) THEN
         RETURN _count;
     END IF;
 
     IF _token IS NULL THEN -- A purge, a seek or retention, which has locked the group.
-        FOR _lane IN
-            WITH removed AS (
-                DELETE FROM job_lane_entries
-                WHERE group_id = _group.id AND partition = _partition AND message_offset BETWEEN _first AND _last
-                RETURNING lane
-            )
-            SELECT DISTINCT lane FROM removed
-        LOOP
-            PERFORM drop_lane_if_empty(_lane);
-        END LOOP;
+        WITH removed AS (
+            DELETE FROM job_lane_entries
+            WHERE group_id = _group.id AND partition = _partition AND message_offset BETWEEN _first AND _last
+            RETURNING lane
+        )
+        SELECT array_agg(DISTINCT lane) INTO _lanes FROM removed;
+        PERFORM drop_empty_lanes(_lanes);
     END IF;
 
     PERFORM free_places(_group, _partition, _first, _last);

@@ -52,7 +52,7 @@ BEGIN
             WHERE group_id = _group.id AND partition = e.partition AND message_offset = e.message_offset
         ) FROM unnest(_entries) e
     ));
-    PERFORM drop_lane_if_empty(lane) FROM (SELECT DISTINCT lane FROM unnest(_entries)) earlier;
+    PERFORM drop_empty_lanes(ARRAY(SELECT lane FROM unnest(_entries)));
 
     UPDATE job_limited_groups SET review_partition = _last.partition, review_offset = _last.message_offset
     WHERE group_id = _group.id;
