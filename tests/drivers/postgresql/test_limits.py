@@ -7,8 +7,9 @@ import psycopg2
 import pytest
 
 import openmessaging as oms
+from openmessaging.drivers.postgresql.jobs.codec import to_updates
 from openmessaging.model.jobs.types import LimitUsage, TaskLimit
-from tests.drivers.postgresql.jobs import GROUP, QUEUE, SPEC, message, open_jobs
+from tests.drivers.postgresql.jobs import GROUP, QUEUE, SPEC, message, open_jobs, update_of
 from tests.waiting import PATIENCE, until_async
 
 ONE_AT_A_TIME = TaskLimit(by_key=True, concurrency=1)
@@ -131,6 +132,35 @@ async def test_a_worker_wakes_when_the_rate_allows_a_start(url, sql):
         assert claims <= 6
         assert (await jobs.table.get(QUEUE, "b1", 0)).attempts[0].started_ms >= before_ms + 320
         await until_async(lambda: not tables_with_rows(sql, TABLES))
+
+
+async def test_a_lease_that_ends_during_the_first_declaration_keeps_no_place(url, dsn, schema, sql):
+    async with open_jobs(url) as jobs:
+        await jobs.send(*keyed("a1 a2"))
+        await jobs.claim(1)
+        updates = to_updates([update_of(jobs.claimed["a1"], "done")], GROUP, None)
+
+        with closing(psycopg2.connect(dsn)) as worker:
+            worker.cursor().execute(f"SELECT {schema}.update_jobs(%s, %s, %s, %s, %s, 0, 0)", [QUEUE, GROUP, *updates])
+            declaring = asyncio.create_task(jobs.source.declare_limits({"sync": ONE_AT_A_TIME}))
+            await until_async(lambda: declaring.done() or sql("SELECT 1 FROM pg_locks WHERE NOT granted"))
+            worker.commit()
+
+        await declaring
+        assert await jobs.claim() == ["a2"]
+
+
+async def test_a_purge_that_waits_for_a_claim_holds_none_of_its_jobs(url, dsn, schema, sql):
+    async with open_jobs(url) as jobs:
+        await jobs.send(*keyed("a1"))
+
+        with closing(psycopg2.connect(dsn, options=f"-c search_path={schema}")) as worker:
+            worker.cursor().execute("SELECT lock_group(%s, %s)", [QUEUE, GROUP])
+            purging = asyncio.create_task(jobs.driver.purge_queue(QUEUE))
+            await until_async(lambda: sql("SELECT 1 FROM pg_locks WHERE NOT granted"))
+            worker.cursor().execute("SELECT FROM job_rows FOR UPDATE NOWAIT")
+
+        assert await purging == 1
 
 
 async def test_no_lane_is_missed_after_the_clock_was_set_back(url, sql):

@@ -68,6 +68,17 @@ class Jobs:
         assert [each.job().state for each in (failing, steps, delayed)] == ["failed", "done", "waiting"]
         assert delayed.cancel()
 
+    def test_a_burst_keeps_its_newest_call_that_was_not_rolled_back(self):
+        first = shop.index.enqueue(7, "Dr")
+        assert shop.index.enqueue(7, "Draft").id == first.id
+        with transaction.atomic():
+            shop.index.enqueue(7, "Daft")
+            transaction.set_rollback(True)
+        assert enqueued(shop.index) == [((7, "Draft"), {})]
+
+        run_jobs(app)
+        assert first.result() == "Draft"
+
     def test_the_kit_in_memory(self):
         with oms.testing.SyncTestApp(app) as test:
             assert welcome.using(delay=5).enqueue("ann").result() == "Welcome, ann"

@@ -5,6 +5,7 @@ from django.http import HttpResponse
 from django.urls import path
 
 import openmessaging as oms
+from openmessaging.jobs import Debounce, Limit
 
 app = oms.App("django://default")
 
@@ -26,6 +27,11 @@ def sign_up(name: str, *, fails: bool = False) -> None:
 @app.task(retry=oms.Backoff(max_delivery=1))
 def create(name: str) -> None:
     User.objects.create(username=name)
+
+
+@app.task(limit=Limit(key="page", concurrency=1), debounce=Debounce(0.001, key="page"))
+def index(page: int, title: str) -> str:
+    return title
 
 
 @app.task

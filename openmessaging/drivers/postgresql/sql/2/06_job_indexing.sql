@@ -182,6 +182,10 @@ DECLARE
     _queue queues = lock_queue(_name);
     _count bigint;
 BEGIN
+    -- A claim locks its group and then the rows of waiting jobs, so this does too.
+    PERFORM FROM groups WHERE queue = _name AND name = (SELECT owner FROM job_queues WHERE name = _name)
+    FOR NO KEY UPDATE;
+
     -- One statement has one snapshot, so an application's enqueue that commits meanwhile stays or goes as a whole.
     WITH purged_messages AS (
         DELETE FROM pending WHERE queue = _name RETURNING id
