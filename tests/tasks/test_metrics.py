@@ -10,6 +10,7 @@ from opentelemetry.sdk.metrics import MeterProvider
 from opentelemetry.sdk.metrics.export import InMemoryMetricReader
 from prometheus_client.parser import text_string_to_metric_families
 
+import openmessaging as oms
 from openmessaging import tracing
 from openmessaging.app.asgi import Endpoints
 from openmessaging.jobs import current_job
@@ -125,3 +126,41 @@ async def test_opentelemetry_gets_the_task_the_job_and_both_times(app, spans):
     assert [point.value for point in points["attempts"]] == [1, 1]
     assert (points["wait.duration"][0].count, points["run.duration"][0].count) == (1, 2)
     assert points["run.duration"][0].attributes["openmessaging.task.name"] == "pay"
+
+
+async def test_the_runs_of_a_cron_function_are_counted_and_logged(app, caplog):
+    caplog.set_level("INFO")
+    stock = [1]
+
+    @app.cron(every=60, retry=oms.Backoff(max_delivery=1))
+    async def tidy():
+        stock.pop()
+
+    async with TestApp(app) as test:
+        await test.advance(125)
+        text = await scrape(app)
+
+    for outcome in ("done", "failed"):
+        assert value_of(text, "oms_job_attempts_total", task="cron.tidy", outcome=outcome) == 1
+    assert caplog.text.count(" of cron.tidy is done ") == 1
+
+
+async def test_a_job_that_resumes_has_waited_once(new_app):
+    app = new_app()
+
+    @app.task
+    async def export():
+        job = current_job()
+        if await job.aload_checkpoint() is None:
+            await job.asave_checkpoint(1)
+            job.suspend()
+
+    async with app:
+        handle = await export.aenqueue()
+        await handle.aresult(PATIENCE)
+        await app.running.rest()
+        text = await scrape(app)
+
+    assert value_of(text, "oms_job_attempts_total", outcome="interrupted") == 1
+    assert [value_of(text, f"oms_job_{time}_seconds_count") for time in ("wait", "run")] == [1, 2]
+    assert value_of(text, "oms_job_wait_seconds_sum") < PATIENCE

@@ -19,6 +19,7 @@ from openmessaging.app.declare.service import Service
 from openmessaging.app.describe import checking
 from openmessaging.app.run import announcement
 from openmessaging.app.run.cron import CronRunner
+from openmessaging.app.run.cron_reports import CronReports
 from openmessaging.app.run.handler import handler, with_rules
 from openmessaging.app.run.health import Health as Health
 from openmessaging.app.run.limits import OTHER_TASKS, Limits
@@ -85,6 +86,7 @@ class AppResources(Connection):
         self._schemas: bool | str | Registry = False
         self._stack = AsyncExitStack()
         self._postponed = PostponedSteps()
+        self._cron_reports: dict[str, CronReports] = {}
         self.chosen = chosen
         """What runs here; None if the app only sends."""
         self.consumers: dict[Listener, PushConsumer | Worker] = {}
@@ -313,7 +315,8 @@ class AppResources(Connection):
     def job_stats(self) -> list[TaskStats]:
         """Return the figures of the jobs that have run here. Any thread may ask."""
         workers = [consumer for consumer in list(self.consumers.values()) if isinstance(consumer, Worker)]
-        return [stats for worker in workers for stats in worker.stats()]
+        sources: list[Worker | CronReports] = [*workers, *self._cron_reports.values()]
+        return [stats for source in sources for stats in source.stats()]
 
     async def _groups(self) -> list[tuple[Listener, GroupInfo]]:
         bound = [(consumer.get_bind_queues() or (), listener) for listener, consumer in self.consumers.items()]
@@ -414,8 +417,9 @@ class AppResources(Connection):
         await consumer.bind_queue(listener.queues, serve, batch=listener.takes_batches)
 
     async def _cron_handler(self, consumer: PushConsumer, listener: Listener, call: Handler) -> Handler:
-        runner = CronRunner(listener, call, await self.access_point.get_driver(), self.producer)
         queue = self.access_point.full(listener.queues[0])
+        reports = self._cron_reports[queue] = CronReports(listener, queue, call)
+        runner = CronRunner(listener, reports.call, await self.access_point.get_driver(), self.producer)
 
         tracker = await runner.track(await self.jobs.store(), queue, self._app.tasks.defaults.keep_results)
         if tracker is not None:

@@ -228,7 +228,7 @@ class JobAttempt:
                 self._has_called_task = True
                 services.log.started(job)
                 await execution.run(services.handler_of(task))
-                self._report.measure(job, execution)
+                self._report.measure(job, execution.now() - execution.since, is_resumed=execution.is_resumed)
         finally:
             services.executions.remove(execution)
 

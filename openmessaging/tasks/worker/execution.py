@@ -60,6 +60,8 @@ class Execution(Call):
         self.is_lost = False
         self.is_given_back = False
         self.is_shutting_down = False
+        self.is_resumed = False
+        """Whether it has found the checkpoint of an earlier run."""
         self.has_new_checkpoint = False
         self.awaited_jobs: dict[str, AwaitedJob] = {}
         self.on_stopping: Callable[[], object] | None = None

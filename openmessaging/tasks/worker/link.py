@@ -91,6 +91,7 @@ class ExecutionLink(WorkerLink):
             if self._checkpoint is None:
                 self._checkpoint = await self._ask_store(self._services.store.checkpoint, job.id)
                 self._first_checkpoint = self._checkpoint
+                self._execution.is_resumed = bool(self._checkpoint)
             return self._checkpoint
 
     async def save_checkpoint(self, data: bytes) -> None:

@@ -26,7 +26,7 @@ job_logger = logging.getLogger("openmessaging.jobs")
 _ENDINGS = {
     "done": (logging.INFO, "is done"),
     "cancelled": (logging.INFO, "is cancelled"),
-    "interrupted": (logging.INFO, "was interrupted, and goes back to its queue"),
+    "interrupted": (logging.INFO, "was suspended or interrupted, and goes back to its queue"),
     "returned": (logging.INFO, "was nacked or rejected by middleware"),
     "moved": (logging.DEBUG, "is moved to the queue of its task"),
     "postponed": (logging.DEBUG, "is postponed"),

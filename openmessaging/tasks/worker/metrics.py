@@ -13,7 +13,6 @@ from msgspec.structs import replace
 from openmessaging.endpoint.exposition import Family
 
 if TYPE_CHECKING:
-    from openmessaging.tasks.definition import TaskRegistry
     from openmessaging.tasks.worker.report import AttemptReport
 
 BUCKETS = (0.005, 0.025, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0, 300.0, 900.0, 3600.0, 21600.0)
@@ -62,13 +61,11 @@ _decode = msgspec.json.Decoder(list[TaskStats]).decode
 
 
 class JobMetrics:
-    """The figures of the worker of one queue. `queue` is the name that tasks declare, without a namespace."""
+    """The figures of the jobs in one queue. `tasks` are exported from the start, and others once they are seen."""
 
-    def __init__(self, queue: str, full_name: str, tasks: TaskRegistry) -> None:
-        self._queue = full_name
-        self._by_task = {
-            name: TaskStats(full_name, name) for name, task in tasks.by_name.items() if queue in task.queues
-        }
+    def __init__(self, queue: str, tasks: Iterable[str]) -> None:
+        self._queue = queue
+        self._by_task = {task: TaskStats(queue, task) for task in tasks}
 
     def count(self, report: AttemptReport) -> None:
         """Count an attempt that has ended."""

@@ -12,7 +12,6 @@ from openmessaging.runtime.clock import now_ms
 
 if TYPE_CHECKING:
     from openmessaging.tasks.worker.claimed import ClaimedJob
-    from openmessaging.tasks.worker.execution import Execution
 
 REPORT = "openmessaging.attempt"
 """The attribute under which interceptors find the report, once the attempt has ended."""
@@ -29,16 +28,16 @@ class AttemptReport(msgspec.Struct, gc=False):
     wait_seconds: float | None = None
     """The time from when the job was first due until its task was called. None if it was not called."""
     queue_seconds: float | None = None
-    """The same, but only of a first attempt. Later ones would measure the task's back-off instead of the backlog."""
+    """The same, but only of a first run. Later ones would measure the task's back-off instead of the backlog."""
     run_seconds: float | None = None
     retry_seconds: float = 0.0
 
-    def measure(self, job: ClaimedJob, execution: Execution) -> None:
-        """Take the times of an execution that has just ended."""
-        self.run_seconds = execution.now() - execution.since
+    def measure(self, job: ClaimedJob, run_seconds: float, *, is_resumed: bool = False) -> None:
+        """Take the times of a run that has just ended."""
+        self.run_seconds = run_seconds
         due_ms = stored_ms(job.message) if job.redrives and job.was_redriven else due_ms_of(job.message, job.call)
         self.wait_seconds = max((now_ms() - due_ms) / 1000 - self.run_seconds, 0.0)
-        if job.attempt == 1:
+        if job.attempt == 1 and not is_resumed:
             self.queue_seconds = self.wait_seconds
 
     def stored(self, outcome: JobOutcome, was_returned: bool) -> None:

@@ -84,7 +84,8 @@ class Worker(Consumer):
         self._grace = grace
         self._has_middleware = has_middleware
         self._bound.add(self._queue.name)
-        self._metrics = JobMetrics(queue, self._queue.name, tasks)
+        own_tasks = [task.name for task in tasks.by_name.values() if queue in task.queues]
+        self._metrics = JobMetrics(self._queue.name, own_tasks)
 
         self._claimed: deque[ReceivedMessage] = deque()
         """The jobs that wait for a slot."""
