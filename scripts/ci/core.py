@@ -19,6 +19,7 @@ CORE_TESTS = (
     "broker/atomic/test_transactor.py",
     "broker/calls/",
     "broker/maintenance/test_maintenance.py",
+    "broker/limits/",
     "broker/receiving/",
     "broker/replay/",
     "broker/routes/",

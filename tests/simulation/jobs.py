@@ -3,6 +3,8 @@
 Senders and workers act at random, between crashes, restarts, changes of leader, expiring leases and purges. Lookups,
 lists, counts and every answer must agree with a small model. The log is on a simulated disk, and the index in real
 files, so that a checkpoint can outlive entries that the log loses.
+
+Half of the runs also declare limits. None may be exceeded, and no key may stay blocked.
 """
 
 from __future__ import annotations
@@ -16,10 +18,11 @@ from tempfile import TemporaryDirectory
 from unittest import mock
 
 from openmessaging.broker.jobs import index, indexer
+from openmessaging.broker.limits import lanes
 from openmessaging.broker.store import StoreOptions, open_store
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.jobs.records import waiting_key
-from openmessaging.model.jobs.types import JobClaim
+from openmessaging.model.jobs.types import JobClaim, JobOutcome, JobState, TaskLimit
 from openmessaging.simulation.clock import SimulatedClock
 from openmessaging.simulation.disk import SimulatedDisk
 from openmessaging.simulation.seeds import main
@@ -29,6 +32,9 @@ from tests.broker.jobs.client import ATTEMPTS, GROUP, KEEP, QUEUE, STATES, Jobs,
 
 JUMP = 1_000
 """Seconds by which time passes at once. All leases and delays end in it."""
+PERIOD_MS = 1_500_000
+"""A start still counts after one jump, but not after two."""
+SKIPPED = JobOutcome(JobState.CANCELLED, skipped=True)
 LIVE = ("waiting", "running", "retrying")
 
 
@@ -40,6 +46,9 @@ class Job:
     state: str = "waiting"
     key: str | None = None
     then: str | None = None
+    customer: str | None = None
+    """The key of its limit."""
+    is_delayed: bool = False
     claim: JobClaim | None = None
     attempts: int = 0
     is_cancelled: bool = False
@@ -70,12 +79,18 @@ class JobsRun:
         """Those that workers believe they hold."""
         self.jobs = Jobs(None)
         self.crashes = 0
+        self.has_limits = seed % 4 >= 2
+        self.limit = TaskLimit()
+        self.starts: list[str | None] = []
+        self.earlier_starts: list[str | None] = []
+        """The customers of the starts since the last jump, and of those between it and the one before."""
 
     def run(self) -> str:
         with (
             TemporaryDirectory() as root,
             mock.patch.object(index, "_directory_of", lambda log: f"{root}/{id(log.disk)}"),
             mock.patch.object(indexer, "STEP", self.random.choice((7, 250))),
+            mock.patch.object(lanes, "STEP", self.random.choice((3, 1_000))),
         ):
             try:
                 asyncio.run(self._run())
@@ -93,6 +108,8 @@ class JobsRun:
         actions = [self._send, self._start, self._finish] * 8 + [self._send_unique, self._look_up, self._maintain] * 3
         actions += [self._send_steps, self._cancel, self._retry_or_delete, self._check_all] * 2
         actions += [self._pass_time, self._crash, self._restart, self._purge]
+        if self.has_limits:
+            actions += [self._declare_limit, self._check_usage, self._skip] * 2
         for _ in range(250):
             action = self.random.choice(actions)
             self.disk.note(action.__name__)
@@ -110,7 +127,9 @@ class JobsRun:
         return self.random.choice([*list(self.model.values())[-15:], Job("never", "unknown")])
 
     async def _send(self) -> None:
-        await self.jobs.send(self._new().id, **self.random.choice(({}, {}, {"priority": 9}, {"delayTime": 500_000})))
+        headers = self.random.choice(({}, {}, {"priority": 9}, {"delayTime": 500_000}))
+        job = self._new(customer=self.random.choice("aaab"), is_delayed="delayTime" in headers)
+        await self.jobs.send(job.id, key=job.customer, **headers)
 
     async def _send_steps(self) -> None:
         job = self._new(then=self._new().id)
@@ -128,8 +147,13 @@ class JobsRun:
             self._new(key=key)
 
     async def _start(self) -> None:
-        for claim in await self.jobs.claim(self.random.randint(1, 3)):
+        claims = await self.jobs.claim(self.random.randint(1, 3))
+        if not claims:
+            self._check_nothing_is_blocked()
+
+        for claim in claims:
             job = self.model[claim.job_id]
+            assert self._may_start(job.customer), f"{job} exceeds {self.limit}"
             job.attempts += 1
             job.has_failure_on_record = False
             job.age = 0
@@ -138,13 +162,15 @@ class JobsRun:
 
             assert await self.jobs.begin(claim) == ["cancelled" if job.is_cancelled else "held"]
             if job.is_cancelled:
-                await self.jobs.finish(claim, client.CANCELLED, self.jobs.note(waiting_key(job.id), b""))
+                await self.jobs.finish(claim, SKIPPED, self.jobs.note(waiting_key(job.id), b""))
                 job.state = "cancelled"
                 job.is_cancelled = False
             else:
                 job.state = "running"
                 job.claim = claim
                 self.claims.append(claim)
+                if self.limit.starts:
+                    self.starts.append(job.customer)
 
     async def _finish(self) -> None:
         if not self.claims:
@@ -206,6 +232,50 @@ class JobsRun:
             assert found.pop(job.id, "unknown") == job.shown, f"{job} is listed otherwise"
         assert not found
 
+    # ---- limits ------------------------------------------------------------------------------------------------------
+
+    async def _declare_limit(self) -> None:
+        starts = self.random.choice((0, 2, 4))
+        self.limit = TaskLimit(True, self.random.randint(0, 2), starts, PERIOD_MS if starts else 0)
+        declared = self.limit if starts or self.limit.concurrency else None
+        await self.jobs.driver.declare_job_limits(QUEUE, GROUP, {"add": declared})
+
+        if not starts:
+            self.starts.clear()
+            self.earlier_starts.clear()
+
+    async def _skip(self) -> None:
+        """Give a job back without a call of its task, which must leave its customer's starts as they were."""
+        for claim in await self.jobs.claim(keep=None):
+            assert await self.jobs.finish(claim, JobOutcome(JobState.WAITING, skipped=True)) == "held"
+
+    def _running(self, customer: str) -> int:
+        return sum(job.customer == customer and job.state == "running" for job in self.model.values())
+
+    def _lacks_start(self, customer: str) -> bool:
+        return 0 < self.limit.starts <= (self.earlier_starts + self.starts).count(customer)
+
+    def _may_start(self, customer: str | None) -> bool:
+        if customer is None:
+            return True
+
+        lacks_place = 0 < self.limit.concurrency <= self._running(customer)
+        return not (lacks_place or self._lacks_start(customer))
+
+    def _check_nothing_is_blocked(self) -> None:
+        for job in self.model.values():
+            if job.customer and job.state in ("waiting", "retrying") and not job.is_delayed:
+                assert not self._may_start(job.customer), f"{job} stays blocked under {self.limit}"
+
+    async def _check_usage(self) -> None:
+        usage = await self.jobs.usage("a")
+        if not (self.limit.starts or self.limit.concurrency):
+            assert usage is None
+            return
+
+        assert (usage.limit, usage.running) == (self.limit, self._running("a"))
+        assert bool(usage.next_start_ms) == self._lacks_start("a")
+
     # ---- time and faults ---------------------------------------------------------------------------------------------
 
     async def _pass_time(self) -> None:
@@ -213,12 +283,16 @@ class JobsRun:
             self.cluster.jump(JUMP)
         self.clock.advance(JUMP)
         self.store.runner.read(lambda _: None)
+        self.store.flush()  # Delayed jobs become visible with it.
+        self.earlier_starts = self.starts
+        self.starts = []
 
         for job in self.model.values():
             if job.state == "running":
                 job.state = "failed" if job.attempts >= ATTEMPTS else "retrying"
                 job.claim = None
             job.age += JUMP
+            job.is_delayed = False
 
     async def _maintain(self) -> None:
         self.store.maintenance.work(full_round=True)

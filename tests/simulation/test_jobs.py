@@ -1,6 +1,8 @@
 import pytest
 
 from openmessaging.broker.jobs import attempts, changes, indexer
+from openmessaging.broker.limits.lanes import Lanes
+from openmessaging.broker.limits.starts import RecentStarts
 from openmessaging.simulation.seeds import run_seed
 from tests.simulation.jobs import JobsRun
 from tests.simulation.seeding import finds, seeds
@@ -20,6 +22,9 @@ def test_invariants_hold(seed):
         (attempts.Attempts, "_is_cancelled", lambda *_: False),
         (changes, "_settle_letters", lambda *_: None),
         (changes, "_free_key", lambda *_: None),
+        (Lanes, "_has_place", lambda *_: True),
+        (Lanes, "_schedule_opening", lambda *_: None),
+        (RecentStarts, "refund", lambda *_: None),
     ],
 )
 def test_a_mistake_is_detected(monkeypatch, owner, name, mistake):

@@ -138,7 +138,12 @@ class JobService:
             return None
 
         lanes = lanes_of(found, self._runner.contents)
-        if not lanes.catch_up(now_ms):
+        try:
+            has_caught_up = lanes.catch_up(now_ms)
+        except BaseException:  # Ctrl-C, for example, may have left a job in no lane.
+            found.limits.lanes = None
+            raise
+        if not has_caught_up:
             raise IndexBehind
 
         limit = found.limits.by_task[task]

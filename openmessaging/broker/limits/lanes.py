@@ -100,8 +100,8 @@ class Lanes:
                 return
 
         turns = self._rounds[cursor.partition.priority]
-        is_first = lane not in turns.backlogs
-        turns.backlog(lane).append(job)
+        is_first = lane not in turns
+        turns.append(lane, job)
         if is_first:
             self._review(lane)
 
@@ -114,7 +114,7 @@ class Lanes:
             return
 
         _, number = place_of(job)
-        self._rounds[self._group.cursors[number].partition.priority].backlog(lane).put_back(job)
+        self._rounds[self._group.cursors[number].partition.priority].put_back(lane, job)
         self._changed[lane] = None
 
     def _review_offers(self) -> None:
@@ -168,7 +168,7 @@ class Lanes:
 
     def _review(self, lane: Lane) -> None:
         """Open or close a lane at each priority at which it has due jobs."""
-        rounds = [each for each in self._rounds.values() if lane in each.backlogs]
+        rounds = [each for each in self._rounds.values() if lane in each]
         if not rounds:
             return
 

@@ -72,21 +72,29 @@ class Round:
     """Lets the open lanes of a priority take turns. Jobs without a limit get every other turn."""
 
     def __init__(self) -> None:
-        self.backlogs: dict[Lane, _Backlog] = {}
+        self._backlogs: dict[Lane, _Backlog | Job] = {}
+        """A lone job stands for itself, so that the garbage collector need not walk an object for each key."""
         self._limited: OrderedDict[Lane, None] = OrderedDict()
         self._unlimited: OrderedDict[Lane, None] = OrderedDict()
         self._limited_is_next = True
 
-    def backlog(self, lane: Lane) -> _Backlog:
-        """Return a lane's backlog, to which the caller must add a job."""
-        backlog = self.backlogs.get(lane)
-        if backlog is None:
-            backlog = self.backlogs[lane] = _Backlog()
-        return backlog
+    def __contains__(self, lane: Lane) -> bool:
+        return lane in self._backlogs
+
+    def append(self, lane: Lane, job: Job) -> None:
+        """Add a job that was never delivered."""
+        if lane in self._backlogs:
+            self._backlog(lane).append(job)
+        else:
+            self._backlogs[lane] = job
+
+    def put_back(self, lane: Lane, job: Job) -> None:
+        """Add a job that has come back."""
+        self._backlog(lane).put_back(job)
 
     def set_open(self, lane: Lane, is_open: bool) -> None:
         """Take a lane out of the round, or add it at the end if it has jobs and is not in it yet."""
-        if is_open and lane in self.backlogs:
+        if is_open and lane in self._backlogs:
             self._line_of(lane)[lane] = None
         else:
             self._line_of(lane).pop(lane, None)
@@ -99,11 +107,16 @@ class Round:
 
     def pop(self, lane: Lane) -> Job:
         """Take a lane's first job. That does not end its turn, since the job may have expired."""
-        backlog = self.backlogs[lane]
-        job = backlog.pop()
-        if not backlog:
-            del self.backlogs[lane]
-            self.set_open(lane, False)
+        backlog = self._backlogs[lane]
+        if isinstance(backlog, _Backlog):
+            job = backlog.pop()
+            if backlog:
+                return job
+        else:
+            job = backlog
+
+        del self._backlogs[lane]
+        self.set_open(lane, False)
         return job
 
     def end_turn(self, lane: Lane) -> None:
@@ -114,10 +127,20 @@ class Round:
 
     def undo_turn(self, lane: Lane, job: Job) -> None:
         """Give a lane its job and its turn back."""
-        self.backlog(lane).put_back(job)
+        self.put_back(lane, job)
         self.set_open(lane, True)
         self._line_of(lane).move_to_end(lane, last=False)
         self._limited_is_next = has_limit(lane)
+
+    def _backlog(self, lane: Lane) -> _Backlog:
+        present = self._backlogs.get(lane)
+        if isinstance(present, _Backlog):
+            return present
+
+        backlog = self._backlogs[lane] = _Backlog()
+        if present is not None:
+            backlog.append(present)
+        return backlog
 
     def _line_of(self, lane: Lane) -> OrderedDict[Lane, None]:
         return self._limited if has_limit(lane) else self._unlimited

@@ -87,8 +87,7 @@ class OmsSubscription(SubscriptionDefaults):
         self.reported = self._tracker.reported
         """Records which messages the consumer has started to process."""
         self.probe = partial(channel.ready, RECONNECT_WAIT)  # heartbeats end the connection to a silent server
-        self.after_rejoin: Callable[[], Awaitable[object]] | None = None
-        """Must succeed between a reconnect, which may have created the group again, and the next fetch."""
+        self._after_rejoin: Callable[[], Awaitable[object]] | None = None
         self._has_rejoined = False
 
     def deny(self, failure: OMSSecurityException) -> None:
@@ -109,6 +108,10 @@ class OmsSubscription(SubscriptionDefaults):
     def on_lost(self, callback: Callable[[frozenset[int]], None]) -> None:
         """Have `callback` called in the event loop when the server says that leases have ended."""
         self._report_lost = callback
+
+    def on_rejoin(self, callback: Callable[[], Awaitable[object]] | None) -> None:
+        """Have `callback` succeed between a reconnect, which may have created the group again, and the next fetch."""
+        self._after_rejoin = callback
 
     def _lost(self, lease_ids: frozenset[int]) -> None:
         """Report lost leases, from any thread. The callback runs by itself, so that it cannot break a reconnect."""
@@ -220,8 +223,8 @@ class OmsSubscription(SubscriptionDefaults):
 
     async def _finish_rejoining(self) -> None:
         link = self._channel.link
-        if self.after_rejoin is not None:
-            await self.after_rejoin()
+        if self._after_rejoin is not None:
+            await self._after_rejoin()
         self._has_rejoined = self._channel.link is not link
 
     async def _wait_for_change(self, deadline: float) -> bool:

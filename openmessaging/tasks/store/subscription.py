@@ -66,12 +66,12 @@ class QueueSubscription:
             if has_limits:
                 raise
 
-        if hasattr(self._subscription, "after_rejoin"):  # Only a server's client ever creates its group again.
-            self._subscription.after_rejoin = partial(self._declare, limits) if has_limits else None
+        if hasattr(self._subscription, "on_rejoin"):  # Only a server's client ever creates its group again.
+            self._subscription.on_rejoin(partial(self._declare, limits) if has_limits else None)
 
     async def _declare(self, limits: TaskLimits) -> None:
         if self._broker is None:
-            step = "Use a directory, oms serve with an oms:oms URL, PostgreSQL or Redis, or remove limit="
+            step = "Use a directory, oms serve, PostgreSQL or Redis, or remove limit="
             raise _unsupported(limits, "this queue's job store", step)
 
         queue = self._queue

@@ -199,6 +199,24 @@ async def test_a_message_that_was_unreadable_still_gets_its_lane(jobs, monkeypat
     assert await claimed(jobs) == "a1"
 
 
+async def test_a_limit_is_declared_and_kept_on_a_full_disk(open_jobs):
+    disk = SimulatedDisk(random.Random(1), capacity_bytes=8 << 20)
+    jobs = await open_jobs("/store", disk=disk, segment_bytes=64 << 10).create()
+    await send(jobs, "a1 a2 a3")
+
+    async def fill():
+        while True:
+            await jobs.driver.send([jobs.batch(call("x", body=bytes(20_000)), queue="default://other")])
+
+    with pytest.raises(oms.OMSRuntimeException) as refusal:
+        await fill()
+    assert refusal.value.kind == "disk_full"
+
+    await jobs.limit(**ONE_A_MINUTE)
+    await jobs.finish(await jobs.start(), SKIPPED)
+    assert await claimed(jobs) == "a2"
+
+
 async def test_idle_keys_take_no_space(jobs):
     await jobs.limit(**ONE_A_MINUTE)
     await jobs.driver.send([jobs.batch(*[call(str(n), key=str(n)) for n in range(600)])])
