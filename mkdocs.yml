@@ -20,6 +20,7 @@ nav:
           - tutorial/orders/04-the-whole-system.md
   - Jobs and apps:
       - how-to/background-jobs.md
+      - how-to/periodic-jobs.md
       - how-to/limit-jobs.md
       - how-to/steps.md
       - how-to/long-jobs.md

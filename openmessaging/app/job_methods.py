@@ -70,6 +70,8 @@ class JobMethods(Sender):
     ) -> Job[Any]:
         """Return a job's state, progress and result. Any process may ask, without starting the app.
 
+        In new code, prefer `handle(job_id)`, whose methods are named like all other calls about jobs.
+
         Args:
             job_id: `id` of a task's handle, or `message_id` of a send. Any other text gives the state `unknown`.
             kind: the type of the result.

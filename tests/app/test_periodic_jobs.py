@@ -5,12 +5,12 @@ import asyncio
 import pytest
 
 import openmessaging as oms
-from openmessaging.jobs import JobState
+from openmessaging.jobs import JobState, Limit
 from openmessaging.tasks.catalog import Catalog
 from openmessaging.tasks.store.interface import JobFilter
 from openmessaging.testing.servers.plugin import serve
 from tests import released
-from tests.waiting import ENDLESS, until_async
+from tests.waiting import ENDLESS, PATIENCE, until_async
 
 ONCE = oms.Backoff(max_delivery=1)
 SERVERS = [pytest.param(name, marks=pytest.mark.system(name)) for name in ("postgresql", "redis")]
@@ -102,6 +102,16 @@ async def test_a_worker_that_is_behind_skips_nothing(tmp_path):
 
         await manager.resume_group("tasks", "default")
         await until_async(lambda: len(runs) == 3)
+
+
+async def test_a_scheduled_job_has_the_key_of_its_limit(tmp_path):
+    app = oms.App(tmp_path)
+    digest = app.task(name="digest", limit=Limit(key="user", concurrency=1))(lambda user: None)
+
+    async with app.sending():
+        await app.aadd_schedule("ann", digest.step("ann"), every=0.1, count=1)
+        message = await anext(app.access_point.receive("tasks", timeout=PATIENCE))
+        assert message.properties["task.key"] == "ann"
 
 
 VIEW = """

@@ -545,7 +545,8 @@ class ResourceManager:
             end: nothing is scheduled after this time.
             count: stop after this many messages.
             catch_up: how many missed messages (the newest, at most 10,000) are sent after the store was closed or its
-                clock jumped forward. With 1 they collapse into one.
+                clock jumped forward. With 1 they collapse into one. A worker that starts also applies this to the
+                jobs of a task that were sent while it was down.
             replace: update an existing schedule of this name; identical settings change nothing.
             key: the key of each message.
             message_key: the standard's name for `key`.
