@@ -161,6 +161,11 @@ CALLS: list[tuple[str, list[Any], Any]] = [
     ("get_job", [*WORKERS, "job-1", 5.0], DONE | {"attempt": 1, "task": "add", "call": b"{}", "value": VALUE}),
     ("list_jobs", [*WORKERS, "done", None, 50, ""], {"jobs": [JOB_ROW], "more": False}),
     ("count_jobs", WORKERS, [{"task": "add", "state": "done", "count": 1}]),
+    (
+        "job_timeline",
+        [*WORKERS, {"start_ms": 1_700_000_000_000, "step_ms": 60_000, "count": 60}],
+        [{"task": "add", "state": "done", "interval": 59, "count": 1}],
+    ),
     ("declare_job_limits", [*WORKERS, {"add": {"by_key": True, "concurrency": 2}, "mail": None}, ""], "5f97db7d-3"),
     ("get_job_limit_usage", [*WORKERS, "add", "acme"], {"limit": {"concurrency": 2}, "running": 1, "next_start_ms": 0}),
     ("revoke_job", [*WORKERS, "job-1"], False),

@@ -9,7 +9,7 @@ from typing import TypeGuard
 import msgspec
 from msgspec.structs import replace
 
-from openmessaging.model.jobs.call import GROUP, JOIN, GroupStep, JoinStep, Steps, TaskCall, TaskStep
+from openmessaging.model.jobs.call import GROUP, JOIN, GroupStep, JobAddress, JoinStep, Steps, TaskCall, TaskStep
 from openmessaging.model.jobs.records import waiting_key
 from openmessaging.model.jobs.types import JobState
 from openmessaging.tasks.arguments import values
@@ -27,6 +27,8 @@ from openmessaging.tasks.store.changes import (
 )
 
 _BEGINNING = StepOutcome(JobState.DONE)
+_NAMED_MEMBERS = 20
+"""A pending group names only its last members, so that its note stays small."""
 
 
 class Workflow:
@@ -40,7 +42,7 @@ class Workflow:
 
     def begin(self, steps: Steps) -> None:
         """Begin new steps. The later ones become pending jobs, so that they can be seen and cancelled."""
-        self.follow(self._add_pending(steps, begins=True), _BEGINNING)
+        self.follow(self._add_pending(steps, after=None), _BEGINNING)
 
     def follow(self, steps: Steps, outcome: StepOutcome) -> None:
         """Go on with the steps that come after one that has ended."""
@@ -68,30 +70,40 @@ class Workflow:
 
         self.free(queue, group.keys)
 
-    def revive(self, queue: str, call: TaskCall) -> None:
+    def revive(self, queue: str, job_id: str, call: TaskCall) -> None:
         """Restore what was freed when a job failed: its unique lock, and its later steps."""
-        self._add_pending(call.then, begins=False)
+        self._add_pending(call.then, after=JobAddress(job_id, queue))
         self.changes.locks += [(queue, key) for key in call.notes if key.startswith("unique:")]
 
     def free(self, queue: str, keys: Iterable[str]) -> None:
         """Remove unique locks, pending jobs or group entries."""
         self.changes.freed += [(queue, key) for key in keys]
 
-    def _add_pending(self, steps: Steps, *, begins: bool) -> Steps:
-        """Add a pending job for each step that does not begin now. Returns the steps with the keys to free."""
+    def _add_pending(self, steps: Steps, *, after: JobAddress | None) -> Steps:
+        """Add a pending job for each step that comes after another. Returns the steps with the keys to free."""
         marked: Steps = []
         for step in steps:
+            if marked and isinstance(marked[-1], TaskStep | GroupStep) and not is_failure_handler(marked[-1]):
+                after = self._address_of(marked[-1])
+
             if isinstance(step, GroupStep):
-                self.changes.pending.append(PendingJob(self._full_name(step.queue), step.id, GROUP, TaskCall()))
-                step = replace(step, members=[self._add_pending(member, begins=begins) for member in step.members])
-            elif isinstance(step, TaskStep) and not begins and not step.on_failure:
-                call = replace(step.call, due_ms=0)
+                call = TaskCall(after=self._last_jobs_of(step))
+                self.changes.pending.append(PendingJob(self._full_name(step.queue), step.id, GROUP, call))
+                step = replace(step, members=[self._add_pending(member, after=after) for member in step.members])
+            elif isinstance(step, TaskStep) and after is not None and not step.on_failure:
+                call = replace(step.call, due_ms=0, after=[after])
                 self.changes.pending.append(PendingJob(self._full_name(step.queue), step.id, step.task, call))
                 step = replace(step, call=replace(step.call, notes=[waiting_key(step.id)]))
 
             marked.append(step)
-            begins = False
         return marked
+
+    def _last_jobs_of(self, group: GroupStep) -> list[JobAddress]:
+        members = [list(jobs_in(member)) for member in group.members[-_NAMED_MEMBERS:]]
+        return [self._address_of(jobs[-1]) for jobs in members if jobs]
+
+    def _address_of(self, step: TaskStep | GroupStep) -> JobAddress:
+        return JobAddress(step.id, self._full_name(step.queue))
 
     def _enqueue(self, step: TaskStep, previous: StepOutcome, then: Steps) -> None:
         queue = self._full_name(step.queue)

@@ -220,6 +220,7 @@ JOB_STORE_OPERATIONS = {
     "get_job": Operation(errors=(1404,)),
     "list_jobs": Operation(errors=(1404,)),
     "count_jobs": Operation(errors=(1404,)),
+    "job_timeline": Operation(errors=(1404,)),
     "declare_job_limits": Operation(writes=True, idempotent=True, errors=(1404,)),
     "get_job_limit_usage": Operation(),
     "revoke_job": Operation(writes=True, idempotent=True, errors=(1404,)),

@@ -19,7 +19,7 @@ import msgspec
 
 from openmessaging.broker.jobs.states import IndexedJob, Status
 from openmessaging.model.jobs.records import subject_of
-from openmessaging.model.jobs.types import JobState
+from openmessaging.model.jobs.types import Intervals, JobCount, JobState
 from openmessaging.system.fork import never_free_in_child
 
 T = TypeVar("T")
@@ -68,6 +68,7 @@ _LISTED = "(SELECT value FROM json_each(?))"
 
 _encode = msgspec.json.Encoder().encode
 _JOBS = msgspec.json.Decoder(list[IndexedJob])
+_COUNTS = msgspec.json.Decoder(list[tuple[int, int]])
 _NOTES = msgspec.json.Decoder(list[tuple[int, str]])
 
 
@@ -171,6 +172,21 @@ class Database:
         if task is None:
             return self._jobs("by_state", owner, condition, state.value, *before, limit)
         return self._jobs("by_task", owner, f"task = ? AND {condition}", _digest(task), state.value, *before, limit)
+
+    def count_by_interval(
+        self, owner: int, series: JobCount, intervals: Intervals, from_ms: int, limit: int
+    ) -> tuple[list[tuple[int, int]], int]:
+        """Count about `limit` rows of a task and state. Returns intervals with counts, and the next `from_ms`."""
+        rows = "jobs INDEXED BY by_task WHERE owner = ? AND task = ? AND state = ? AND since_ms BETWEEN ? AND ?"
+        lower = (owner, _digest(series.task or ""), series.state.value, from_ms)
+
+        last_ms = intervals.end_ms - 1
+        boundary = f"SELECT since_ms FROM {rows} ORDER BY since_ms LIMIT 1 OFFSET ?"
+        last_ms = self._value(boundary, *lower, last_ms, limit) or last_ms
+
+        numbered = f"SELECT (since_ms - ?) / ? AS interval FROM {rows}"
+        query = f"SELECT json_array(interval, count(*)) AS data FROM ({numbered}) GROUP BY interval"
+        return self._rows(_COUNTS, query, intervals.start_ms, intervals.step_ms, *lower, last_ms), last_ms + 1
 
     def drop_owner(self, owner: int, limit: int) -> int:
         """Delete some of an owner's jobs and notes, and return how many."""

@@ -10,13 +10,18 @@ from openmessaging.broker.jobs.queues import partition_for
 from openmessaging.broker.jobs.states import IndexedJob, Pointer, Status
 from openmessaging.model import dead_letter
 from openmessaging.model.errors import Code, bad_argument, error
+from openmessaging.model.jobs.call import task_name_of
 from openmessaging.model.jobs.operations import LARGEST_PAGE, NotePage, invalid_cursor
 from openmessaging.model.jobs.records import add_history, add_message, report_of
 from openmessaging.model.jobs.types import (
     EXPIRED,
+    LISTED_CALL_BYTES,
     LISTED_PROGRESS_BYTES,
     LOST,
+    MAX_INTERVALS,
     EncodedValue,
+    IntervalCount,
+    Intervals,
     JobCount,
     JobPage,
     JobRecord,
@@ -27,6 +32,9 @@ from openmessaging.model.message import Message
 
 _CURSOR = re.compile("([0-9a-f]{12})([0-3][0-9a-f]{15})(.*)", re.DOTALL)
 """A job's sort key, and the name of its group."""
+_PAGE_BYTES = 1 << 20
+"""A page ends early once the calls that were read for it are this large, since they are read under the lock."""
+_COUNT_STEP = 5_000
 
 
 def describe_job(index: GroupIndex, job: IndexedJob, status: Status) -> JobRecord:
@@ -43,11 +51,9 @@ def describe_job(index: GroupIndex, job: IndexedJob, status: Status) -> JobRecor
     if was_given_back and not _was_redriven(job, status):
         del found.attempts[-1:]
 
-    if found.call is None or not found.attempts:
-        for pointer in (*reversed(job.letters), *job.messages, job.note):
-            if message := _read(index, pointer):
-                add_message(found, message)
-                break
+    is_incomplete = found.call is None or not found.attempts
+    if is_incomplete and (message := _message_of(index, job)):
+        add_message(found, message)
 
     if newest := _read(index, job.newest_call):
         found.call = newest.data
@@ -68,7 +74,10 @@ def list_jobs(index: GroupIndex, state: JobState | None, task: str | None, limit
 
     newest = [(job, job.status) for job in jobs if job.status]
     newest.sort(key=lambda each: sort_key(each[0].id, each[1]), reverse=True)
-    return JobPage([_row(index, job, status) for job, status in newest[:limit]], len(newest) > limit)
+
+    calls = _listed_calls(index, [job for job, _ in newest[:limit]])
+    rows = [_row(index, job, status, call) for (job, status), call in zip(newest, calls, strict=False)]
+    return JobPage(rows, len(newest) > len(rows))
 
 
 def count_jobs(index: GroupIndex) -> list[JobCount]:
@@ -78,6 +87,21 @@ def count_jobs(index: GroupIndex) -> list[JobCount]:
         by_task = index.progress.counts.get(state, {})
         counts += [JobCount(task or None, state, count) for task, count in sorted(by_task.items())]
     return counts
+
+
+def check_intervals(intervals: Intervals) -> None:
+    """Raise OMSRuntimeException 1418 for intervals that a timeline cannot have."""
+    if not 1 <= intervals.count <= MAX_INTERVALS or not 0 <= intervals.start_ms < intervals.end_ms <= LARGEST:
+        step = f"Give 1 to {MAX_INTERVALS} intervals of at least 1 ms, from 1970 on"
+        raise bad_argument(f"invalid {intervals}", next_step=step, field="intervals")
+
+
+def count_by_interval(
+    index: GroupIndex, series: JobCount, intervals: Intervals, from_ms: int
+) -> tuple[list[IntervalCount], int]:
+    """Count some jobs of one task and state, from a time on. Also returns the time at which to go on."""
+    counts, next_ms = index.database.count_by_interval(index.progress.number, series, intervals, from_ms, _COUNT_STEP)
+    return [IntervalCount(series.task, series.state, interval, count) for interval, count in counts], next_ms
 
 
 def list_notes(index: GroupIndex, subject: str, after: int = -1) -> NotePage:
@@ -118,6 +142,8 @@ def _summary(index: GroupIndex, job: IndexedJob, status: Status) -> JobRecord:
     elif state is not JobState.CANCELLED:
         found.error = LOST if report.state is JobState.RUNNING else report.error
 
+    if state is JobState.RETRYING:
+        found.retry_ms = report.retry_ms(status.since_ms)
     if state is JobState.FAILED and report.state is not JobState.FAILED:
         found.error = f"{EXPIRED}, after: {found.error}" if found.error else EXPIRED
     return found
@@ -138,7 +164,53 @@ def _was_redriven(job: IndexedJob, status: Status) -> bool:
     return job.recorded is not None and job.recorded.redrives < status.anchor.redrives
 
 
-def _row(index: GroupIndex, job: IndexedJob, status: Status) -> JobRow:
+def _listed_calls(index: GroupIndex, jobs: list[IndexedJob]) -> list[bytes]:
+    """Read the calls of as many jobs as a page may hold. A long one is returned empty."""
+    calls = []
+    size = 0
+    for job in jobs:
+        call = _call_of(index, job)
+        calls.append(call if len(call) <= LISTED_CALL_BYTES else b"")
+
+        size += len(call)
+        if size >= _PAGE_BYTES:
+            break
+    return calls
+
+
+def _call_of(index: GroupIndex, job: IndexedJob) -> bytes:
+    if newest := _read(index, job.newest_call):
+        return newest.data
+
+    # A worker marks the secrets that the sender did not know of, so its copy comes first.
+    if job.record and job.recorded:
+        for offset in job.recorded.trail:
+            record = index.reader.get(job.record.partition_id, offset)
+            report = report_of(record.record) if record else None
+            if record and report and report.worker:
+                return record.data
+
+    message = _message_of(index, job)
+    return message.data if message and task_name_of(message) else b""
+
+
+def _message_of(index: GroupIndex, job: IndexedJob) -> Message | None:
+    """Read a job's newest dead letter, or else its message or its note."""
+    for pointer in (*reversed(job.letters), *job.messages, job.note):
+        if message := _read(index, pointer):
+            return message
+    return None
+
+
+def _run_ms(job: IndexedJob) -> int | None:
+    """Return how long a job's latest attempt took, if its current record is that attempt's outcome."""
+    recorded = job.recorded
+    if recorded is None or not job.started_ms or recorded.state in (JobState.RUNNING, JobState.WAITING):
+        return None
+    return recorded.stored_ms - job.started_ms
+
+
+def _row(index: GroupIndex, job: IndexedJob, status: Status, call: bytes) -> JobRow:
     if status.state is JobState.DONE and job.recorded:  # A list shows no results, so they stay on the disk.
         summary = JobRecord(job.id, status.state, job.recorded.attempt)
     else:
@@ -157,6 +229,9 @@ def _row(index: GroupIndex, job: IndexedJob, status: Status) -> JobRow:
         progress=summary.value if len(summary.value.data) <= LISTED_PROGRESS_BYTES else EncodedValue(),
         error=summary.error,
         cursor=f"{since_ms:012x}{tie:016x}{index.queues.stem}",
+        call=call,
+        run_ms=_run_ms(job) if has_begun else None,
+        retry_ms=summary.retry_ms,
     )
 
 

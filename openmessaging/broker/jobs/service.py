@@ -24,8 +24,11 @@ from openmessaging.model.errors import Code, OMSRuntimeException
 from openmessaging.model.jobs.operations import LONGEST_WAIT, FinishedJob, JobConditions, NotePage
 from openmessaging.model.jobs.records import STATES
 from openmessaging.model.jobs.types import (
+    CHARTED,
     ENDED,
     ClaimStatus,
+    IntervalCount,
+    Intervals,
     JobCount,
     JobHeartbeat,
     JobPage,
@@ -214,6 +217,20 @@ class JobService:
     async def count_jobs(self, queue: str, group: str | None) -> list[JobCount]:
         """Count the jobs by task and state."""
         return await self._answer(queue, group, lookups.count_jobs, recheck=True)
+
+    async def job_timeline(self, queue: str, group: str | None, intervals: Intervals) -> list[IntervalCount]:
+        """Count the done and failed jobs by interval. The lock is released after every few thousand."""
+        lookups.check_intervals(intervals)
+
+        timeline: list[IntervalCount] = []
+        for series in await self.count_jobs(queue, group):
+            from_ms = intervals.start_ms
+            while series.state in CHARTED and from_ms < intervals.end_ms:
+                count = partial(lookups.count_by_interval, series=series, intervals=intervals, from_ms=from_ms)
+                counts, from_ms = await self._ask(queue, group, count)
+                timeline += counts
+                await asyncio.sleep(0)
+        return timeline
 
     async def list_job_notes(self, queue: str, group: str, subject: str, after: int = -1) -> NotePage:
         """List a subject's notes."""

@@ -17,6 +17,8 @@ from openmessaging.model.jobs.operations import FinishedJob, JobConditions, JobO
 from openmessaging.model.jobs.records import CANCELLATIONS, NOTES, STATES
 from openmessaging.model.jobs.types import (
     ClaimStatus,
+    IntervalCount,
+    Intervals,
     JobClaim,
     JobCount,
     JobHeartbeat,
@@ -131,6 +133,11 @@ class GuardedJobs:
         """Needs `browse`."""
         self._need_to_see("count_jobs", queue, group)
         return await self._inner.count_jobs(queue, group)
+
+    async def job_timeline(self, queue: str, group: str | None, intervals: Intervals) -> list[IntervalCount]:
+        """Needs `browse`."""
+        self._need_to_see("job_timeline", queue, group)
+        return await self._inner.job_timeline(queue, group, intervals)
 
     async def list_job_notes(self, queue: str, group: str, subject: str, after: int = -1) -> NotePage:
         """Needs `browse` on the notes."""

@@ -56,6 +56,13 @@ class Burst(msgspec.Struct, frozen=True):
     """When the job is due at the latest."""
 
 
+class JobAddress(msgspec.Struct, frozen=True):
+    """A job's id, with the full name of its queue."""
+
+    id: str
+    queue: str
+
+
 class TaskCall(msgspec.Struct, frozen=True, omit_defaults=True):
     """The body of a task's message. Each argument is written by `values.write`."""
 
@@ -80,6 +87,8 @@ class TaskCall(msgspec.Struct, frozen=True, omit_defaults=True):
     secret_kwargs: dict[str, SecretPaths] = {}
     properties: dict[str, str] = {}
     """The user's properties for its message. They are here too because a worker or a relay may make that message."""
+    after: list[JobAddress] = []
+    """In the note of a pending step, the jobs that it waits for. They are only shown."""
     key: str = ""
     """The key of its task's limit. The message repeats it as a property, where a store reads it."""
     burst: Burst | None = None

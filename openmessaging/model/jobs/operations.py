@@ -10,6 +10,8 @@ import msgspec
 from openmessaging.model.errors import Code, OMSRuntimeException, bad_argument, error
 from openmessaging.model.jobs.types import (
     ClaimStatus,
+    IntervalCount,
+    Intervals,
     JobClaim,
     JobCount,
     JobHeartbeat,
@@ -111,6 +113,9 @@ class JobOperations(Protocol):
 
     async def count_jobs(self, queue: str, group: str | None) -> list[JobCount]:
         """Count the jobs by task and state."""
+
+    async def job_timeline(self, queue: str, group: str | None, intervals: Intervals) -> list[IntervalCount]:
+        """Count the done and failed jobs by task and by the interval (of at most 200) in which they ended."""
 
     async def revoke_job(self, queue: str, group: str, job_id: str) -> bool:
         """Cancel a job. Returns false if it is done, failed or unknown."""

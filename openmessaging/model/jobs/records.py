@@ -37,6 +37,7 @@ MAX_TRAIL = 40
 """How many of the latest records of attempts are remembered, beside the two of the first attempt."""
 LOCK_SECONDS = 10.0
 """How long a lock on a unique key or an id holds without its job, whose sender may have died in between."""
+_LONGEST_DELAY_MS = 1 << 45
 
 
 class Report(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -66,6 +67,12 @@ class Report(msgspec.Struct, frozen=True, omit_defaults=True):
     """The full name of the queue to which a worker has moved the job."""
     secrets: SecretPaths = []
     """Those of the result."""
+    delay_ms: int = 0
+    """With `retrying`, the time until the next attempt. It is only shown."""
+
+    def retry_ms(self, at_ms: int) -> int:
+        """Return when the next attempt is due, given the time of this record, or 0 if it does not say."""
+        return at_ms + self.delay_ms if 0 < self.delay_ms < _LONGEST_DELAY_MS else 0
 
 
 class RecordedState(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -129,6 +136,7 @@ def outcome_report(claim: JobClaim, outcome: JobOutcome) -> tuple[Report, bytes]
         secrets=outcome.secrets,
         error=outcome.error,
         exception=outcome.exception,
+        delay_ms=int(outcome.delay * 1000) if outcome.state is JobState.RETRYING else 0,
     )
     return report, outcome.result.data or outcome.traceback.encode()
 
@@ -242,6 +250,8 @@ def add_history(job: JobRecord, records: Sequence[Message]) -> None:
         job.enqueued_ms = job.enqueued_ms or report.enqueued_ms
         if job.state in ENDED:
             job.ended_ms = stored_ms(record)
+        elif job.state is JobState.RETRYING:
+            job.retry_ms = report.retry_ms(stored_ms(record))
 
         key = (report.redrives, report.attempt)
         if report.worker:

@@ -15,7 +15,16 @@ import msgspec
 from openmessaging.model.jobs.call import SecretPaths
 from openmessaging.model.jobs.operations import JobConditions
 from openmessaging.model.jobs.records import Report
-from openmessaging.model.jobs.types import AttemptRecord, ClaimStatus, JobCount, JobState, LimitUsage, TaskLimits
+from openmessaging.model.jobs.types import (
+    AttemptRecord,
+    ClaimStatus,
+    IntervalCount,
+    Intervals,
+    JobCount,
+    JobState,
+    LimitUsage,
+    TaskLimits,
+)
 from openmessaging.model.message import Record
 from openmessaging.model.spi import SubscriptionDefaults, SubscriptionSpec
 
@@ -118,7 +127,7 @@ class JobUpdate(msgspec.Struct, frozen=True):
 
 
 class StoredJob(msgspec.Struct):
-    """The row of a job. A list leaves out `call`, `attempts` and long values."""
+    """The row of a job. A list leaves out `attempts`, long calls and long values."""
 
     id: str
     state: JobState
@@ -140,6 +149,10 @@ class StoredJob(msgspec.Struct):
     attempts: list[AttemptRecord] = []
     """Those that are over. One whose worker was lost has no `ended_ms`."""
     moved_to: str | None = None
+    run_ms: int | None = None
+    """How long the latest attempt took, if it has an outcome."""
+    delay_ms: int = 0
+    """The time from that outcome until the next attempt, or 0 if it is not known."""
 
 
 class Adoption(StrEnum):
@@ -225,6 +238,15 @@ class JobTable(Protocol):
 
     async def count(self, queue: str) -> list[JobCount]:
         """Count the jobs by task and state."""
+
+    async def timeline(self, queue: str, intervals: Intervals) -> list[IntervalCount]:
+        """Count the done and failed jobs by task and by the interval of their `since_ms`."""
+
+    async def announce(self, queue: str, worker: str, lasts_ms: int) -> None:
+        """List a worker of a queue for this long. With 0, it is no longer listed."""
+
+    async def workers(self, queue: str) -> list[str]:
+        """Return the names of the workers that are listed now."""
 
     async def completed_group(self, queue: str, key: str) -> dict[str, bytes] | None:
         """Return a group's entries, the oldest first, if the one with this key was the first to complete it.

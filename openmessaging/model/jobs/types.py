@@ -14,6 +14,9 @@ TAGGED = "tagged"
 """The encoding of a task's result."""
 LISTED_PROGRESS_BYTES = 200
 """A list of jobs leaves out progress that is longer than this."""
+LISTED_CALL_BYTES = 8192
+"""A list of jobs leaves out calls that are longer than this."""
+MAX_INTERVALS = 200
 
 
 class JobState(StrEnum):
@@ -33,6 +36,8 @@ class JobState(StrEnum):
 
 
 ENDED = frozenset((JobState.DONE, JobState.FAILED, JobState.CANCELLED))
+CHARTED = (JobState.DONE, JobState.FAILED)
+"""The states that a timeline counts."""
 
 
 class EncodedValue(msgspec.Struct, frozen=True, gc=False):
@@ -76,6 +81,8 @@ class JobRecord(msgspec.Struct, omit_defaults=True):
     """The first attempt and the latest 20."""
     moved_to: str | None = None
     """Of an unknown job, the full name of the queue to which a worker has moved it."""
+    retry_ms: int = 0
+    """When the next attempt of a retrying job is due."""
 
 
 class JobRow(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -93,6 +100,12 @@ class JobRow(msgspec.Struct, frozen=True, omit_defaults=True):
     error: str | None = None
     cursor: str = ""
     """Its place in the list. The cursor of a newer job is the greater text, also across queues."""
+    call: bytes = b""
+    """The body of its message, if it calls a task and has at most 8,192 bytes."""
+    run_ms: int | None = None
+    """How long its latest attempt took, if that has ended."""
+    retry_ms: int = 0
+    """When the next attempt of a retrying job is due, or 0 if that is not known."""
 
 
 class JobPage(msgspec.Struct, frozen=True):
@@ -108,6 +121,29 @@ class JobCount(msgspec.Struct, frozen=True):
 
     task: str | None
     state: JobState
+    count: int
+
+
+class Intervals(msgspec.Struct, frozen=True):
+    """Consecutive intervals of time, all of the same length."""
+
+    start_ms: int
+    step_ms: int
+    count: int
+
+    @property
+    def end_ms(self) -> int:
+        """The first time after the last interval."""
+        return self.start_ms + self.count * self.step_ms
+
+
+class IntervalCount(msgspec.Struct, frozen=True):
+    """A number of one task's jobs that became done or failed in one interval. Entries for the same interval add up."""
+
+    task: str | None
+    state: JobState
+    interval: int
+    """From 0."""
     count: int
 
 

@@ -21,6 +21,8 @@ from openmessaging.model.jobs.operations import LARGEST_PAGE, LONGEST_WAIT, Fini
 from openmessaging.model.jobs.records import NOTES, subject_of, unique_lock_key
 from openmessaging.model.jobs.types import (
     ClaimStatus,
+    IntervalCount,
+    Intervals,
     JobClaim,
     JobCount,
     JobHeartbeat,
@@ -318,6 +320,11 @@ class BrokerJobStore(QueueJobStore):
             if failure.field == "operation":  # A broker before 0.5.0 has no limits.
                 return None
             raise
+
+    @_emulated_on_old_brokers
+    async def timeline(self, queue: JobQueue, intervals: Intervals) -> list[IntervalCount]:
+        """See `JobStore.timeline`."""
+        return await self._broker.job_timeline(queue.name, queue.group, intervals)
 
     @_emulated_on_old_brokers
     async def cancel(self, queue: JobQueue, job_id: str) -> bool:

@@ -10,6 +10,8 @@ import msgspec
 from openmessaging.model.jobs.operations import JobConditions
 from openmessaging.model.jobs.types import (
     ClaimStatus,
+    IntervalCount,
+    Intervals,
     JobClaim,
     JobCount,
     JobHeartbeat,
@@ -172,6 +174,9 @@ class JobStore(Protocol):
 
     async def count(self, queue: JobQueue) -> list[JobCount]:
         """Count the jobs by task and state. A store without an index raises OMSUnsupportException for too many."""
+
+    async def timeline(self, queue: JobQueue, intervals: Intervals) -> list[IntervalCount]:
+        """Count the done and failed jobs by task and by the interval in which they ended. Raises as `count`."""
 
     async def limit_usage(self, queue: JobQueue, task: str, key: str) -> LimitUsage | None:
         """Return how much of its task's limit a key uses, or None if the task has no limit."""

@@ -280,7 +280,7 @@ class JobAttempt:
 
     async def _revive(self, job: ClaimedJob) -> None:
         workflow = self._workflow()
-        workflow.revive(self._queue.name, job.call)
+        workflow.revive(self._queue.name, job.id, job.call)
         await self._store.enqueue(self._queue, workflow.changes, JobConditions())
 
     def _leave_slot(self) -> None:
@@ -423,7 +423,7 @@ class JobAttempt:
             call = replace(call, due_ms=due_ms_of(job.message, call))
 
         workflow = self._workflow()
-        workflow.revive(target.name, call)
+        workflow.revive(target.name, job.id, call)
         workflow.changes.jobs.append(NewJob(target.name, job.id, task.name, call, priority_of(job.message)))
         workflow.free(self._queue.name, call.notes)
         await self._finish(job, JobOutcome(JobState.FAILED, moved_to=target.name), workflow.changes)

@@ -16,7 +16,7 @@ from openmessaging.endpoint.security.identity import Identity
 from openmessaging.endpoint.security.jobs import GuardedJobs
 from openmessaging.endpoint.security.quotas import Quota, Usage
 from openmessaging.model.jobs.operations import FinishedJob, JobConditions, JobOperations
-from openmessaging.model.jobs.types import JobClaim, JobHeartbeat
+from openmessaging.model.jobs.types import Intervals, JobClaim, JobHeartbeat
 from openmessaging.wire.operations import JOB_STORE_OPERATIONS
 from tests.broker.jobs.client import DONE, FAILED, GROUP, QUEUE, Jobs, call
 from tests.servers import memory, serving
@@ -108,6 +108,7 @@ NEEDS = {
     "get_job": ({"browse"}, "a"),
     "list_jobs": ({"browse"}, None, None, 5),
     "count_jobs": ({"browse"},),
+    "job_timeline": ({"browse"}, Intervals(0, 1000, 60)),
     "list_job_notes": ({"browse"}, "unique:k"),
     "declare_job_limits": ({"receive"}, {"add": None}),
     "get_job_limit_usage": ({"browse"}, "add", "k"),

@@ -16,7 +16,7 @@ from openmessaging.drivers.postgresql.jobs.source import PostgresJobSource
 from openmessaging.drivers.queues import END
 from openmessaging.model.jobs.operations import JobConditions
 from openmessaging.model.jobs.table import Adoption, Conflict, JobWrites, StoredJob
-from openmessaging.model.jobs.types import ENDED, JobCount, JobState, LimitUsage
+from openmessaging.model.jobs.types import ENDED, IntervalCount, Intervals, JobCount, JobState, LimitUsage
 from openmessaging.model.message import Record
 from openmessaging.model.spi import SubscriptionSpec
 
@@ -139,6 +139,19 @@ class PostgresJobTable:
         """See `JobTable.count`."""
         rows = await self._pool.call("count_jobs", queue)
         return [JobCount(task, JobState(state), count) for task, state, count in sorted(rows, key=str)]
+
+    async def timeline(self, queue: str, intervals: Intervals) -> list[IntervalCount]:
+        """See `JobTable.timeline`."""
+        rows = await self._pool.call("job_timeline", queue, intervals.start_ms, intervals.step_ms, intervals.end_ms)
+        return [IntervalCount(task, JobState(state), interval, count) for task, state, interval, count in rows]
+
+    async def announce(self, queue: str, worker: str, lasts_ms: int) -> None:
+        """See `JobTable.announce`."""
+        await self._pool.call("announce_worker", queue, worker, lasts_ms)
+
+    async def workers(self, queue: str) -> list[str]:
+        """See `JobTable.workers`."""
+        return [worker for (worker,) in await self._pool.call("list_workers", queue)]
 
     async def completed_group(self, queue: str, key: str) -> dict[str, bytes] | None:
         """See `JobTable.completed_group`."""

@@ -31,7 +31,17 @@ from openmessaging.model.errors import Code, OMSRuntimeException, OMSSecurityExc
 from openmessaging.model.jobs.operations import JobConditions
 from openmessaging.model.jobs.records import STATES
 from openmessaging.model.jobs.table import Adoption, Conflict, HeldJob, JobWrites, StoredJob
-from openmessaging.model.jobs.types import ENDED, LISTED_PROGRESS_BYTES, AttemptRecord, JobCount, JobState, LimitUsage
+from openmessaging.model.jobs.types import (
+    ENDED,
+    LISTED_CALL_BYTES,
+    LISTED_PROGRESS_BYTES,
+    AttemptRecord,
+    IntervalCount,
+    Intervals,
+    JobCount,
+    JobState,
+    LimitUsage,
+)
 from openmessaging.model.message import Record
 from openmessaging.model.spi import SubscriptionSpec
 
@@ -234,8 +244,11 @@ class RedisJobTable:
 
         filters = {"state": state, "task": task, "before": before}
         given = {name: value for name, value in filters.items() if value is not None}
-        rows = await self._importer.ask(scripts.PAGE, queue, limit=limit, value_bytes=LISTED_PROGRESS_BYTES, **given)
-        return [_job(description, value) for description, value in rows]
+        sizes = {"value_bytes": LISTED_PROGRESS_BYTES, "call_bytes": LISTED_CALL_BYTES}
+        rows = await self._importer.ask(scripts.PAGE, queue, limit=limit, **sizes, **given)
+        return [
+            msgspec.structs.replace(_job(description, value), call=call or None) for description, value, call in rows
+        ]
 
     async def forget_older(self, queue: str, age_ms: int) -> bool:
         """See `JobTable.forget_older`."""
@@ -258,6 +271,24 @@ class RedisJobTable:
     async def checkpoint(self, queue: str, job_id: str) -> bytes:
         """See `JobTable.checkpoint`."""
         return await self._importer.ask(scripts.CHECKPOINT, queue, job_id=job_id) or b""
+
+    async def timeline(self, queue: str, intervals: Intervals) -> list[IntervalCount]:
+        """See `JobTable.timeline`."""
+        await self._importer.catch_up(queue)
+
+        rows = await self._importer.ask(scripts.TIMELINE, queue, **msgspec.structs.asdict(intervals))
+        return [
+            IntervalCount(_text(task) or None, JobState(state.decode()), interval, count)
+            for task, state, interval, count in rows
+        ]
+
+    async def announce(self, queue: str, worker: str, lasts_ms: int) -> None:
+        """See `JobTable.announce`."""
+        await self._importer.ask(scripts.WORKERS, queue, worker=worker, lasts_ms=lasts_ms)
+
+    async def workers(self, queue: str) -> list[str]:
+        """See `JobTable.workers`."""
+        return [_text(worker) for worker in await self._importer.ask(scripts.WORKERS, queue)]
 
     async def completed_group(self, queue: str, key: str) -> dict[str, bytes] | None:
         """See `JobTable.completed_group`."""

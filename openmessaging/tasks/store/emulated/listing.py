@@ -9,9 +9,8 @@ from __future__ import annotations
 import asyncio
 import re
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from itertools import groupby
 from typing import Any
 
 import msgspec
@@ -32,6 +31,7 @@ from openmessaging.model.jobs.records import (
 from openmessaging.model.jobs.types import (
     ENDED,
     EXPIRED,
+    LISTED_CALL_BYTES,
     LISTED_PROGRESS_BYTES,
     LOST,
     EncodedValue,
@@ -56,6 +56,7 @@ class _Record(msgspec.Struct, frozen=True, gc=False):
     entry: RecordedState
     report: Report
     progress: bytes
+    call: bytes
 
 
 class _Copy(msgspec.Struct, frozen=True, gc=False):
@@ -71,6 +72,7 @@ class _Copy(msgspec.Struct, frozen=True, gc=False):
     due_ms: int
     attempt: int
     error: str
+    call: bytes
 
 
 class Scan:
@@ -109,7 +111,7 @@ class Scan:
                 if not count % _FIRST_SCAN:  # this may be the event loop of a broker
                     await asyncio.sleep(0)
 
-            rows = [job for job in _newest_first(known.values()) if self._is_wanted(job)]
+            rows = sorted(filter(self._is_wanted, known.values()), key=lambda job: job.cursor, reverse=True)
             horizon_ms = max(each.horizon_ms for each in self._sources())
             is_whole = not horizon_ms and not self._is_unsure
             is_full = len(rows) >= limit and rows[limit - 1].since_ms >= horizon_ms
@@ -170,7 +172,8 @@ class Scan:
         if self._has_notes or not self._not_due or Capability.RECALL not in self._driver.capabilities:
             return {}
         found = await self._driver.list_delayed(self._jobs.queue, most)
-        return {e.message_id: self._waiting(e.message_id, None, self._now_ms, e.due_ms) for e in found}
+        jobs = [self._waiting(each.message_id, None, self._now_ms, each.due_ms) for each in found]
+        return {job.id: _with_cursor(job, 0) for job in jobs}
 
     async def _ask_for_letters(self, most: int) -> None:
         """Learn which dead letters are left, if one may have been sent back or deleted in a part that was not read."""
@@ -196,8 +199,7 @@ class Scan:
             note, message, letter = notes.get(job_id), queued.get(job_id), letters.get(job_id)
             job = self._job(records.get(job_id, ()), note, message, letter)
             if job is not None:
-                copy = message or letter or note
-                yield job if job.task or copy is None else replace(job, task=copy.task)
+                yield _with_details(job, records.get(job_id, ()), message or letter or note)
 
     def _job(
         self, records: Sequence[_Record], note: _Copy | None, message: _Copy | None, letter: _Copy | None
@@ -284,14 +286,26 @@ class Scan:
         return None if expires_ms and stored_ms(message) <= expires_ms <= self._now_ms else _copy(message)
 
 
-def _newest_first(jobs: Iterable[JobRow]) -> list[JobRow]:
-    """Sort jobs, and give them cursors. Those of one millisecond keep their order."""
-    rows = []
-    for since_ms, equals in groupby(sorted(jobs, key=lambda job: -job.since_ms), key=lambda job: job.since_ms):
-        # They are numbered from the newest, because a longer scan may find older ones.
-        for number, job in enumerate(equals):
-            rows.append(replace(job, cursor=f"{since_ms:012x}{0xFFFFFF - number:06x}{job.id}"))
-    return rows
+def _with_details(job: JobRow, records: Sequence[_Record], copy: _Copy | None) -> JobRow:
+    """Add a job's call, times and cursor. It has records, a copy, or both."""
+    if copy is not None:
+        job = _with_cursor(replace(job, task=job.task or copy.task, call=copy.call), copy.offset)
+    if not records:
+        return job
+
+    last = records[-1]
+    if job.state is JobState.RETRYING:
+        job = replace(job, retry_ms=last.report.retry_ms(last.entry.stored_ms))
+
+    if began := _beginning(records):
+        has_ended = last.report.attempt == job.attempt > 0 and last.report.state is not JobState.RUNNING
+        job = replace(job, call=began.call, run_ms=last.entry.stored_ms - began.entry.stored_ms if has_ended else None)
+    return _with_cursor(job, last.entry.offset)
+
+
+def _with_cursor(job: JobRow, offset: int) -> JobRow:
+    """Give a job a cursor that does not depend on other jobs, which may be retried or cancelled between two pages."""
+    return replace(job, cursor=f"{job.since_ms:012x}{offset:016x}{job.id}")
 
 
 def _by_id(copies: Sequence[_Copy]) -> dict[str, _Copy]:
@@ -309,7 +323,12 @@ def _record(message: Message) -> _Record | None:
         return None
     has_progress = report.state is JobState.RUNNING and report.body and len(message.data) <= LISTED_PROGRESS_BYTES
     entry = apply_report(None, report, message.offset or 0, stored_ms(message))
-    return _Record(message.key, entry, report, message.data if has_progress else b"")
+    call = _listed_call(message) if report.worker else b""
+    return _Record(message.key, entry, report, message.data if has_progress else b"", call)
+
+
+def _listed_call(message: Message) -> bytes:
+    return message.data if len(message.data) <= LISTED_CALL_BYTES else b""
 
 
 def _copy(message: Message, job_id: str = "") -> _Copy | None:
@@ -331,6 +350,7 @@ def _copy(message: Message, job_id: str = "") -> _Copy | None:
         due_ms if 0 < due_ms < 1 << 47 else 0,
         count if isinstance(count, int) else 0,
         str(properties.get(f"{dead_letter.PREFIX}reason", "")),
+        _listed_call(message) if task else b"",
     )
 
 

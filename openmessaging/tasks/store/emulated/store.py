@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections import Counter
 from collections.abc import Sequence
 from contextlib import AsyncExitStack
@@ -15,14 +16,18 @@ from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, OMS
 from openmessaging.model.jobs.operations import JobConditions
 from openmessaging.model.jobs.records import heartbeat_record, outcome_record, subject_of, unique_lock_key
 from openmessaging.model.jobs.types import (
+    CHARTED,
     ENDED,
     ClaimStatus,
+    IntervalCount,
+    Intervals,
     JobClaim,
     JobCount,
     JobHeartbeat,
     JobOutcome,
     JobPage,
     JobRecord,
+    JobRow,
     JobState,
     LimitUsage,
 )
@@ -59,6 +64,7 @@ class EmulatedJobStore(QueueJobStore):
         self._adapted_producer: Producer | None = None
         self._readable: set[JobQueue] = set()
         self._lookups: dict[tuple[str, str | None], JobLookup] = {}
+        self._redriving = asyncio.Lock()
         self._groups = cache(lambda lookup: GroupReader(lookup.notes.body))
 
     async def prepare(self, queue: JobQueue, *, update: bool = False) -> None:
@@ -231,13 +237,23 @@ class EmulatedJobStore(QueueJobStore):
 
     async def count(self, queue: JobQueue) -> list[JobCount]:
         """See `JobStore.count`."""
+        counts = Counter((job.task, job.state) for job in await self._all_jobs(queue))
+        return [JobCount(task, state, count) for (task, state), count in counts.items()]
+
+    async def timeline(self, queue: JobQueue, intervals: Intervals) -> list[IntervalCount]:
+        """See `JobStore.timeline`."""
+        return [
+            IntervalCount(job.task, job.state, (job.since_ms - intervals.start_ms) // intervals.step_ms, 1)
+            for job in await self._all_jobs(queue)
+            if job.state in CHARTED and intervals.start_ms <= job.since_ms < intervals.end_ms
+        ]
+
+    async def _all_jobs(self, queue: JobQueue) -> list[JobRow]:
         page = await self.page(queue, JobFilter(limit=SCAN))
         if page.more:
             text = f"{queue.name} has more than {SCAN:,} records of jobs, and this system has no index to count them"
             raise OMSUnsupportException(Code.BAD_REQUEST, text, next_step="See the backlog with `oms group list`")
-
-        counts = Counter((job.task, job.state) for job in page.jobs)
-        return [JobCount(task, state, count) for (task, state), count in counts.items()]
+        return page.jobs
 
     async def limit_usage(self, queue: JobQueue, task: str, key: str) -> LimitUsage | None:  # noqa: ARG002
         """Return None, since no task has a limit here."""
@@ -254,7 +270,8 @@ class EmulatedJobStore(QueueJobStore):
 
     async def retry(self, queue: JobQueue, job_id: str) -> bool:
         """See `JobStore.retry`."""
-        return await failed.retry(self._driver, await self._lookup(queue), job_id)
+        async with self._redriving:  # A redrive holds the dead letters, and a second one would not find its own.
+            return await failed.retry(self._driver, await self._lookup(queue), job_id)
 
     async def delete(self, queue: JobQueue, job_id: str) -> None:
         """See `JobStore.delete`."""

@@ -46,6 +46,7 @@ def to_record(job: StoredJob) -> JobRecord:
         enqueued_ms=job.enqueued_ms,
         ended_ms=job.since_ms if job.state in ENDED else 0,
         attempts=attempts,
+        retry_ms=_retry_ms(job),
     )
 
 
@@ -64,6 +65,9 @@ def to_row(job: StoredJob) -> JobRow:
         progress=EncodedValue(job.encoding, job.value) if shows_progress else EncodedValue(),
         error=_error_of(job),
         cursor=f"{job.since_ms:012x}{job.id}",
+        call=job.call or b"",
+        run_ms=job.run_ms if attempt and not job.started_ms else None,
+        retry_ms=_retry_ms(job),
     )
 
 
@@ -81,6 +85,11 @@ def position_of(cursor: str) -> tuple[int, str] | None:
 def _counted_attempts(job: StoredJob) -> int:
     was_given_back = job.state is JobState.WAITING and job.attempt > 0
     return job.attempt - 1 if was_given_back else job.attempt
+
+
+def _retry_ms(job: StoredJob) -> int:
+    is_backing_off = job.state is JobState.RETRYING and not job.started_ms and job.delay_ms > 0
+    return job.since_ms + job.delay_ms if is_backing_off else 0
 
 
 def _error_of(job: StoredJob) -> str | None:

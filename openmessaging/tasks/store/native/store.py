@@ -27,6 +27,8 @@ from openmessaging.model.jobs.table import (
 )
 from openmessaging.model.jobs.types import (
     ClaimStatus,
+    IntervalCount,
+    Intervals,
     JobClaim,
     JobCount,
     JobHeartbeat,
@@ -347,6 +349,11 @@ class NativeJobStore:
     async def count(self, queue: JobQueue) -> list[JobCount]:
         """See `JobStore.count`."""
         return await self._table.count(queue.name)
+
+    @_emulated_without_rows
+    async def timeline(self, queue: JobQueue, intervals: Intervals) -> list[IntervalCount]:
+        """See `JobStore.timeline`."""
+        return await self._table.timeline(queue.name, intervals)
 
     @_emulated_without_rows
     async def limit_usage(self, queue: JobQueue, task: str, key: str) -> LimitUsage | None:

@@ -108,7 +108,7 @@ CREATE TABLE job_graces (
 -- A record of spec/tasks.md.
 CREATE TYPE job_report AS (
     state text, lasts float8, attempt int, redrives int, body text, error text, exception text, task text, worker text,
-    secrets jsonb, moved_to text, enqueued_ms bigint
+    secrets jsonb, moved_to text, enqueued_ms bigint, delay_ms bigint
 );
 
 -- What the fields of a message say about its job. A redriven one is only for the group in which it has failed.

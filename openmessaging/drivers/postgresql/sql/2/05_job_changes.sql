@@ -137,7 +137,7 @@ BEGIN
     _ending = jsonb_build_object('ended_ms', _at);
     IF _report.state <> 'done' THEN
         _ending = _ending || jsonb_build_object(
-            'error', _report.error, 'exception', _report.exception,
+            'error', _report.error, 'exception', _report.exception, 'delay_ms', _report.delay_ms,
             'traceback', CASE WHEN _report.exception IS NOT NULL THEN body_as_text(_body) END
         );
     END IF;

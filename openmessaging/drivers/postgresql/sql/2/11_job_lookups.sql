@@ -1,7 +1,8 @@
 -- Looking jobs up.
 
--- Returns a StoredJob without its call, its history and a long value.
-CREATE FUNCTION summarize_job(_queue text, _id text, _now bigint) RETURNS jsonb LANGUAGE plpgsql STABLE AS $$
+-- Returns a StoredJob without its history, a long call and a long value.
+CREATE FUNCTION summarize_job(_queue text, _id text, _now bigint, _with_call boolean = false) RETURNS jsonb
+LANGUAGE plpgsql STABLE AS $$
 BEGIN
     RETURN jsonb_strip_nulls(jsonb_build_object(
         'id', id, 'state', shown_state(state, leased_until_ms, is_cancelled, _now), 'since_ms', since_ms, 'task', task,
@@ -10,7 +11,9 @@ BEGIN
         'enqueued_ms', enqueued_ms, 'due_ms', due_ms, 'encoding', encoding,
         'value', CASE WHEN state = 'running'
         AND length(value) <= 200 THEN translate(encode(value, 'base64'), E'\n', '') END,
-        'secrets', secrets, 'error', error, 'moved_to', moved_to
+        'secrets', secrets, 'error', error, 'moved_to', moved_to, 'delay_ms', attempts->-1->'delay_ms',
+        'run_ms', (attempts->-1->>'ended_ms')::bigint - (attempts->-1->>'started_ms')::bigint,
+        'call', CASE WHEN _with_call AND length(call) <= 8192 THEN translate(encode(call, 'base64'), E'\n', '') END
     )) FROM job_rows WHERE queue = _queue AND id = _id;
 END $$;
 
@@ -93,7 +96,7 @@ DECLARE
         ELSE ARRAY[nullif(_state, 'unknown')]
     END;
 BEGIN
-    RETURN QUERY SELECT summarize_job(_queue, id, _now) FROM (
+    RETURN QUERY SELECT summarize_job(_queue, id, _now, _with_call => true) FROM (
         SELECT id FROM unnest(_states) stored,
             newest_jobs(_queue, stored, _state, _task, _before_ms, _before_id, _limit, _now)
         ORDER BY since_ms DESC, id COLLATE "C" DESC LIMIT _limit
@@ -117,6 +120,42 @@ BEGIN
         SELECT task, shown_state(state, leased_until_ms, is_cancelled, _now), -1
         FROM (SELECT * FROM job_rows WHERE expires_ms <= _now OFFSET 0) expired WHERE queue = _queue
     ) parts WHERE state <> 'unknown' GROUP BY task, state HAVING sum(count) > 0;
+END $$;
+
+-- See JobTable.timeline. It reads only the rows that have ended within the intervals.
+CREATE FUNCTION job_timeline(_queue text, _start_ms bigint, _step_ms bigint, _end_ms bigint)
+RETURNS TABLE (task text, state text, number bigint, count bigint) LANGUAGE plpgsql STABLE AS $$
+#variable_conflict use_column
+DECLARE
+    _now bigint = now_ms();
+BEGIN
+    RETURN QUERY SELECT task, state, (since_ms - _start_ms) / _step_ms, count(*) FROM job_rows
+    WHERE queue = _queue AND state IN ('done', 'failed') AND since_ms >= 0
+    AND since_ms >= _start_ms AND since_ms < _end_ms AND is_kept(expires_ms, _now)
+    GROUP BY 1, 2, 3;
+END $$;
+
+-- The workers of each queue. Connections would not tell, since a pooler hides them.
+CREATE TABLE job_workers (queue text, worker text, until_ms bigint NOT NULL, PRIMARY KEY (queue, worker));
+
+-- See JobTable.announce.
+CREATE FUNCTION announce_worker(_queue text, _worker text, _lasts_ms bigint) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    _now bigint = now_ms();
+BEGIN
+    SET LOCAL synchronous_commit = off; -- It is repeated anyway.
+    INSERT INTO job_workers VALUES (_queue, _worker, _now + _lasts_ms)
+    ON CONFLICT (queue, worker) DO UPDATE SET until_ms = excluded.until_ms;
+
+    DELETE FROM job_workers WHERE ctid = ANY (ARRAY(
+        SELECT ctid FROM job_workers WHERE queue = _queue AND until_ms <= _now FOR UPDATE SKIP LOCKED
+    ));
+END $$;
+
+-- See JobTable.workers.
+CREATE FUNCTION list_workers(_queue text) RETURNS SETOF text LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    RETURN QUERY SELECT worker FROM job_workers WHERE queue = _queue AND until_ms > now_ms();
 END $$;
 
 -- See JobTable.owners. It takes one step in the index for each queue that has rows.
@@ -154,5 +193,6 @@ BEGIN
 END $$;
 
 PERFORM configure_entry_points(
-    'get_job', 'await_job', 'job_ready_in', 'list_jobs', 'count_jobs', 'job_owners', 'completed_group'
+    'get_job', 'await_job', 'job_ready_in', 'list_jobs', 'count_jobs', 'job_owners', 'completed_group',
+    'job_timeline', 'announce_worker', 'list_workers'
 );

@@ -15,9 +15,7 @@ return run(function(queue)
     Job.save(queue, job)
   end
 
-  local body, value, secrets, attempts = unpack(call('HMGET', job.key, 'call', 'value', 'secrets', 'attempts'))
-  if not body and row.entry then body = to_map(Stream.fields(row.stream, row.entry) or {}).body or false end
-
+  local value, secrets, attempts = unpack(call('HMGET', job.key, 'value', 'secrets', 'attempts'))
   local lapses_in = row.is_cancelling and row.leased_until - now
-  return {Job.describe(job), body, value, secrets, attempts, row.letter or false, lapses_in or false}
+  return {Job.describe(job), Job.call(job), value, secrets, attempts, row.letter or false, lapses_in or false}
 end)

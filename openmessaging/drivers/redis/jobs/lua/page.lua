@@ -1,4 +1,4 @@
--- Returns the descriptions and short values of up to `limit` jobs, the newest first, by merging their indexes.
+-- Returns the descriptions, short values and short calls of up to `limit` jobs, the newest first, by merging indexes.
 
 local function may_match(index)
   if index.state == 'unknown' or (request.task and request.task ~= index.task) then return false end
@@ -32,6 +32,13 @@ local function short_value(job)
   return is_short and call('HGET', job.key, 'value') or ''
 end
 
+local function short_call(job)
+  if call('HSTRLEN', job.key, 'call') > request.call_bytes then return '' end
+
+  local body = Job.call(job) or ''
+  return #body <= request.call_bytes and body or ''
+end
+
 return run(function(queue)
   if not Feed.catch_up(queue, {}) or not Index.prune(queue) then return AGAIN end
 
@@ -52,7 +59,7 @@ return run(function(queue)
     if not job then
       removed = removed + 1
     elseif not request.state or request.state == Job.state(job.row) then
-      jobs[#jobs + 1] = {Job.describe(job), short_value(job)}
+      jobs[#jobs + 1] = {Job.describe(job), short_value(job), short_call(job)}
     end
     advance(index, '(' .. index.head)
   end

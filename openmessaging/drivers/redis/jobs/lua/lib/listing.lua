@@ -16,7 +16,17 @@ function Job.describe(job)
     encoding = row.encoding,
     error = row.error,
     moved_to = row.moved_to,
+    run_ms = row.ran,
+    delay_ms = row.delay,
   })
+end
+
+-- Returns a job's call, or false. Until its first attempt, only its message may have it.
+function Job.call(job)
+  local body = call('HGET', job.key, 'call')
+  if body or not job.row.entry then return body end
+
+  return to_map(Stream.fields(job.row.stream, job.row.entry) or {}).body or false
 end
 
 -- Returns the job of a member, or nil after removing a member whose row is gone or elsewhere.

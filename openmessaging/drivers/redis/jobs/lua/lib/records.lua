@@ -25,6 +25,7 @@ local function close_attempt(job, ending)
   if not row.started then return end
 
   ending.number, ending.worker, ending.started_ms = row.attempt, row.worker, row.started
+  row.ran = ending.ended_ms and ending.ended_ms - row.started
   row.started = nil
   add_attempt(job, ending)
 end
@@ -122,6 +123,7 @@ local function apply_outcome(job, report, body, at)
   if not is_dead then row.state, row.letter = report.state, nil end
 
   row.since, row.error = at, report.error
+  row.delay = to_count(report.delay_ms)
   row.redrives, row.attempt = report.redrives, report.attempt
   if report.state ~= 'waiting' then row.lasts = report.lasts end
   if row.is_cancelling and row.state ~= 'done' then row.state = 'cancelled' end
