@@ -1,5 +1,5 @@
 // The HTTP API, typed. One way in for everything, so that credentials, errors and cancelling are written once.
-import { authorization, link, refused } from "./session";
+import { authorization, link, refused, server } from "./session";
 
 const BASE = new URL("../v1/", new URL(".", location.href));
 
@@ -22,7 +22,8 @@ interface Problem {
 
 function headers(more: Record<string, string> = {}): Record<string, string> {
   const value = authorization.peek();
-  return value ? { ...more, Authorization: value } : more;
+  const marked = { ...more, "X-Requested-With": "oms-dashboard" }; // No form of another site can send this.
+  return value ? { ...marked, Authorization: value } : marked;
 }
 
 async function failure(response: Response): Promise<ApiError> {
@@ -33,7 +34,7 @@ async function failure(response: Response): Promise<ApiError> {
   } catch {
     // An answer of something in between: the status has to do.
   }
-  if (response.status === 401) refused.value = true;
+  if (response.status === 401 && !server.peek().mounted) refused.value = true;
   const said = problem.detail ?? problem.title ?? response.statusText;
   return new ApiError(response.status, problem.code ?? null, said || `HTTP ${response.status}`);
 }
@@ -41,15 +42,15 @@ async function failure(response: Response): Promise<ApiError> {
 async function ask(method: string, path: string, init: RequestInit = {}): Promise<Response> {
   let response: Response;
   try {
-    response = await fetch(new URL(path, BASE), { ...init, method, cache: "no-store", credentials: "omit", redirect: "manual" });
+    response = await fetch(new URL(path, BASE), { ...init, method, cache: "no-store", credentials: "same-origin", redirect: "manual" });
   } catch (cause) {
     if (cause instanceof DOMException && cause.name === "AbortError") throw cause;
     link.value = "broken";
     throw new ApiError(0, null, "The server cannot be reached");
   }
   link.value = "live";
-  // A node that has just lost the leadership redirects to another origin, where this page may not follow.
-  if (response.type === "opaqueredirect") throw new ApiError(307, null, "Another server answers now; reload the page");
+  // A node that has just lost the leadership redirects, and so may a site whose login has ended.
+  if (response.type === "opaqueredirect") throw new ApiError(307, null, "Another server answers now, or your login has ended; reload the page");
   if (!response.ok) throw await failure(response);
   return response;
 }
@@ -59,8 +60,11 @@ async function document<T>(response: Response): Promise<T> {
   return (text ? JSON.parse(text) : null) as T;
 }
 
+/** A site decodes a path before it passes it on, so there a name with a slash must be escaped twice. */
+const escaped = (part: string): string => encodeURIComponent(server.peek().mounted ? encodeURIComponent(part) : part);
+
 /** Segments of a path, each escaped: path("queues", "default://orders"). */
-export const path = (...parts: string[]): string => parts.map(encodeURIComponent).join("/");
+export const path = (...parts: string[]): string => parts.map(escaped).join("/");
 
 /** Parameters of a query; those without a value are left out. */
 export function query(values: Record<string, string | number | undefined>): string {

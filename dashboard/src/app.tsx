@@ -6,6 +6,7 @@ import { ClusterPage, useCluster } from "./pages/cluster";
 import { ConnectionsPage } from "./pages/connections";
 import { DeadLettersPage } from "./pages/dead-letters";
 import { DelayedPage } from "./pages/delayed";
+import { ErrorsPage } from "./pages/errors";
 import { JobPage } from "./pages/job";
 import { JobsPage } from "./pages/jobs";
 import { OverviewPage } from "./pages/overview";
@@ -16,12 +17,13 @@ import { RoutesPage } from "./pages/routes";
 import { SchedulesPage } from "./pages/schedules";
 import { SchemasPage, SubjectPage } from "./pages/schemas";
 import { SignInPage } from "./pages/sign-in";
+import { TasksPage } from "./pages/tasks";
 import { UsersPage } from "./pages/users";
 import { WindowsPage } from "./pages/windows";
 import { WorkersPage } from "./pages/workers";
 import { Page, Waiting } from "./parts/page";
 import { place, to } from "./router";
-import { authorization, has, link, parts, refused, signOut } from "./session";
+import { type Server, authorization, has, link, refused, server, signOut } from "./session";
 import { type Theme, theme } from "./theme";
 import type { Cluster } from "./types";
 import { type Loaded, said, useLoaded } from "./use";
@@ -30,6 +32,8 @@ const PAGES: [path: string, name: string][] = [
   ["", "Overview"],
   ["queues", "Queues"],
   ["jobs", "Jobs"],
+  ["tasks", "Tasks"],
+  ["errors", "Errors"],
   ["workers", "Workers"],
   ["dead-letters", "Dead letters"],
   ["delayed", "Delayed"],
@@ -65,6 +69,8 @@ function Here({ cluster }: { cluster: Loaded<Cluster | null> }) {
   if (!has(page)) return <NoPage />;
   if (page === "") return <OverviewPage />;
   if (page === "jobs") return rest[0] ? <JobPage key={rest[0]} id={rest[0]} /> : <JobsPage key={place.value} />;
+  if (page === "tasks") return <TasksPage />;
+  if (page === "errors") return <ErrorsPage />;
   if (page === "workers") return <WorkersPage />;
   if (page === "queues") return rest[0] ? <QueuePage key={rest[0]} name={rest[0]} /> : <QueuesPage />;
   if (page === "dead-letters") return <DeadLettersPage queue={rest[0]} group={rest[1]} />;
@@ -118,6 +124,7 @@ function Header({ cluster }: { cluster: Cluster | null }) {
             {STATES[link.value]}
           </span>
         )}
+        {server.value.readOnly && <span class="tag">read-only</span>}
         <div class="tools">
           <label>
             <span class="unseen">Colours</span>
@@ -167,7 +174,7 @@ function Said() {
 export function App() {
   const cluster = useCluster();
   // Asked once the server has answered at all, which `useCluster` keeps trying.
-  const offered = useLoaded(cluster.data === null ? "parts" : null, async (signal) => (parts.value = (await get<{ parts: string[] | null }>("dashboard", signal)).parts));
+  const offered = useLoaded(cluster.data === null ? "parts" : null, async (signal) => (server.value = await get<Server>("dashboard", signal)));
   const known = cluster.data === null && offered.data === undefined ? { ...offered, data: undefined } : cluster;
   return (
     <>

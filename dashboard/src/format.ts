@@ -8,6 +8,8 @@ const day = new Intl.DateTimeFormat("en-GB", { year: "numeric", month: "short", 
 /** A number with separators: 12,345. */
 export const count = (value: number): string => whole.format(value);
 
+export const sum = (values: number[]): number => values.reduce((total, each) => total + each, 0);
+
 /** A number in little room: 12.3K; below 10,000 as it is. */
 export const brief = (value: number): string => (Math.abs(value) < 10_000 ? count(value) : short.format(value));
 
@@ -45,6 +47,12 @@ export function span(ms: number): string {
   const rest = parts[at + 1];
   const more = rest ? Math.floor((seconds % size) / rest[0]) : 0;
   return `${Math.floor(seconds / size)} ${name}${more && rest ? ` ${more} ${rest[1]}` : ""}`;
+}
+
+/** How long something took: 12 ms, 1.2 s, 3 min 5 s. */
+export function duration(ms: number): string {
+  if (ms < 1000) return `${Math.max(ms, 0)} ms`;
+  return ms < 60_000 ? millis(ms) : span(ms);
 }
 
 /** Bytes: 512 B, 1.5 KB, 20 MB. */

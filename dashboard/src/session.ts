@@ -1,5 +1,5 @@
 // Who is signed in. The credentials live in this tab alone and travel in a header, never in a cookie: no other site can
-// make a browser send them.
+// make a browser send them. Only a site or a proxy in front of the dashboard has cookies.
 import { signal } from "@preact/signals";
 
 const KEY = "authorization";
@@ -30,7 +30,15 @@ export function signOut(): void {
 /** Whether the server answers. */
 export const link = signal<"connecting" | "live" | "broken">("connecting");
 
-/** The parts of the page that work on this server. null: all, as on `oms serve`. */
-export const parts = signal<string[] | null>(null);
+/** What the page is told of the server that it comes from. */
+export interface Server {
+  /** The parts of the page that work there. null: all, as on `oms serve`. */
+  parts: string[] | null;
+  readOnly: boolean;
+  /** Whether it is part of another site, whose login it uses. */
+  mounted: boolean;
+}
 
-export const has = (part: string): boolean => parts.value?.includes(part) ?? true;
+export const server = signal<Server>({ parts: null, readOnly: false, mounted: false });
+
+export const has = (part: string): boolean => server.value.parts?.includes(part) ?? true;

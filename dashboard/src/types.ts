@@ -325,6 +325,62 @@ export interface JobBase {
 export interface JobSummary extends JobBase {
   sinceTimestamp: number;
   worker: string | null;
+  arguments: string | null;
+  runMs: number | null;
+  retryTimestamp: number | null;
+}
+
+export interface JobList {
+  jobs: JobSummary[];
+  more: boolean;
+  cursor?: string;
+}
+
+export type JobFilter = Partial<Record<"state" | "task" | "queue" | "error" | "search", string>>;
+
+export interface JobCount {
+  task: string | null;
+  state: JobState;
+  count: number;
+}
+
+export interface TaskSeries {
+  task: string | null;
+  done: number[];
+  failed: number[];
+}
+
+export interface Timeline {
+  startTimestamp: number;
+  step: number;
+  tasks: TaskSeries[];
+}
+
+export interface ErrorGroup {
+  task: string | null;
+  error: string;
+  count: number;
+  firstTimestamp: number;
+  lastTimestamp: number;
+}
+
+export interface ErrorGroups {
+  errors: ErrorGroup[];
+  more: boolean;
+  cursor: string | null;
+}
+
+export interface BulkResult {
+  changed: number;
+  skipped: number;
+  more: boolean;
+  cursor: string | null;
+}
+
+export interface WaitReason {
+  text: string;
+  untilTimestamp: number | null;
+  job: { id: string; queue: string } | null;
 }
 
 export interface Attempt {
@@ -343,6 +399,7 @@ export interface Job extends JobBase {
   enqueuedTimestamp: number | null;
   endedTimestamp: number | null;
   attempts: Attempt[];
+  waitingFor: WaitReason[];
 }
 
 export interface JobWorker {

@@ -19,17 +19,18 @@ from openmessaging.system.signals import StopSignals
 @click.option(
     "--listen", default="7690", callback=address, metavar="[HOST:]PORT", help="Where.  [default: 127.0.0.1:7690]"
 )
+@click.option("--read-only", is_flag=True, help="Refuse all changes, and hide their buttons.")
 @store_options
-def command(listen: tuple[str, int], url: str | None, as_json: bool) -> None:
+def command(listen: tuple[str, int], read_only: bool, url: str | None, as_json: bool) -> None:
     """Serve a web page of jobs, workers, schedules and queues beside a running app.
 
     Give it the app's URL, and in OMS_EMULATE what the app emulates. Visitors act with this command's account. If
     OMS_DASHBOARD_TOKEN is set they must sign in with it; an address that other machines reach needs that.
     """
-    asyncio.run(_serve(listen, url, as_json))
+    asyncio.run(_serve(listen, read_only, url, as_json))
 
 
-async def _serve(listen: tuple[str, int], url: str | None, as_json: bool) -> None:
+async def _serve(listen: tuple[str, int], read_only: bool, url: str | None, as_json: bool) -> None:
     try:
         from openmessaging.server.standalone import TOKEN, dashboard
     except ImportError as cause:
@@ -40,7 +41,7 @@ async def _serve(listen: tuple[str, int], url: str | None, as_json: bool) -> Non
     with StopSignals() as signals:
         async with (
             connect(where, attributes, emulate=emulate) as access_point,
-            dashboard(access_point, *listen, os.environ.get(TOKEN)) as http,
+            dashboard(access_point, *listen, os.environ.get(TOKEN), read_only=read_only) as http,
         ):
             if as_json:
                 print_json({"http": http})

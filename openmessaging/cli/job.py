@@ -2,38 +2,36 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Awaitable, Callable
 from datetime import datetime
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 import msgspec
 
 from openmessaging.cli.failure import NOTHING
-from openmessaging.cli.options import connection, duration, store_options
+from openmessaging.cli.job_bulk import change_all
+from openmessaging.cli.job_options import (
+    STATES,
+    Named,
+    Source,
+    group_option,
+    job_argument,
+    selection_options,
+    source_options,
+    target_options,
+)
+from openmessaging.cli.options import duration
 from openmessaging.cli.output import as_text, as_time, escape_controls, print_fields, print_json, print_table
 from openmessaging.model.jobs.types import JobState
-from openmessaging.runtime.aio.access_point import connect
-from openmessaging.tasks.catalog import Catalog, ListedJob
-from openmessaging.tasks.client import JobClient
-from openmessaging.tasks.job import Attempt, masked
-from openmessaging.tasks.store.interface import SCAN, JobFilter
+from openmessaging.tasks.admin.bulk import Action
+from openmessaging.tasks.admin.selection import Selection, select
+from openmessaging.tasks.admin.statistics import ErrorGroups
+from openmessaging.tasks.admin.waiting import WaitReason, wait_reasons
+from openmessaging.tasks.arguments.display import shortened
+from openmessaging.tasks.catalog import Catalog, ListedJob, Rows, decode_any_job
+from openmessaging.tasks.job import Attempt, Job, masked, time_of
 
-T = TypeVar("T")
-Named = tuple[str, str | None]
-"""A job's id, and its queue if that was given."""
-_STATES = [each.value for each in JobState if each is not JobState.UNKNOWN]
-
-
-def _named(_: click.Context, __: click.Parameter, words: tuple[str, ...]) -> Named:
-    if len(words) > 2:
-        raise click.BadParameter("give one job")
-    return words[-1].encode(errors="replace").decode(), words[0] if len(words) == 2 else None
-
-
-job_argument = click.argument("named", nargs=-1, required=True, metavar="[QUEUE] ID", callback=_named)
-group_option = click.option("--group", help="Its consumer group, if several keep results.")
+_LISTED_TEXT = 80
 
 
 @click.group("job")
@@ -45,117 +43,131 @@ def command() -> None:
 
 
 @command.command("list")
-@click.option("--state", type=click.Choice(_STATES), help="Only jobs in this state.")
-@click.option("--task", help="Only jobs of the task with this name.")
-@click.option("--queue", help="Only jobs in this queue.")
+@selection_options
 @click.option("--limit", type=click.IntRange(1), default=50, show_default=True, help="The most jobs to list.")
 @click.option("--before", default="", metavar="CURSOR", help="Go on after the page that has named this cursor.")
-@click.option(
-    "--scan",
-    type=click.IntRange(1),
-    default=SCAN,
-    show_default=True,
-    help="On other systems, the most records to search.",
-)
-@store_options
-def list_(
-    state: str | None,
-    task: str | None,
-    queue: str | None,
-    limit: int,
-    before: str,
-    scan: int,
-    url: str | None,
-    as_json: bool,
-) -> None:
+@source_options
+def list_(selection: Selection, limit: int, before: str, source: Source, as_json: bool) -> None:
     """List jobs, the newest first."""
-    wanted = JobFilter(JobState(state) if state else None, task, limit, before, scan)
-    found = asyncio.run(_with_catalog(url, lambda catalog: catalog.page(queue, wanted)))
+
+    async def fill_page(catalog: Catalog) -> Rows:
+        rows = await select(catalog, selection, limit, before)
+        while not selection.is_indexed and rows.cursor and len(rows.jobs) < limit:
+            older = await select(catalog, selection, limit - len(rows.jobs), rows.cursor)
+            rows = Rows(rows.jobs + older.jobs, older.more, older.cursor)
+        return rows
+
+    found = source.run(fill_page).listing()
     if as_json:
         print_json(found)
         return
-    rows = [(e.id, e.state, e.task, e.queue, as_time(e.since_ms), e.attempt, e.worker, _remark(e)) for e in found.jobs]
-    print_table(("id", "state", "task", "queue", "since", "attempt", "worker", "details"), rows)
+
+    columns = ("id", "state", "task", "queue", "since", "attempt", "worker", "details", "ran", "arguments")
+    print_table(columns, list(map(_table_row, found.jobs)))
     if found.more:
-        advice = f"raise --limit, or go on with --before {found.cursor}" if len(rows) == limit else "raise --scan"
+        advice = f"raise --limit, or go on with --before {found.cursor}" if len(found.jobs) == limit else "raise --scan"
         click.echo(f"oms: there may be more; {advice}", err=True)
+
+
+@command.command("errors")
+@selection_options
+@source_options
+def errors(selection: Selection, source: Source, as_json: bool) -> None:
+    """Group the failed jobs by task and error, the largest group first. --state retrying groups those instead."""
+    groups = ErrorGroups()
+
+    async def read_all(catalog: Catalog) -> None:
+        cursor: str | None = ""
+        while cursor is not None:
+            cursor = await groups.read(catalog, selection, cursor)
+
+    source.run(read_all)
+    if as_json:
+        print_json({"errors": groups.largest_first(), "more": groups.more})
+        return
+
+    rows = [(each.count, each.task, as_time(each.last_ms), each.error) for each in groups.largest_first()]
+    print_table(("jobs", "task", "last", "error"), rows)
+    if groups.more:
+        click.echo("oms: there may be more; raise --scan", err=True)
 
 
 @command.command("count")
 @click.option("--queue", help="Only jobs in this queue.")
-@store_options
-def count(queue: str | None, url: str | None, as_json: bool) -> None:
+@source_options
+def count(queue: str | None, source: Source, as_json: bool) -> None:
     """Count the jobs of each task by state."""
-    found = asyncio.run(_with_catalog(url, lambda catalog: catalog.count(queue)))
+    found = source.run(lambda catalog: catalog.count(queue))
 
     rows: dict[object, dict[str, Any]] = {}
     for found_in, counts in found.items():
         for each in sorted(counts, key=lambda each: each.task or ""):
-            empty = {"queue": found_in.name, "group": found_in.group, "task": each.task, **dict.fromkeys(_STATES, 0)}
+            empty = {"queue": found_in.name, "group": found_in.group, "task": each.task, **dict.fromkeys(STATES, 0)}
             rows.setdefault((found_in, each.task), empty)[each.state.value] = each.count
 
     if as_json:
         print_json(list(rows.values()))
     else:
-        print_table(("queue", "group", "task", *_STATES), [tuple(row.values()) for row in rows.values()])
+        print_table(("queue", "group", "task", *STATES), [tuple(row.values()) for row in rows.values()])
 
 
 @command.command("show")
-@job_argument
+@job_argument(required=True)
 @group_option
 @click.option("--wait", type=duration, default="0", metavar="DURATION", help="Wait so long for it to end, such as 30s.")
-@store_options
-def show(named: Named, group: str | None, wait: float, url: str | None, as_json: bool) -> int:
-    """Show the job ID: its state, arguments, progress or result, and each attempt with its traceback."""
-    _, job = asyncio.run(_with_catalog(url, lambda catalog: catalog.find(*named, group, wait)))
-    job = masked(job)
-    fields = msgspec.structs.asdict(job)
+@source_options
+def show(named: Named, group: str | None, wait: float, source: Source, as_json: bool) -> int:
+    """Show the job ID: its state, arguments, what it waits for, its progress or result, and each attempt."""
+
+    async def look_up(catalog: Catalog) -> tuple[Job[Any], list[WaitReason]]:
+        queue, record = await catalog.record(*named, group, wait)
+        reasons = await wait_reasons(catalog, queue, record) if queue else []
+        return masked(decode_any_job(record, queue)), reasons
+
+    job, reasons = source.run(look_up)
     if as_json:
-        print_json(_plain(fields))
+        print_json(_plain(msgspec.structs.asdict(job) | {"waiting_for": reasons}))
     else:
-        fields |= {"args": job.args or None, "kwargs": job.kwargs or None, "attempts": None}
-        # Apart, so that the longer names do not move the columns that scripts cut.
-        for part in (list(fields)[:6], list(fields)[6:]):
-            if lines := {name: _shown(fields[name]) for name in part if fields[name] is not None}:
-                print_fields({**lines})
-        for attempt in job.attempts:
-            _print_attempt(attempt)
+        _print_job(job, reasons)
     return NOTHING if job.state is JobState.UNKNOWN else 0
 
 
 @command.command("cancel")
-@job_argument
-@group_option
-@store_options
-def cancel(named: Named, group: str | None, url: str | None, as_json: bool) -> int:
-    """Cancel the job ID, whether it waits, is delayed or runs. Exit code 3: it is done, failed or unknown."""
-    cancelled = asyncio.run(_with_catalog(url, lambda catalog: catalog.cancel(*named, group)))
+@target_options
+@source_options
+def cancel(job_id: str | None, selection: Selection, yes: bool, source: Source, as_json: bool) -> int:
+    """Cancel the job ID, or --all that match, whether they wait, are delayed or run.
+
+    Exit code 3: nothing was cancelled, as when the job is done, failed or unknown.
+    """
+    if job_id is None:
+        return change_all(source, Action.CANCEL, selection, yes=yes, as_json=as_json)
+
+    cancelled = source.run(lambda catalog: catalog.cancel(job_id, selection.queue, selection.group))
     why_not = None if cancelled else "is done, failed or unknown; `oms job show` says which"
-    return _report(named[0], "cancelled", why_not, as_json)
+    return _report(job_id, "cancelled", why_not, as_json)
 
 
 @command.command("retry")
-@job_argument
-@group_option
-@store_options
-def retry(named: Named, group: str | None, url: str | None, as_json: bool) -> int:
-    """Run the failed job ID again, with all its attempts. Exit code 3: it is not a dead letter."""
+@target_options
+@source_options
+def retry(job_id: str | None, selection: Selection, yes: bool, source: Source, as_json: bool) -> int:
+    """Run the failed job ID again, or --all that match, with all their attempts.
+
+    Exit code 3: nothing was retried, as when the job is not a dead letter.
+    """
+    if job_id is None:
+        return change_all(source, Action.RETRY, selection, yes=yes, as_json=as_json)
 
     async def send_back(catalog: Catalog) -> str | None:
-        queue, job = await catalog.find(*named, group)
+        queue, job = await catalog.record(job_id, selection.queue, selection.group)
         if queue is None or job.state is not JobState.FAILED:
             return f"is {job.state}; only a failed job can be retried"
         if await catalog.retry(queue, job.id):
             return None
         return "has left no dead letter; retry the step that failed, or enqueue it again"
 
-    return _report(named[0], "retried", asyncio.run(_with_catalog(url, send_back)), as_json)
-
-
-async def _with_catalog(url: str | None, use: Callable[[Catalog], Awaitable[T]]) -> T:
-    where, attributes, emulate = connection(url, create=False)
-    async with connect(where, attributes, emulate=emulate) as access_point, access_point.create_producer() as producer:
-        return await use(Catalog(JobClient(access_point, producer)))
+    return _report(job_id, "retried", source.run(send_back), as_json)
 
 
 def _report(job_id: str, done: str, why_not: str | None, as_json: bool) -> int:
@@ -168,10 +180,33 @@ def _report(job_id: str, done: str, why_not: str | None, as_json: bool) -> int:
     return 0 if why_not is None else NOTHING
 
 
+def _table_row(job: ListedJob) -> tuple[Any, ...]:
+    ran = None if job.run_ms is None else f"{job.run_ms / 1000:.3f}s"
+    arguments = shortened(job.arguments or "", _LISTED_TEXT)
+    since = as_time(job.since_ms)
+    return job.id, job.state, job.task, job.queue, since, job.attempt, job.worker, _remark(job), ran, arguments
+
+
 def _remark(job: ListedJob) -> str:
     if job.progress is not None:
         return _shown(job.progress)
-    return f"due {as_time(job.due_ms)}" if job.due_ms else (job.error or "").partition("\n")[0][:80]
+    return f"due {as_time(job.due_ms)}" if job.due_ms else (job.error or "").partition("\n")[0][:_LISTED_TEXT]
+
+
+def _print_job(job: Job[Any], reasons: list[WaitReason]) -> None:
+    fields = msgspec.structs.asdict(job) | {"args": job.args or None, "kwargs": job.kwargs or None, "attempts": None}
+    # Apart, so that the longer names do not move the columns that scripts cut.
+    for part in (list(fields)[:6], list(fields)[6:]):
+        if lines := {name: _shown(fields[name]) for name in part if fields[name] is not None}:
+            print_fields({**lines})
+
+    for reason in reasons:
+        until = f", until {_shown(time_of(reason.until_ms))}" if reason.until_ms else ""
+        step = f" (job {reason.job.id})" if reason.job else ""
+        print(escape_controls(f"waiting for {reason.text}{step}{until}"))
+
+    for attempt in job.attempts:
+        _print_attempt(attempt)
 
 
 def _print_attempt(attempt: Attempt) -> None:

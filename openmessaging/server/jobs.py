@@ -9,7 +9,6 @@ from openmessaging.endpoint.spi import Driver
 from openmessaging.model.destination import DEFAULT_NAMESPACE
 from openmessaging.model.errors import OMSRuntimeException, bad_argument
 from openmessaging.model.jobs.operations import LONGEST_WAIT
-from openmessaging.runtime.aio.access_point import AccessPoint
 from openmessaging.runtime.aio.producing.producer import Producer
 from openmessaging.server.http.clients import RequestAccessPoint
 from openmessaging.system.supervisor import supervise
@@ -26,11 +25,11 @@ class Jobs:
     """Implements `JobCalls`. Each call gets the client's guarded driver, and so has that client's rights."""
 
     def __init__(self) -> None:
-        self.access_point: AccessPoint | None = None
-        """The connection of `oms dashboard`, whose driver all its requests have."""
+        self.borrowed: tuple[Catalog, Producer] | None = None
+        """Outside `oms serve`, what all requests use. Then there is nothing to close."""
         self._catalogs: dict[Driver, tuple[Catalog, Producer]] = {}
         self._used: set[Driver] = set()
-        self._sweeping = supervise("job-catalog-sweep", self._sweep)
+        self._sweeping: asyncio.Task[None] | None = None
 
     async def catalog(self, driver: Driver) -> Catalog:
         """Return a client's catalog of jobs."""
@@ -43,11 +42,16 @@ class Jobs:
         return producer
 
     async def _connect(self, driver: Driver) -> tuple[Catalog, Producer]:
+        if self.borrowed is not None:
+            return self.borrowed
+        if self._sweeping is None:
+            self._sweeping = supervise("job-catalog-sweep", self._sweep)
+
         self._used.add(driver)
         if driver in self._catalogs:
             return self._catalogs[driver]
 
-        access_point = self.access_point or RequestAccessPoint(driver, DEFAULT_NAMESPACE)
+        access_point = RequestAccessPoint(driver, DEFAULT_NAMESPACE)
         producer = access_point.create_producer()
         await producer.start()
 
@@ -83,5 +87,6 @@ class Jobs:
 
     async def close(self) -> None:
         """Release the catalogs."""
-        self._sweeping.cancel()
+        if self._sweeping is not None:
+            self._sweeping.cancel()
         await self._release(set(self._catalogs))

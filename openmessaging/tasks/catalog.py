@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 import msgspec
 from msgspec.structs import replace
@@ -14,8 +14,18 @@ from openmessaging.model.destination import check_name
 from openmessaging.model.errors import Code, OMSDestinationException, OMSSecurityException, bad_argument, error
 from openmessaging.model.formats.codec import JsonCodec
 from openmessaging.model.jobs.call import DEFAULT_QUEUE, TaskCall
-from openmessaging.model.jobs.types import ENDED, JobCount, JobRow, JobState
+from openmessaging.model.jobs.types import (
+    ENDED,
+    IntervalCount,
+    Intervals,
+    JobCount,
+    JobPage,
+    JobRecord,
+    JobRow,
+    JobState,
+)
 from openmessaging.system.attempts import Attempts, no_jitter
+from openmessaging.tasks.arguments.display import short_arguments
 from openmessaging.tasks.client import JobClient
 from openmessaging.tasks.definition import TaskRegistry
 from openmessaging.tasks.directory import TaskDirectory
@@ -48,6 +58,12 @@ class ListedJob(msgspec.Struct, frozen=True):
     progress: Any
     """Left out if it is long."""
     error: str | None
+    arguments: str | None
+    """Masked and shortened. None for a listener's job, and for a call that is too large for a list."""
+    run_ms: int | None
+    """How long its latest attempt took, if that has ended."""
+    retry_ms: int | None
+    """When its next attempt is due."""
 
 
 class Listing(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -60,11 +76,35 @@ class Listing(msgspec.Struct, frozen=True, omit_defaults=True):
     """The `before` of the next page, if there may be one."""
 
 
-class Catalog:
-    """The jobs of all queues. In all methods, None for `queue` or `group` stands for any."""
+class QueuedRow(NamedTuple):
+    """A store's row of a job, and its queue."""
 
-    def __init__(self, client: JobClient) -> None:
+    row: JobRow
+    queue: JobQueue
+
+
+class Rows(msgspec.Struct, frozen=True):
+    """A `Listing` whose jobs are not decoded yet."""
+
+    jobs: list[QueuedRow]
+    more: bool
+    cursor: str | None
+
+    def listing(self) -> Listing:
+        """Decode the jobs for display."""
+        return Listing([_listed(row, queue) for row, queue in self.jobs], self.more, self.cursor)
+
+
+class Catalog:
+    """The jobs of all queues. In all methods, None for `queue` or `group` stands for any.
+
+    `app_group` is the group of the app's workers, if that is known. It is used in queues where none has run yet.
+    """
+
+    def __init__(self, client: JobClient, app_group: str | None = None) -> None:
+        self._app_group = app_group
         self.access_point = client.access_point
+        self.store = client.store
         self._client = client
         self._directory: TaskDirectory | None = None
 
@@ -72,6 +112,13 @@ class Catalog:
         self, job_id: str, queue: str | None, group: str | None, wait: float = 0.0
     ) -> tuple[JobQueue | None, Job[Any]]:
         """Return a job and its queue, after up to `wait` seconds for its end. Raises as `queues` and `App.job`."""
+        found_in, record = await self.record(job_id, queue, group, wait)
+        return found_in, decode_any_job(record, found_in)
+
+    async def record(
+        self, job_id: str, queue: str | None, group: str | None, wait: float = 0.0
+    ) -> tuple[JobQueue | None, JobRecord]:
+        """Find a job as `find` does, but do not decode it."""
         searches = Attempts(wait, first=_LOOK_AGAIN, draw=no_jitter)
         while True:
             queues = await self.queues(queue, group, job_id)
@@ -86,27 +133,47 @@ class Catalog:
                 break
             await searches.pause()
 
-        return found_in, decode_job(job, found_in, _AnyCodec())
+        return found_in, job
 
     async def page(self, queue: str | None, wanted: JobFilter) -> Listing:
-        """List jobs. The queues share the filter's `scan`. Raises OMSSecurityException if none may be read."""
-        store = await self._client.store()
-        queues = await self.queues(queue)
+        """List jobs for display. Raises as `rows`."""
+        return (await self.rows(queue, None, wanted)).listing()
+
+    async def rows(
+        self, queue: str | None, group: str | None, wanted: JobFilter, states: Sequence[JobState] = ()
+    ) -> Rows:
+        """List the jobs in any of `states`, or else in the filter's state. The queues share the filter's `scan`.
+
+        Raises OMSSecurityException if no queue may be read.
+        """
+        store = await self.store()
+        queues = await self.queues(queue, group)
         scan = max(wanted.scan // max(len(queues), 1), min(wanted.scan, _SMALLEST_SCAN))
-        pages = await _from_readable(queues, lambda each: store.page(each, replace(wanted, scan=scan)))
 
-        rows = [(row, found_in) for found_in, page in pages.items() for row in page.jobs]
-        rows.sort(key=lambda pair: pair[0].cursor, reverse=True)
-        more = len(rows) > wanted.limit or any(page.more for page in pages.values())
+        async def read(each: JobQueue) -> list[JobPage]:
+            filters = [replace(wanted, state=state, scan=scan) for state in states or [wanted.state]]
+            return [await store.page(each, one) for one in filters]
 
-        rows = rows[: wanted.limit]
-        cursor = rows[-1][0].cursor if more and rows else None
-        return Listing([_listed(row, found_in) for row, found_in in rows], more, cursor)
+        jobs: list[QueuedRow] = []
+        more = False
+        for found_in, pages in (await _from_readable(queues, read)).items():
+            jobs += [QueuedRow(row, found_in) for page in pages for row in page.jobs]
+            more |= any(page.more for page in pages)
+
+        newest = sorted(jobs, key=lambda each: each.row.cursor, reverse=True)[: wanted.limit]
+        more |= len(jobs) > len(newest)
+        return Rows(newest, more, newest[-1].row.cursor if more and newest else None)
 
     async def count(self, queue: str | None) -> dict[JobQueue, list[JobCount]]:
         """Count the jobs of each queue by task and state. Raises as `page` and `JobStore.count`."""
-        store = await self._client.store()
+        store = await self.store()
         return await _from_readable(await self.queues(queue), store.count)
+
+    async def timeline(self, queue: str | None, intervals: Intervals) -> list[IntervalCount]:
+        """Count the done and failed jobs by task and interval. Raises as `count`."""
+        store = await self.store()
+        found = await _from_readable(await self.queues(queue), lambda each: store.timeline(each, intervals))
+        return [count for counts in found.values() for count in counts]
 
     async def enqueue(
         self, queue: str, group: str | None, task: str, call: TaskCall, options: Mapping[str, Any]
@@ -125,7 +192,7 @@ class Catalog:
 
     async def cancel(self, job_id: str, queue: str | None, group: str | None) -> bool:
         """Cancel a job, as `App.cancel_job` does. Raises OMSRuntimeException 1418 if its group is not known."""
-        store = await self._client.store()
+        store = await self.store()
         for candidate in await self.queues(queue, group, job_id):
             if candidate.group is None and await store.get([candidate], job_id):
                 name = await self._group_of(candidate.name, group)
@@ -135,11 +202,11 @@ class Catalog:
 
     async def retry(self, queue: JobQueue, job_id: str) -> bool:
         """See `JobStore.retry`."""
-        return await (await self._client.store()).retry(queue, job_id)
+        return await (await self.store()).retry(queue, job_id)
 
     async def delete(self, queue: JobQueue, job_id: str) -> None:
         """See `JobStore.delete`."""
-        await (await self._client.store()).delete(queue, job_id)
+        await (await self.store()).delete(queue, job_id)
 
     async def queue_of(self, task: str) -> str:
         """Return the full name of the queue for a job that names none. Raises as `TaskDirectory.queue_of`."""
@@ -156,7 +223,7 @@ class Catalog:
 
         Raises OMSUnsupportException, and OMSDestinationException 1404 for a queue without any.
         """
-        store = await self._client.store()
+        store = await self.store()
         name = None if queue is None else self.access_point.full(queue)
         found = [each for each in await store.queues(name, job_id) if group is None or each.group in (None, group)]
 
@@ -185,6 +252,8 @@ class Catalog:
         except OMSDestinationException:
             known = []
 
+        if group is None and not known:
+            group = self._app_group
         if group is not None and (group in known or not known):
             return check_name(group, "group")
         if group is None and len(known) == 1:
@@ -192,6 +261,11 @@ class Catalog:
 
         text = f"the workers of {queue} are in {' and '.join(known)}" if known else f"no worker of {queue} has run yet"
         raise bad_argument(text, next_step="Name the app's group, which is `default` unless it sets one", field="group")
+
+
+def decode_any_job(record: JobRecord, queue: JobQueue | None) -> Job[Any]:
+    """Decode a job without the codec of its app."""
+    return decode_job(record, queue, _AnyCodec())
 
 
 async def _from_readable(queues: list[JobQueue], read: Callable[[JobQueue], Awaitable[T]]) -> dict[JobQueue, T]:
@@ -228,6 +302,9 @@ def _listed(row: JobRow, queue: JobQueue) -> ListedJob:
         row.due_ms,
         progress,
         row.error,
+        short_arguments(row.call),
+        row.run_ms,
+        row.retry_ms or None,
     )
 
 

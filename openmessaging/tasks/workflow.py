@@ -9,7 +9,17 @@ from typing import TypeGuard
 import msgspec
 from msgspec.structs import replace
 
-from openmessaging.model.jobs.call import GROUP, JOIN, GroupStep, JobAddress, JoinStep, Steps, TaskCall, TaskStep
+from openmessaging.model.jobs.call import (
+    GROUP,
+    JOIN,
+    MAX_AFTER,
+    GroupStep,
+    JobAddress,
+    JoinStep,
+    Steps,
+    TaskCall,
+    TaskStep,
+)
 from openmessaging.model.jobs.records import waiting_key
 from openmessaging.model.jobs.types import JobState
 from openmessaging.tasks.arguments import values
@@ -27,8 +37,6 @@ from openmessaging.tasks.store.changes import (
 )
 
 _BEGINNING = StepOutcome(JobState.DONE)
-_NAMED_MEMBERS = 20
-"""A pending group names only its last members, so that its note stays small."""
 
 
 class Workflow:
@@ -99,7 +107,7 @@ class Workflow:
         return marked
 
     def _last_jobs_of(self, group: GroupStep) -> list[JobAddress]:
-        members = [list(jobs_in(member)) for member in group.members[-_NAMED_MEMBERS:]]
+        members = [list(jobs_in(member)) for member in group.members[-MAX_AFTER:]]
         return [self._address_of(jobs[-1]) for jobs in members if jobs]
 
     def _address_of(self, step: TaskStep | GroupStep) -> JobAddress:

@@ -40,6 +40,7 @@ CORE_TESTS = (
     "connectors/databases/test_sql.py",
     "connectors/records/test_transforms.py",
     "connectors/worker/test_standalone.py",
+    "dashboard/test_mount.py",
     "demo/",
     "django/",  # only with Django 6, which needs Python 3.12
     "drivers/embedded/test_aio.py",

@@ -13,8 +13,8 @@ from tests.tasks.shop import Shop
 from tests.waiting import PATIENCE
 
 
-def started(oms_cli):
-    process = oms_cli.popen("dashboard", "--listen", "0", "--json")
+def started(oms_cli, *options):
+    process = oms_cli.popen("dashboard", "--listen", "0", "--json", *options)
     return process, json.loads(process.stdout.readline())["http"]
 
 
@@ -39,6 +39,15 @@ def test_an_app_that_starts_later_can_create_queues(oms_cli):
     process, _ = started(oms_cli)
     with oms.connect(oms_cli.url) as access_point:
         access_point.send("second", "x")
+    stop(process)
+
+
+def test_read_only_behind_a_proxy(oms_cli):
+    oms_cli("send", "first", "x")
+    process, http = started(oms_cli, "--read-only")
+    assert "read-only" in CLIENT.delete(f"{http}/v1/queues/first").text
+    assert CLIENT.get(f"{http}/v1/queues/first").status_code == 200
+    assert "OMS_DASHBOARD_TOKEN" in CLIENT.get(f"{http}/v1/jobs", headers={"Host": "shop.example"}).text
     stop(process)
 
 

@@ -1,4 +1,5 @@
 import asyncio
+import sys
 
 import openmessaging as oms
 from tests.cli.conftest import invoke
@@ -73,3 +74,36 @@ def test_list_goes_on_before_the_cursor_that_it_names(oms_cli):
         assert [job["id"] for job in rest["jobs"]] == everything[2:]
         assert not rest["more"]
         assert "cursor" in oms_cli("job", "list", "--before", "nonsense", code=1).stderr
+
+
+def test_retry_and_cancel_all_that_match(oms_cli):
+    with Shop(oms_cli.url).working() as shop:
+        ids = shop.fill()
+        assert "waiting for attempt 2, until 2" in invoke(["job", "show", ids["retrying"]], oms_cli.env).stdout
+        assert oms_cli.json("job", "show", ids["waiting"])["waiting_for"][0]["kind"] == "time"
+        assert '"later"' in oms_cli("job", "list", "--search", "LATER").stdout
+
+        [group] = oms_cli.json("job", "errors")["errors"]
+        retry = ("job", "retry", "--all", "--error", group["error"])
+        assert "Retry 1 job(s)?" in oms_cli(*retry, input="n\n", code=1).stderr
+        shop.declines = False
+        assert oms_cli.json(*retry, "--yes") == {"retried": 1, "skipped": 0, "more": False}
+        oms_cli(*retry, code=3)
+
+        for wrong in ([], ["--task", "a"], ["id", "--all"], ["id", "--task", "a"], ["--all", "--search", ""]):
+            oms_cli("job", "cancel", *wrong, code=2)
+        assert "cannot cancel" in oms_cli("job", "cancel", "--all", "--state", "done", code=1).stderr
+        oms_cli("job", "cancel", "--all", "--task", "", code=3)
+        assert "cancelled 1, skipped 0" in oms_cli("job", "cancel", "--all", "--task", "shop.mail", input="y\n").stdout
+
+
+async def test_an_app_gives_its_url_namespace_and_group(oms_cli, tmp_path, monkeypatch):
+    shop = Shop(tmp_path / "elsewhere", namespace="shop", group="billing")
+    monkeypatch.setitem(sys.modules, "a_shop", shop)
+    async with shop.app.sending():
+        await shop.app.access_point.resource_manager().create_namespace("shop")
+        job = await shop.charge.aenqueue(1)
+
+    await asyncio.to_thread(oms_cli, "job", "cancel", "--all", "--queue", "tasks", "--yes", "--app", "a_shop:app")
+    async with shop.app.sending():
+        assert (await job.ajob()).state == "cancelled"

@@ -15,6 +15,7 @@ from tests.dashboard.test_access import PHONE, settle, sign_in, violations
 from tests.dashboard.test_pages import EVIL, expect
 from tests.servers import memory, serving
 from tests.tasks.shop import ORDER, Shop
+from tests.waiting import until
 
 pytestmark = pytest.mark.system("chromium")
 
@@ -47,7 +48,7 @@ def test_retry_cancel_delete_and_run_now(visit, shop, oms_cli):  # noqa: F811
     process, http = started(oms_cli)
     with visit(http=http, refused=re.compile("40[14]")) as page:  # a deleted job may be asked for once more
         sign_in(page, "", "s" * 16)
-        pages = ["Queues", "Jobs", "Workers", "Dead letters", "Delayed", "Schedules"]
+        pages = ["Queues", "Jobs", "Tasks", "Errors", "Workers", "Dead letters", "Delayed", "Schedules"]
         expect(page.get_by_role("navigation").get_by_role("link")).to_have_text(pages)
         press(page, "Cancel shop.report")
         press(page, "Cancel the job")
@@ -60,8 +61,8 @@ def test_retry_cancel_delete_and_run_now(visit, shop, oms_cli):  # noqa: F811
         expect(page.get_by_role("region", name="Traceback")).to_contain_text("raise ValueError")
         press(page, "Delete…")
         press(page, "Delete it")
-        press(page, "Failed")
-        expect(page.get_by_role("rowheader")).to_have_text(["shop.charge"])
+        press(page, "Failed 1")
+        expect(page.get_by_role("rowheader").get_by_role("link")).to_have_text(["shop.charge"])
         follow(page, "shop.charge")
         expect(page.locator("h1")).to_have_text("shop.charge")
         shop.declines = False
@@ -81,6 +82,63 @@ def test_retry_cancel_delete_and_run_now(visit, shop, oms_cli):  # noqa: F811
     stop(process)
 
 
+def test_counts_charts_and_a_search(visit, shop):
+    with visit("#/tasks", http=shop.node.http) as page:
+        expect(page.get_by_role("img", name="shop.charge: 0 done, 1 failed")).to_be_visible()
+        press(page, "Week")
+        expect(page.get_by_text("A bar stands for 3 h")).to_be_visible()
+        expect(page.get_by_role("img", name="All tasks: 1 done, 1 failed")).to_be_visible()
+
+        follow(page, "1 done of shop.echo")
+        expect(row(page, shop.ids["done"][-8:])).to_contain_text(re.compile(r"a\.pdf.*\d m?s"))
+        press(page, "All 3")
+        page.get_by_label("Contains").fill("LATER")
+        press(page, "Find")
+        expect(page.get_by_role("rowheader")).to_have_text([re.compile('"later"')])
+
+
+def test_a_group_of_errors_is_retried_once(visit, shop):
+    handles = [shop.charge.enqueue(number) for number in range(3)]
+    until(lambda: all(each.job().ended for each in handles))
+
+    with visit("#/errors", http=shop.node.http) as page:
+        press(page, "Retry all: shop.charge ValueError: the card was declined")
+        press(page, "Retry 4 jobs")
+        expect(page.get_by_role("dialog")).to_contain_text("Retried 4 jobs")
+        assert violations(page) == []
+        until(lambda: [len(each.job().attempts) for each in handles] == [2, 2, 2])
+
+
+def test_ticked_rows_and_all_that_match_are_cancelled(visit, shop):
+    handles = [shop.charge.using(delay=3600).enqueue(number) for number in range(560)]
+
+    with visit("#/jobs?state=waiting&task=shop.charge", http=shop.node.http) as page:
+        press(page, "Older")
+        for each in handles[480:482]:
+            page.get_by_label(f"Select {each.id}").check()
+        press(page, "Cancel 2 selected…")
+        press(page, "Cancel 2 jobs")
+        press(page, "Close")
+        assert [each.job().state for each in handles[479:482]] == ["waiting", "cancelled", "cancelled"]
+
+        press(page, "Cancel all 558…")
+        press(page, "Leave them")
+        press(page, "Cancel all 558…")
+        press(page, "Cancel 558 jobs")
+        expect(page.get_by_role("dialog")).to_contain_text("Cancelled 558 jobs")
+        assert shop.app.job_sync(shop.ids["waiting"]).state == "waiting"
+
+
+def test_a_step_links_to_the_one_that_it_waits_for(visit, shop):
+    last = shop.mail.step().then(shop.echo).enqueue()
+
+    with visit(f"#/jobs/{last.id}", http=shop.node.http) as page:
+        reasons = page.get_by_role("region", name="Waiting for")
+        expect(reasons).to_contain_text("the step shop.mail, which is retrying")
+        reasons.get_by_role("link").click()
+        expect(reasons).to_contain_text("Waiting for attempt 2, until")
+
+
 def test_backlogs_without_internal_queues(visit, shop):
     with visit(http=shop.node.http) as page:
         expect(page.get_by_role("region", name="Waiting work").get_by_role("link")).to_have_text(
@@ -96,7 +154,9 @@ def test_backlogs_without_internal_queues(visit, shop):
 
 
 def test_pictures_and_access(visit, shop):
-    for name, path in {"jobs": "#/jobs", "job": f"#/jobs/{shop.ids['failed']}", "workers": "#/workers"}.items():
+    places = {name: f"#/{name}" for name in ("jobs", "tasks", "errors", "workers")}
+    places |= {"job": f"#/jobs/{shop.ids['failed']}", "retrying": f"#/jobs/{shop.ids['retrying']}"}
+    for name, path in places.items():
         with visit(path, http=shop.node.http) as page:
             settle(page)
             for file, scheme, size in (

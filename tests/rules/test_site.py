@@ -73,7 +73,7 @@ def test_every_public_name_is_in_the_reference() -> None:
     public = [name for name in dir(openmessaging) if name not in PARTS]
     public += [f"{part}.{name}" for part in PARTS for name in getattr(openmessaging, part).__all__]
     connectors = ("connectors", "connectors.omci", "connectors.testing", "connectors.worker")
-    for package in (*connectors, "schemas", "ledger", "benchmark", "streaming"):
+    for package in (*connectors, "schemas", "ledger", "benchmark", "streaming", "dashboard"):
         public += [f"{package}.{name}" for name in import_module(f"openmessaging.{package}").__all__]
     public += ["connectors.converters.Converter", "connectors.lint.lint", "streaming.spark.register"]
     public += ["django.testing.enqueued", "django.testing.run_jobs"]

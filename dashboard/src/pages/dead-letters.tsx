@@ -8,6 +8,7 @@ import { Failure, Page, Waiting } from "../parts/page";
 import { type Column, Table } from "../parts/table";
 import { allQueues } from "../queues";
 import { to } from "../router";
+import { server } from "../session";
 import type { Group, Message, Redriven } from "../types";
 import { useAction, useData, useLoaded } from "../use";
 
@@ -102,8 +103,8 @@ function Letters({ queue, group }: { queue: string; group: string }) {
       {data ? (
         <div class="card">
           <Failure text={failure} />
-          <h2>Send back to where they came from</h2>
-          <Redrive queue={queue} group={group} there={data.messages.length} reload={reload} />
+          <h2>{server.value.readOnly ? "Letters" : "Send back to where they came from"}</h2>
+          {!server.value.readOnly && <Redrive queue={queue} group={group} there={data.messages.length} reload={reload} />}
           {data.messages.length ? (
             <ul class="messages">
               {data.messages.map((message) => (

@@ -46,6 +46,7 @@ function Waits({ queue }: { queue: string }) {
     { name: "Message id", wide: true, show: (message) => <span class="mono">{message.messageId}</span> },
     {
       name: "Cancel",
+      changes: true,
       show: (message) => (
         <button type="button" class="small danger" disabled={busy} onClick={() => cancel(message)} aria-label={`Cancel ${message.messageKey ?? message.messageId}`}>
           Cancel

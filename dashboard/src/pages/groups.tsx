@@ -7,6 +7,7 @@ import { Choice, Input } from "../parts/field";
 import { Waiting } from "../parts/page";
 import { type Column, Table } from "../parts/table";
 import { to } from "../router";
+import { server } from "../session";
 import type { Group } from "../types";
 import { useAction, useData } from "../use";
 
@@ -105,6 +106,7 @@ export function Groups({ queue }: { queue: string }) {
     { name: "Dead letters", wide: true, show: (group) => <a href={to("dead-letters", group.queue, group.name)}>look</a> },
     {
       name: "Pause",
+      changes: true,
       show: (group) => (
         <button type="button" class="small" disabled={busy} onClick={() => void run(() => toggle(group))} aria-label={`${group.paused ? "Resume" : "Pause"} ${group.name}`}>
           {group.paused ? "Resume" : "Pause"}
@@ -113,6 +115,7 @@ export function Groups({ queue }: { queue: string }) {
     },
     {
       name: "Delete",
+      changes: true,
       wide: true,
       show: (group) => (
         <button type="button" class="small danger" onClick={() => ask(group)} aria-label={`Delete ${group.name}`}>
@@ -127,8 +130,8 @@ export function Groups({ queue }: { queue: string }) {
       {data ? (
         <>
           <Table caption={`Groups of ${plain(queue)}`} columns={columns} rows={data.groups} id={(group) => group.name} empty="No group consumes this queue." />
-          {data.groups.length > 0 && <Limit queue={queue} groups={data.groups} reload={reload} />}
-          {data.groups.length > 0 && <Seek queue={queue} groups={data.groups} reload={reload} />}
+          {data.groups.length > 0 && !server.value.readOnly && <Limit queue={queue} groups={data.groups} reload={reload} />}
+          {data.groups.length > 0 && !server.value.readOnly && <Seek queue={queue} groups={data.groups} reload={reload} />}
         </>
       ) : (
         <Waiting failure={failure} />

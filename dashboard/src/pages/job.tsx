@@ -1,12 +1,12 @@
 // One job: its call, how far it is, and what each attempt did.
 import type { ComponentChildren } from "preact";
 import { getExact, path, query } from "../api";
-import { plain, span, time } from "../format";
-import { JobButtons, StateTag, titleOf } from "../parts/job";
+import { duration, plain, span, time } from "../format";
+import { JobButtons, StateTag, shortId, titleOf } from "../parts/job";
 import { Facts, Traceback } from "../parts/message";
 import { Failure, Page, Waiting } from "../parts/page";
 import { go, place, to } from "../router";
-import type { Attempt, Job } from "../types";
+import type { Attempt, Job, WaitReason } from "../types";
 import { useLoaded } from "../use";
 
 const written = (value: unknown): string => (JSON.stringify(value).length < 80 ? JSON.stringify(value) : JSON.stringify(value, null, 2));
@@ -25,7 +25,7 @@ function Shown({ name, text }: { name: string; text: string }) {
 function length({ startedTimestamp: start, endedTimestamp: end, error }: Attempt): string {
   if (start === null) return "";
   if (end === null) return error ? `at ${time(start)}` : `since ${time(start)}, for ${span(Date.now() - start)}`;
-  return `at ${time(start)}, took ${end - start < 1000 ? `${end - start} ms` : span(end - start)}`;
+  return `at ${time(start)}, took ${duration(end - start)}`;
 }
 
 function Attempts({ attempts }: { attempts: Attempt[] }) {
@@ -46,6 +46,24 @@ function Attempts({ attempts }: { attempts: Attempt[] }) {
   );
 }
 
+function WaitingFor({ reasons }: { reasons: WaitReason[] }) {
+  return (
+    <section class="card reasons" aria-label="Waiting for">
+      {reasons.map(({ text, untilTimestamp: until, job }, at) => (
+        <p key={at}>
+          <b>Waiting for</b> {text}
+          {until && `, until ${time(until)} (in ${span(until - Date.now())})`}{" "}
+          {job && (
+            <a class="mono" href={to("jobs", job.id) + query({ queue: job.queue })}>
+              {shortId(job.id)}
+            </a>
+          )}
+        </p>
+      ))}
+    </section>
+  );
+}
+
 function Details({ job }: { job: Job }) {
   const facts: [string, ComponentChildren][] = [
     ["state", <StateTag job={job} />],
@@ -60,6 +78,7 @@ function Details({ job }: { job: Job }) {
   const call = [...job.args.map(written), ...Object.entries(job.kwargs).map(([name, value]) => `${name} = ${written(value)}`)];
   return (
     <>
+      {job.waitingFor.length > 0 && <WaitingFor reasons={job.waitingFor} />}
       <div class="pair">
         <div class="card">
           <Facts values={facts.filter(([, value]) => value)} />
@@ -75,7 +94,7 @@ function Details({ job }: { job: Job }) {
 
 export function JobPage({ id }: { id: string }) {
   const given = place.value.query;
-  const address = path("jobs", id) + query({ queue: given.get("queue") ?? "", group: given.get("group") ?? "", mask: "true" });
+  const address = path("jobs", id) + query({ queue: given.get("queue") ?? "", group: given.get("group") ?? "", mask: "true", explain: "true" });
   const { data, failure, reload } = useLoaded(address, (signal) => getExact<Job>(address, signal), 2);
   return (
     <Page title={data ? titleOf(data) : "Job"} above={<a href={to("jobs")}>← Jobs</a>} aside={data && <JobButtons job={data} changed={reload} deleted={() => go("jobs")} />}>

@@ -1,101 +1,207 @@
-// The newest jobs, by state, task and queue.
+// The jobs that match a filter, the newest first, and what can be done to several at once.
 import { useState } from "preact/hooks";
-import { query } from "../api";
-import { plain, span, time } from "../format";
+import { get, query } from "../api";
+import { count, duration, plain, span, time } from "../format";
+import { ACTIONS, Bulk, type BulkOrder, actionFor } from "../parts/bulk";
 import { Input } from "../parts/field";
-import { JobButtons, JobLink, StateTag } from "../parts/job";
+import { JobButtons, JobLink, STATES, StateTag, shortId, total, useCounts } from "../parts/job";
 import { Failure, Page, Waiting } from "../parts/page";
 import { type Column, Table } from "../parts/table";
+import { Tabs } from "../parts/tabs";
 import { go, place, remember } from "../router";
-import type { JobSummary } from "../types";
-import { useData } from "../use";
+import { server } from "../session";
+import type { JobFilter, JobList, JobSummary } from "../types";
+import { useLoaded } from "../use";
 
-const STATES = ["All", "Running", "Waiting", "Retrying", "Failed", "Done", "Cancelled"];
-const [FIRST, MOST] = [50, 1000];
+const FIELDS = ["state", "task", "queue", "error", "search"];
 
-function when({ state, sinceTimestamp, dueTimestamp }: JobSummary) {
+const keyOf = (job: JobSummary): string => `${job.queue} ${job.group} ${job.id}`;
+const filterOf = (entries: [string, string][]): JobFilter => Object.fromEntries(entries.filter(([name, value]) => value && FIELDS.includes(name)));
+const isSearch = (filter: JobFilter): boolean => Boolean(filter.search || filter.error);
+
+/** One page. The server compares a few thousand jobs at a time, so a search goes on until it has found one. */
+async function load(filter: JobFilter, before: string | undefined, signal: AbortSignal): Promise<JobList> {
+  const page = await get<JobList>(`jobs${query({ ...filter, before })}`, signal);
+  return page.jobs.length || !page.cursor ? page : load(filter, page.cursor, signal);
+}
+
+function when({ state, sinceTimestamp, dueTimestamp, retryTimestamp }: JobSummary) {
   const now = Date.now();
-  const due = state === "waiting" && dueTimestamp !== null && dueTimestamp > now;
+  const next = (state === "waiting" ? dueTimestamp : retryTimestamp) ?? 0;
   const age = span(now - sinceTimestamp);
-  const text = due ? `in ${span(dueTimestamp - now)}` : state === "running" || state === "waiting" ? `for ${age}` : `${age} ago`;
+  const past = state === "waiting" ? `for ${age}` : `${age} ago`;
   return (
-    <span class="whole" title={time(due ? dueTimestamp : sinceTimestamp)}>
-      {text}
+    <span class="whole" title={time(next > now ? next : sinceTimestamp)}>
+      {next > now ? `in ${span(next - now)}` : past}
     </span>
   );
 }
 
+function runTime(job: JobSummary): string {
+  if (job.state === "running") return span(Date.now() - job.sinceTimestamp);
+  return job.runMs === null ? "" : duration(job.runMs);
+}
+
 const columns = (reload: () => void): Column<JobSummary>[] => [
-  { name: "Job", show: (job) => <JobLink job={job} /> },
-  { name: "State", show: (job) => <StateTag job={job} /> },
-  { name: "When", show: when },
-  { name: "Queue", wide: true, show: (job) => plain(job.queue) },
+  {
+    name: "Job",
+    show: (job) => (
+      <>
+        <JobLink job={job} />{" "}
+        <span class="mono muted whole" title={job.id}>
+          {shortId(job.id)}
+        </span>
+        <span class="remark mono">{job.arguments ?? "…"}</span>
+      </>
+    ),
+  },
+  {
+    name: "State",
+    show: (job) => (
+      <>
+        <StateTag job={job} />
+        <div class="narrow muted">{when(job)}</div>
+      </>
+    ),
+  },
+  { name: "When", wide: true, show: when },
+  { name: "Run time", number: true, wide: true, show: (job) => <span title={job.worker ? `on ${job.worker}` : undefined}>{runTime(job)}</span> },
   { name: "Attempt", number: true, wide: true, show: (job) => job.attempt || "" },
-  { name: "Worker", wide: true, show: (job) => job.worker },
+  { name: "Queue", wide: true, show: (job) => <span class="whole">{plain(job.queue)}</span> },
   { name: "Progress or error", wide: true, show: (job) => <span class="remark mono">{job.progress === null ? job.error : JSON.stringify(job.progress)}</span> },
-  { name: "Action", wide: true, show: (job) => <JobButtons job={job} changed={reload} /> },
+  { name: "Action", wide: true, changes: true, show: (job) => <JobButtons job={job} changed={reload} /> },
 ];
 
-export function JobsPage() {
-  const given = (name: string): string => place.value.query.get(name) ?? "";
-  const [wanted, setWanted] = useState({ state: given("state"), task: given("task"), queue: given("queue") });
-  const [task, setTask] = useState(wanted.task);
-  const [queue, setQueue] = useState(wanted.queue);
+function FilterForm({ filter, tasks, apply }: { filter: JobFilter; tasks: string[]; apply: (changes: JobFilter) => void }) {
+  const [task, setTask] = useState(filter.task ?? "");
+  const [queue, setQueue] = useState(filter.queue ?? "");
+  const [search, setSearch] = useState(filter.search ?? "");
   const [id, setId] = useState("");
-  const [limit, setLimit] = useState(FIRST);
-  const { data, failure, reload } = useData<{ jobs: JobSummary[]; more: boolean }>(`jobs${query({ ...wanted, limit })}`, 3);
-  const show = (state: string): void => {
-    const next = { state, task: task.trim(), queue: queue.trim() };
-    remember(next);
-    setWanted(next);
-    setLimit(FIRST);
-  };
   const submit = (event: Event): void => {
     event.preventDefault();
     if (id.trim()) go("jobs", id.trim());
-    else show(wanted.state);
+    else apply({ task: task.trim(), queue: queue.trim(), search: search.trim() });
   };
+
+  return (
+    <form class="row" role="search" onSubmit={submit}>
+      <Input label="Task" value={task} set={setTask} placeholder="module.function" list="tasks" />
+      <datalist id="tasks">
+        {tasks.map((name) => (
+          <option key={name} value={name} />
+        ))}
+      </datalist>
+      <Input label="Queue" value={queue} set={setQueue} />
+      <Input label="Contains" value={search} set={setSearch} placeholder="argument or error" />
+      <Input label="Or a job's id" value={id} set={setId} />
+      <button>Find</button>
+    </form>
+  );
+}
+
+function Toolbar({ filter, matching, ticked, ask }: { filter: JobFilter; matching?: number; ticked: JobSummary[]; ask: (order: BulkOrder) => void }) {
+  const forAll = actionFor(filter.state);
+  const forTicked = Object.values(ACTIONS).map((action) => ({ action, jobs: ticked.filter((job) => actionFor(job.state) === action) }));
+  return (
+    <div class="toolbar">
+      {forTicked
+        .filter(({ action }) => !filter.state || action === forAll)
+        .map(({ action, jobs }) => (
+          <button key={action.verb} type="button" class="small" disabled={!jobs.length} onClick={() => ask({ action, target: jobs, total: jobs.length })}>
+            {action.verb} {jobs.length || ""} selected…
+          </button>
+        ))}
+      {forAll && (
+        <button type="button" class="small" onClick={() => ask({ action: forAll, target: filter, total: matching })}>
+          {forAll.verb} all {matching === undefined ? "that match" : count(matching)}…
+        </button>
+      )}
+    </div>
+  );
+}
+
+function Pager({ page, cursors, turn }: { page: JobList; cursors: string[]; turn: (cursors: string[]) => void }) {
+  return (
+    <>
+      {page.more && !page.cursor && (
+        <p class="empty">
+          Only the newest jobs were searched. Give an id, or search further with <code>oms job list --scan</code>.
+        </p>
+      )}
+      {(page.cursor || cursors.length > 0) && (
+        <div class="buttons pager">
+          <button type="button" disabled={!cursors.length} onClick={() => turn(cursors.slice(0, -1))}>
+            Newer
+          </button>
+          <button type="button" disabled={!page.cursor} onClick={() => turn([...cursors, page.cursor!])}>
+            Older
+          </button>
+        </div>
+      )}
+    </>
+  );
+}
+
+function Jobs({ filter, matching, changed }: { filter: JobFilter; matching?: number; changed: () => void }) {
+  const [cursors, setCursors] = useState<string[]>([]);
+  const [held, hold] = useState<{ page: JobList; ticked: JobSummary[] } | null>(null); // Rows stand still while some are ticked.
+  const [order, ask] = useState<BulkOrder | null>(null);
+  const { data, failure, reload } = useLoaded(cursors.join(), (signal) => load(filter, cursors.at(-1), signal), isSearch(filter) ? undefined : 3);
+
+  const page = held?.page ?? data;
+  if (!page) return <Waiting failure={failure} text={isSearch(filter) ? "Searching…" : undefined} />;
+
+  const refresh = (): void => {
+    hold(null);
+    reload();
+    changed();
+  };
+  const ticked = held?.ticked ?? [];
+  const mayChange = !server.value.readOnly && page.jobs.length > 0 && (!filter.state || actionFor(filter.state) !== undefined);
+  const ticks = { ticked, name: (job: JobSummary) => job.id, set: (jobs: JobSummary[]) => hold(jobs.length ? { page, ticked: jobs } : null) };
+  const isAllShown = !page.more && !cursors.length;
+
+  return (
+    <>
+      <Failure text={failure} />
+      {mayChange && <Toolbar filter={filter} matching={isAllShown ? page.jobs.length : matching} ticked={ticked} ask={ask} />}
+      <Table caption="Jobs, the newest first" columns={columns(refresh)} rows={page.jobs} id={keyOf} ticks={mayChange ? ticks : undefined} empty={isAllShown ? "There is no such job." : "No more were found."} />
+      <Pager page={page} cursors={cursors} turn={(next) => (hold(null), setCursors(next))} />
+      {order && <Bulk order={order} close={(hasRun) => (ask(null), hasRun && refresh())} />}
+    </>
+  );
+}
+
+export function JobsPage() {
+  const [filter, setFilter] = useState(() => filterOf([...place.value.query]));
+  const { counts, failure, reload } = useCounts(filter.queue);
+  const apply = (changes: JobFilter): void => {
+    const next = filterOf(Object.entries({ ...filter, ...changes }));
+    remember(next);
+    setFilter(next);
+  };
+
+  const matching = (state?: string): number | undefined => (counts && !isSearch(filter) ? total(counts, state, filter.task) : undefined);
+  const tabs = [{ value: "", name: "All" }, ...STATES].map((tab) => ({ ...tab, total: matching(tab.value) }));
+  const tasks = [...new Set(counts?.flatMap((each) => each.task ?? []))];
+
   return (
     <Page title="Jobs">
       <div class="card">
-        <div class="buttons states" role="group" aria-label="State">
-          {STATES.map((name, at) => {
-            const state = at ? name.toLowerCase() : "";
-            return (
-              <button key={name} type="button" class={state === wanted.state ? "small main" : "small"} aria-pressed={state === wanted.state} onClick={() => show(state)}>
-                {name}
-              </button>
-            );
-          })}
-        </div>
-        <form class="row" role="search" onSubmit={submit}>
-          <Input label="Task" value={task} set={setTask} placeholder="module.function" />
-          <Input label="Queue" value={queue} set={setQueue} />
-          <Input label="Or a job's id" value={id} set={setId} />
-          <button>Find</button>
-        </form>
-        {data ? (
-          <>
-            <Failure text={failure} />
-            <Table caption="Jobs, the newest first" columns={columns(reload)} rows={data.jobs} id={(job) => `${job.queue} ${job.group} ${job.id}`} empty={data.more ? "None was found." : "There is no such job."} />
-            {data.more &&
-              (data.jobs.length === limit && limit < MOST ? (
-                <button type="button" onClick={() => setLimit(Math.min(4 * limit, MOST))}>
-                  Show more
-                </button>
-              ) : data.jobs.length === MOST ? (
-                <p class="empty">
-                  These are the newest jobs. Narrow the search, or page through the others with <code>oms job list</code>.
-                </p>
-              ) : (
-                <p class="empty">
-                  Only the newest jobs were searched. Give an id, or search further with <code>oms job list --scan</code>.
-                </p>
-              ))}
-          </>
-        ) : (
-          <Waiting failure={failure} />
+        <Tabs label="State" tabs={tabs} chosen={filter.state ?? ""} choose={(state) => apply({ state })} />
+        {failure && <p class="muted">No counts: {failure}</p>}
+        <FilterForm filter={filter} tasks={tasks} apply={apply} />
+        {filter.error && (
+          <p class="toolbar">
+            <span>
+              With the error <code>{filter.error}</code>
+            </span>
+            <button type="button" class="small" onClick={() => apply({ error: "" })}>
+              Any error
+            </button>
+          </p>
         )}
+        <Jobs key={filter} filter={filter} matching={matching(filter.state)} changed={reload} />
       </div>
     </Page>
   );

@@ -8,7 +8,7 @@ import { Backlog, Throughput } from "../parts/lines";
 import { Facts } from "../parts/message";
 import { Failure, Page, Tile, Waiting } from "../parts/page";
 import { go, to } from "../router";
-import { has } from "../session";
+import { has, server } from "../session";
 import type { Queue } from "../types";
 import { useAction, useData } from "../use";
 import { Groups } from "./groups";
@@ -94,14 +94,14 @@ export function QueuePage({ name }: { name: string }) {
             </div>
           )}
           <Groups queue={name} />
-          {has("messages") && <SendForm queue={name} sent={reload} />}
+          {has("messages") && !server.value.readOnly && <SendForm queue={name} sent={reload} />}
           {has("messages") && <Search queue={name} />}
           <details class="card">
             <summary>
               <h2>Settings</h2>
             </summary>
             <Settings queue={data} />
-            <Danger queue={data} reload={reload} />
+            {!server.value.readOnly && <Danger queue={data} reload={reload} />}
           </details>
         </>
       ) : (

@@ -10,7 +10,7 @@ import { go, to } from "../router";
 import type { Queue, QueueRate } from "../types";
 import { useAction } from "../use";
 import { type Backlogged, isInternal, useBacklogs } from "../queues";
-import { has } from "../session";
+import { has, server } from "../session";
 
 function columns(rates: Map<string, QueueRate>): Column<Backlogged>[] {
   const moving: Column<Backlogged>[] = [
@@ -85,7 +85,7 @@ export function QueuesPage() {
           <Table caption="Internal queues" columns={columns(rates)} rows={internal} id={(queue) => queue.name} empty="" />
         </details>
       )}
-      <Create made={reload} />
+      {!server.value.readOnly && <Create made={reload} />}
     </Page>
   );
 }

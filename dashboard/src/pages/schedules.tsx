@@ -54,6 +54,7 @@ export function SchedulesPage() {
     { name: "Sent", number: true, wide: true, show: (each) => `${brief(each.sent)}${each.count === null ? "" : ` of ${brief(each.count)}`}` },
     {
       name: "Run",
+      changes: true,
       show: (each) => (
         <button type="button" class="small" disabled={busy} onClick={() => void run(() => now(each))} aria-label={`Run now: ${each.name}`}>
           Run now
@@ -62,6 +63,7 @@ export function SchedulesPage() {
     },
     {
       name: "Pause",
+      changes: true,
       show: (each) =>
         !each.over && (
           <button type="button" class="small" disabled={busy} onClick={() => void run(() => toggle(each))} aria-label={`${each.paused ? "Resume" : "Pause"} ${each.name}`}>
@@ -71,6 +73,7 @@ export function SchedulesPage() {
     },
     {
       name: "Delete",
+      changes: true,
       wide: true,
       show: (each) => (
         <button type="button" class="small danger" onClick={() => ask(each)} aria-label={`Delete ${each.name}`}>

@@ -1,4 +1,5 @@
 // Asking before something cannot be undone, in the browser's own dialog: it keeps the focus, and Escape leaves it.
+import type { ComponentChildren } from "preact";
 import { useEffect, useId, useRef } from "preact/hooks";
 
 interface Props {
@@ -11,13 +12,21 @@ interface Props {
   no: () => void;
 }
 
-export function Confirm({ title, text, verb, keep = "Cancel", yes, no }: Props) {
+export function Dialog({ title, close, children }: { title: string; close: () => void; children: ComponentChildren }) {
   const dialog = useRef<HTMLDialogElement>(null);
   const id = useId();
   useEffect(() => dialog.current?.showModal(), []);
   return (
-    <dialog ref={dialog} aria-labelledby={id} onClose={no}>
+    <dialog ref={dialog} aria-labelledby={id} onClose={close}>
       <h2 id={id}>{title}</h2>
+      {children}
+    </dialog>
+  );
+}
+
+export function Confirm({ title, text, verb, keep = "Cancel", yes, no }: Props) {
+  return (
+    <Dialog title={title} close={no}>
       <p>{text}</p>
       <div class="buttons">
         <button type="button" autofocus onClick={no}>
@@ -27,6 +36,6 @@ export function Confirm({ title, text, verb, keep = "Cancel", yes, no }: Props) 
           {verb}
         </button>
       </div>
-    </dialog>
+    </Dialog>
   );
 }

@@ -29,6 +29,8 @@ interface InputProps extends Common {
   placeholder?: string;
   required?: boolean;
   min?: string;
+  /** The id of a list of suggestions. */
+  list?: string;
   autocomplete?: "username" | "current-password" | "off";
 }
 

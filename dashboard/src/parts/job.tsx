@@ -1,14 +1,35 @@
-// What the pages of jobs share: a job's link, its state, and what can be done to it.
+// What the pages of jobs share: the counts, a job's link, its state, and what can be done to it.
 import { useState } from "preact/hooks";
 import { change, path, query } from "../api";
-import { plain } from "../format";
+import { plain, sum } from "../format";
 import { to } from "../router";
-import type { JobBase } from "../types";
-import { useAction } from "../use";
+import { server } from "../session";
+import type { JobBase, JobCount, JobFilter } from "../types";
+import { useAction, useData } from "../use";
 import { Confirm } from "./confirm";
 
 const where = (job: JobBase): string => query({ queue: job.queue, group: job.group ?? undefined });
 const TONES = { waiting: "", running: "active", retrying: "warn", done: "good", failed: "wrong", cancelled: "" };
+
+export const STATES = ["Running", "Waiting", "Retrying", "Failed", "Done", "Cancelled"].map((name) => ({ value: name.toLowerCase(), name }));
+
+/** The address of the list of the jobs that match. */
+export const jobsWith = (filter: JobFilter): string => to("jobs") + query(filter);
+
+/** The end of an id, since those of one queue all begin alike. */
+export const shortId = (id: string): string => (id.length > 16 ? `…${id.slice(-8)}` : id);
+
+/** The counts of one queue or of all. There are none while the server cannot count. */
+export function useCounts(queue?: string) {
+  const { data, failure, reload } = useData<{ counts: JobCount[] }>(`job-counts${query({ queue })}`, 3);
+  return { counts: failure ? undefined : data?.counts, failure, reload };
+}
+
+/** The number of jobs in a state and of a task. Each may be left out. */
+export function total(counts: JobCount[], state?: string, task?: string | null): number {
+  const matching = counts.filter((each) => (!state || each.state === state) && (task === undefined || each.task === task));
+  return sum(matching.map((each) => each.count));
+}
 
 export const titleOf = (job: JobBase): string => job.task ?? `A job of ${plain(job.queue)}`;
 
@@ -32,6 +53,8 @@ interface Props {
 export function JobButtons({ job, changed, deleted }: Props) {
   const [asked, ask] = useState<"cancel" | "delete" | null>(null);
   const [busy, run] = useAction();
+  if (server.value.readOnly) return null;
+
   const [name, size] = [titleOf(job), deleted ? "" : "small"];
   const act = (method: "POST" | "DELETE", step: string[], said: string, then?: () => void) => (): void => {
     ask(null);

@@ -41,8 +41,8 @@ export function Failure({ text }: { text: string | undefined }) {
   ) : null;
 }
 
-export function Waiting({ failure }: { failure: string | undefined }) {
-  return failure ? <Failure text={failure} /> : <p class="empty">Loading…</p>;
+export function Waiting({ failure, text = "Loading…" }: { failure: string | undefined; text?: string }) {
+  return failure ? <Failure text={failure} /> : <p class="empty">{text}</p>;
 }
 
 export function Tile({ name, value, note, wrong }: { name: string; value: string; note?: string; wrong?: boolean }) {

@@ -28,6 +28,8 @@ DEFAULT_QUEUE = "tasks"
 """The queue of a task that declares none."""
 NEWEST_VERSION = 2
 """The format of a debounced call, which earlier workers would run with its oldest arguments. Others have format 1."""
+MAX_AFTER = 20
+"""A pending group names only this many of its members, so that its note stays small."""
 SecretPaths = list[list[str | int]]
 """Where the JSON of a value has secrets, as the names and indexes that lead to each. An empty path is all of it."""
 

@@ -38,6 +38,8 @@ T = TypeVar("T")
 
 FORWARD = "x-oms-forward"
 """With this header set to `true`, a follower also forwards what it could answer itself, if there is a leader."""
+FROM_PAGE = "x-requested-with"
+"""The header that the dashboard's page sends with every request."""
 _LOCAL = 100
 """Maximum number of cached local identities."""
 _COMPRESSIBLE = (
@@ -57,6 +59,11 @@ class Application:
         routes: the routing table.
         limits: request limits.
     """
+
+    is_mounted = False
+    """Whether it is part of another web site."""
+    read_only = False
+    """Whether it refuses all changes."""
 
     def __init__(self, node: Host, routes: Iterable[Route | SocketRoute], limits: HttpLimits) -> None:
         self.node = node
@@ -118,6 +125,9 @@ class Application:
                 failure.code if isinstance(failure, OMSRuntimeException) else Code.SERVER_ERROR.value
             ] += 1
             response = problem(failure)
+            if response.status == 401 and FROM_PAGE in request.headers:
+                # With `Basic`, the browser would put its own dialog over the page's form.
+                response.headers = list((dict(response.headers) | {"www-authenticate": "Bearer"}).items())
             if isinstance(failure, HttpError) and failure.status in (404, 405):
                 response = for_confluent(request.path, failure, response)
         return await self._compressed(request, response)

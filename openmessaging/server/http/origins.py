@@ -25,9 +25,11 @@ class Origins:
 
     Args:
         trusted: additional allowed hosts, with or without a port, such as `broker.example.org`.
+        next_step: the advice in a refusal, where `http.trusted_hosts` cannot be set.
     """
 
-    def __init__(self, trusted: Sequence[str]) -> None:
+    def __init__(self, trusted: Sequence[str], next_step: str = "") -> None:
+        self._next_step = next_step
         self._trusted = frozenset(name.lower() for name in trusted)
         self._allowed: set[tuple[str | None, str | None, str | None, bool]] = set()
 
@@ -41,20 +43,24 @@ class Origins:
             if site in ("same-origin", "none"):  # reliable even behind a proxy that rewrites Host
                 origin = None
         elif host is not None and not self._own(host):
-            step = (
+            step = self._next_step or (
                 "Programs: ask for localhost. Behind a proxy: name it in http.trusted_hosts, or give the server users"
             )
             raise error(Code.FORBIDDEN, f"this server is not known as {host:.200}", next_step=step, field="host")
         cross_site = site in ("cross-site", "same-site")
         if origin is not None and not self._same(origin, "" if cross_site else host or ""):
-            raise _foreign(f"pages of {origin:.200}", "origin")
+            raise self._foreign(f"pages of {origin:.200}", "origin")
         if cross_site and origin is None:
             page = path == "/" or path.startswith(_PAGES)
             follows = method == "GET" and headers.get("sec-fetch-mode") == "navigate" and page
             if not follows:
-                raise _foreign("pages of other sites", "sec-fetch-site")
+                raise self._foreign("pages of other sites", "sec-fetch-site")
         elif len(self._allowed) < _MAX_ENTRIES:
             self._allowed.add(key)
+
+    def _foreign(self, pages: str, field: str) -> OMSRuntimeException:
+        step = "Use a page of this server, or a program. Pages that may use it are named in http.trusted_hosts"
+        return error(Code.FORBIDDEN, f"{pages} may not use this server", next_step=self._next_step or step, field=field)
 
     def _own(self, host: str) -> bool:
         name = _name(host)
@@ -74,8 +80,3 @@ def _name(authority: str) -> str:
         return urlsplit(f"//{authority}").hostname or ""
     except ValueError:
         return ""
-
-
-def _foreign(pages: str, field: str) -> OMSRuntimeException:
-    step = "Use a page of this server, or a program. Pages that may use it are named in http.trusted_hosts"
-    return error(Code.FORBIDDEN, f"{pages} may not use this server", next_step=step, field=field)

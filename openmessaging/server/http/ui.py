@@ -85,9 +85,9 @@ async def to_page(_: Request) -> Response:
     return Response(308, [("location", "ui/")])
 
 
-async def parts(request: Request) -> dict[str, list[str] | None]:
+async def parts(request: Request) -> dict[str, object]:
     """GET /v1/dashboard"""
-    return {"parts": request.app.parts}
+    return {"parts": request.app.parts, "readOnly": request.app.read_only, "mounted": request.app.is_mounted}
 
 
 ROUTES: list[Route] = [

@@ -3,7 +3,7 @@
 import pytest
 
 import openmessaging as oms
-from tests.waiting import PATIENCE
+from tests.waiting import PATIENCE, until_async
 
 
 @pytest.mark.system("redis")
@@ -23,3 +23,15 @@ async def test_jobs_are_still_done(faults, server, queue, name, at):
         await at_start.struck_async()
 
         assert await (await double.aenqueue(2)).aresult(timeout=PATIENCE) == 4
+
+
+@pytest.mark.system("redis")
+async def test_a_worker_is_still_listed(faults, server, queue):
+    app = oms.App(server.url, server.attributes)
+    app.task(name="idle", queue=queue, run_in="thread")(lambda: None)
+
+    at_start = faults.inject("worker-presence", at="announce")
+    async with app:
+        await at_start.struck_async()
+        table = (await app.access_point.get_driver()).job_table
+        await until_async(lambda: table.workers(app.access_point.full(queue)))

@@ -7,6 +7,9 @@ from typing import Any, Literal, cast
 
 import msgspec
 
+from openmessaging.model.jobs.call import JobAddress
+from openmessaging.tasks.admin.statistics import TaskSeries
+from openmessaging.tasks.admin.waiting import WaitKind, WaitReason
 from openmessaging.tasks.arguments import values
 from openmessaging.tasks.catalog import ListedJob
 from openmessaging.tasks.job import Job
@@ -29,6 +32,17 @@ class AttemptView(msgspec.Struct, rename="camel"):
     exception: str | None
     """The full name of the class of what it raised."""
     traceback: str | None
+
+
+class WaitView(msgspec.Struct, rename="camel"):
+    """One thing that a job is waiting for."""
+
+    kind: WaitKind
+    text: str
+    """The words that follow "waiting for"."""
+    until_timestamp: int | None
+    job: JobAddress | None
+    """The job that has to end first."""
 
 
 class JobView(msgspec.Struct, rename="camel"):
@@ -54,6 +68,8 @@ class JobView(msgspec.Struct, rename="camel"):
     ended_timestamp: int | None
     attempts: list[AttemptView]
     """The first and the latest 20."""
+    waiting_for: list[WaitView]
+    """Empty unless it is waiting or retrying, and `explain` is set."""
 
 
 class JobSummary(msgspec.Struct, rename="camel"):
@@ -74,6 +90,12 @@ class JobSummary(msgspec.Struct, rename="camel"):
     progress: Any
     """Null also if it has more than 200 bytes."""
     error: str | None
+    arguments: str | None
+    """Masked and shortened. Null for a listener's job, and for a call of more than 8,192 bytes."""
+    run_ms: int | None
+    """How long its latest attempt took, if that has ended."""
+    retry_timestamp: int | None
+    """When its next attempt is due."""
 
 
 class JobList(msgspec.Struct):
@@ -86,13 +108,60 @@ class JobList(msgspec.Struct):
     """The `before` of the next page, if there may be one."""
 
 
+class JobCountView(msgspec.Struct):
+    """The number of one task's jobs in one queue and state."""
+
+    queue: str
+    """Full name."""
+    group: str | None
+    task: str | None
+    state: State
+    count: int
+
+
+class JobCountList(msgspec.Struct):
+    """The counts that are not zero."""
+
+    counts: list[JobCountView]
+
+
+class JobTimeline(msgspec.Struct, rename="camel"):
+    """The jobs that are done or failed now, by the time at which they ended."""
+
+    start_timestamp: int
+    step: int
+    """The length of an interval in seconds."""
+    tasks: list[TaskSeries]
+
+
+class JobErrorView(msgspec.Struct, rename="camel"):
+    """The jobs of one task with the same kind of error."""
+
+    task: str | None
+    error: str
+    """Its first line, with `*` for numbers, ids and mail addresses."""
+    count: int
+    first_timestamp: int
+    last_timestamp: int
+
+
+class JobErrorList(msgspec.Struct):
+    """Groups of jobs, the largest first."""
+
+    errors: list[JobErrorView]
+    more: bool
+    """Whether there may be older jobs, which were not counted."""
+    cursor: str | None
+    """The `before` that groups those."""
+
+
 class JobWorker(msgspec.Struct, rename="camel"):
     """A process that runs jobs."""
 
     name: str
     """`host:pid`."""
     connected: bool
-    """Whether it is known to be connected. Only our own brokers can tell, and only of workers of tasks."""
+    """Whether it is known to be connected. Our own brokers, PostgreSQL and Redis can tell, of workers of tasks."""
     queues: list[str]
     running: list[JobSummary]
     last_job_timestamp: int | None
@@ -104,7 +173,7 @@ class JobWorkerList(msgspec.Struct):
     workers: list[JobWorker]
 
 
-def view_of(job: Job[Any], group: str | None) -> JobView:
+def view_of(job: Job[Any], group: str | None, reasons: list[WaitReason]) -> JobView:
     """Convert a job that is not unknown."""
     attempts = [
         AttemptView(e.number, e.worker, _ms(e.started_at), _ms(e.ended_at), e.error, e.exception, e.traceback)
@@ -114,6 +183,7 @@ def view_of(job: Job[Any], group: str | None) -> JobView:
         job.id, cast(State, job.state), job.task, job.queue, group, [_tagged(each) for each in job.args],
         {name: _tagged(each) for name, each in job.kwargs.items()}, job.attempt, _tagged(job.progress),
         _tagged(job.result), job.error, _ms(job.enqueued_at), _ms(job.due_at), _ms(job.ended_at), attempts,
+        [WaitView(each.kind, each.text, each.until_ms, each.job) for each in reasons],
     )  # fmt: skip
 
 
@@ -121,7 +191,7 @@ def summary_of(job: ListedJob) -> JobSummary:
     """Convert a job of a list."""
     return JobSummary(
         job.id, cast(State, job.state), job.queue, job.group, job.task, job.since_ms, job.attempt, job.worker,
-        job.due_ms, _tagged(job.progress), job.error,
+        job.due_ms, _tagged(job.progress), job.error, job.arguments, job.run_ms, job.retry_ms,
     )  # fmt: skip
 
 

@@ -1,4 +1,4 @@
-"""Endpoints for jobs: enqueue a task, wait for its result, list, cancel, retry, delete; and their workers."""
+"""Endpoints for one job: enqueue a task, wait for its result, cancel, retry, delete; and for the workers."""
 
 from __future__ import annotations
 
@@ -10,14 +10,11 @@ from msgspec import Meta
 from openmessaging.endpoint.security import Action
 from openmessaging.model.errors import Code, error
 from openmessaging.model.jobs.call import DEFAULT_QUEUE, Routing, TaskCall
-from openmessaging.model.jobs.types import JobState
+from openmessaging.model.jobs.types import JobRecord, JobState
 from openmessaging.model.spi import Backoff
 from openmessaging.server.http.api.job_views import (
-    JobList,
     JobView,
     JobWorkerList,
-    State,
-    summary_of,
     view_of,
     worker_of,
 )
@@ -25,11 +22,12 @@ from openmessaging.server.http.problem import HttpError
 from openmessaging.server.http.protocol.request import Request, Response, invalid_body, respond
 from openmessaging.server.http.protocol.router import Route, tagged
 from openmessaging.tasks import presence
+from openmessaging.tasks.admin.waiting import wait_reasons
 from openmessaging.tasks.arguments import values
-from openmessaging.tasks.catalog import Catalog
-from openmessaging.tasks.job import Job, masked
+from openmessaging.tasks.catalog import Catalog, decode_any_job
+from openmessaging.tasks.job import masked
 from openmessaging.tasks.options import SendOptions
-from openmessaging.tasks.store.interface import SCAN, JobFilter, JobQueue
+from openmessaging.tasks.store.interface import JobQueue
 
 JOB = "/v1/jobs/{jobId}"
 Queue = Annotated[str, Meta(description="Only in this queue; `namespace://name` outside the default namespace.")]
@@ -68,16 +66,6 @@ class Enqueued(msgspec.Struct):
 _OPTIONS = [name for name in SendOptions.__annotations__ if name in NewJob.__struct_fields__ and name != "queue"]
 
 
-class JobsQuery(msgspec.Struct, forbid_unknown_fields=True):
-    """Which jobs to list."""
-
-    state: State | None = None
-    task: str | None = None
-    queue: Queue | None = None
-    limit: Annotated[int, Meta(ge=1, le=1000)] = 50
-    before: Annotated[str, Meta(description="The `cursor` of the previous page.")] = ""
-
-
 class JobPlace(msgspec.Struct, forbid_unknown_fields=True):
     """Where to look for a job."""
 
@@ -90,12 +78,13 @@ class JobQuery(JobPlace, forbid_unknown_fields=True):
 
     wait: Annotated[float, Meta(ge=0, description="Seconds to wait for its end, up to `http.max_wait`.")] = 0.0
     mask: Annotated[bool, Meta(description="Also mask the secrets in the result, for display.")] = False
+    explain: Annotated[bool, Meta(description="Also find out what it is waiting for.")] = False
 
 
 async def enqueue(request: Request) -> Response:
     """POST /v1/jobs"""
     new: NewJob = request.input
-    catalog = await _catalog(request)
+    catalog = await catalog_of(request)
     queue, routing = await _destination(request, catalog)
     options = {name: value for name in _OPTIONS if (value := getattr(new, name)) is not None}
     if new.due_timestamp is not None:
@@ -107,29 +96,23 @@ async def enqueue(request: Request) -> Response:
     return respond(request, Enqueued(job_id, queue), 201 if is_new else 200, [("location", f"/v1/jobs/{job_id}")])
 
 
-async def list_jobs(request: Request) -> JobList:
-    """GET /v1/jobs"""
-    query: JobsQuery = request.query
-    catalog = await _catalog(request)
-    state = JobState(query.state) if query.state else None
-    found = await catalog.page(query.queue, JobFilter(state, query.task, query.limit, query.before))
-    return JobList(list(map(summary_of, found.jobs)), found.more, found.cursor or msgspec.UNSET)
-
-
 async def describe(request: Request) -> Response:
     """GET /v1/jobs/{jobId}"""
 
-    async def ended() -> list[tuple[JobQueue, Job[Any]]]:
+    async def ended() -> list[tuple[JobQueue, JobRecord]]:
         return [await _find(request, min(request.query.wait, request.app.limits.max_wait))]
 
-    [(queue, job)] = await request.app.long_poll(ended()) or [await _find(request)]
+    [(queue, record)] = await request.app.long_poll(ended()) or [await _find(request)]
 
+    reasons = await wait_reasons(await catalog_of(request), queue, record) if request.query.explain else []
+
+    job = decode_any_job(record, queue)
     shown = masked(job)
     if not request.query.mask:  # A program needs the real result.
         shown = msgspec.structs.replace(shown, result=job.result)
 
     try:
-        return respond(request, view_of(shown, queue.group))
+        return respond(request, view_of(shown, queue.group, reasons))
     except OverflowError as cause:
         raise HttpError(
             406, Code.BAD_REQUEST, "the job has too large a number for MessagePack", next_step="Accept JSON"
@@ -138,7 +121,7 @@ async def describe(request: Request) -> Response:
 
 async def cancel(request: Request) -> None:
     """POST /v1/jobs/{jobId}/cancel"""
-    if not await (await _catalog(request)).cancel(request.params["jobId"], request.query.queue, request.query.group):
+    if not await (await catalog_of(request)).cancel(request.params["jobId"], request.query.queue, request.query.group):
         _, job = await _find(request)
         raise HttpError(
             409, Code.BAD_REQUEST, f"the job {job.id} is {job.state}", next_step="Cancel a job before it ends"
@@ -148,24 +131,25 @@ async def cancel(request: Request) -> None:
 async def retry(request: Request) -> None:
     """POST /v1/jobs/{jobId}/retry"""
     queue, job_id = await _failed(request)
-    if not await (await _catalog(request)).retry(queue, job_id):
+    if not await (await catalog_of(request)).retry(queue, job_id):
         step = "Retry the step that failed, or enqueue it again"
         raise HttpError(409, Code.BAD_REQUEST, f"the job {job_id} has left no dead letter", next_step=step)
 
 
 async def delete(request: Request) -> None:
     """DELETE /v1/jobs/{jobId}"""
-    await (await _catalog(request)).delete(*await _failed(request))
+    await (await catalog_of(request)).delete(*await _failed(request))
 
 
 async def list_workers(request: Request) -> JobWorkerList:
     """GET /v1/job-workers"""
-    catalog = await _catalog(request)
+    catalog = await catalog_of(request)
     found = await presence.list_workers(catalog)
     return JobWorkerList(list(map(worker_of, found)))
 
 
-async def _catalog(request: Request) -> Catalog:
+async def catalog_of(request: Request) -> Catalog:
+    """Return the jobs that a request's client may see."""
     return await request.app.node.jobs.catalog(request.driver)
 
 
@@ -188,9 +172,9 @@ async def _destination(request: Request, catalog: Catalog) -> tuple[str, Routing
     return queue, Routing.MOVABLE if may_send_anywhere else Routing.UNMOVABLE
 
 
-async def _find(request: Request, wait: float = 0.0) -> tuple[JobQueue, Job[Any]]:
-    catalog = await _catalog(request)
-    queue, job = await catalog.find(request.params["jobId"], request.query.queue, request.query.group, wait)
+async def _find(request: Request, wait: float = 0.0) -> tuple[JobQueue, JobRecord]:
+    catalog = await catalog_of(request)
+    queue, job = await catalog.record(request.params["jobId"], request.query.queue, request.query.group, wait)
     if queue is None:
         step = "Check the id; a job is forgotten keep_results seconds after its end"
         raise error(Code.DESTINATION_NOT_FOUND, f"the job {job.id:.200} is unknown", next_step=step)
@@ -222,10 +206,6 @@ ROUTES: list[Route] = tagged(
         description="With 200, the id is that of an earlier job with the same `unique`. The worker checks the "
         "arguments. The delay, ttl, priority and uniqueness that the task declares are not known here.",
         answer_headers={"location": "The job's URL."},
-    ),
-    Route(
-        method="GET", path="/v1/jobs", handler=list_jobs, query=JobsQuery, answer=JobList, errors=(1404, 1405),
-        summary="List jobs, the newest first", description=f"On other systems, it searches {SCAN:,} records.",
     ),
     Route(
         method="GET", path=JOB, handler=describe, query=JobQuery, answer=JobView, errors=(1404, 1405),

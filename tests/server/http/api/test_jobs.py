@@ -40,6 +40,15 @@ def operate(http, shop):
     [worker] = ask("GET", "job-workers")["workers"]
     assert [each["progress"] for each in worker["running"]] == [{"pages": 3}]
 
+    assert sorted(each["state"] for each in ask("GET", "job-counts")["counts"]) == sorted(ids)
+    assert [sum(each["failed"]) for each in ask("GET", "job-timeline")["tasks"]] == [1, 0]
+    [group] = ask("GET", "job-errors")["errors"]
+    assert listed(error=group["error"]) == [ids["failed"]]
+    assert ask("GET", f"jobs/{ids['waiting']}?explain=true")["waitingFor"][0]["kind"] == "time"
+    assert ask("POST", "job-retries", json={"ids": [ids["done"]]})["skipped"] == 1
+    for unclear in ({}, {"task": "shop.echo"}, {"ids": [], "all": True}, {"ids": ["a"], "task": "b"}):
+        ask("POST", "job-cancellations", 400, json=unclear)
+
     args, kwargs = ["1.10", {"$decimal": "1.10"}], {"self": {"$path": "a"}}
     made = ask("POST", "jobs", 201, json={"task": "shop.echo", "args": args, "kwargs": kwargs})
     assert ask("GET", f"jobs/{made['id']}?wait=50")["result"] == [args, kwargs]

@@ -1,0 +1,53 @@
+"""The dashboard's adapter for Django. Its view blocks, and under ASGI Django runs it in a thread."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable
+from inspect import isawaitable
+
+from asgiref.sync import async_to_sync
+from django.http import HttpRequest, HttpResponse
+from django.urls import URLPattern, path
+from django.views.decorators.csrf import csrf_exempt
+
+from openmessaging.dashboard.gateway import Check, Gateway, Reply, is_allowed, is_read_only, new_request, refusal
+
+_PAGES = ("", "ui", "ui/")
+
+
+def url_patterns(gateway: Gateway) -> list[URLPattern]:
+    """Return the patterns for everything below the prefix."""
+
+    def dashboard(request: HttpRequest, rest: str = "") -> HttpResponse:
+        if not is_allowed(_ask(gateway.allow, request)):
+            return _turn_away(request, rest)
+
+        read_only = is_read_only(_ask(gateway.read_only, request))
+        headers = {**request.headers, "Host": request.get_host()}
+        forwarded = new_request(request.method or "", rest, request.META.get("QUERY_STRING", ""), headers, request.body)
+        return _response(gateway.respond_sync(forwarded, read_only))
+
+    view = csrf_exempt(dashboard)  # The gateway checks where each request comes from, and needs no token for that.
+    return [path("", view, name="index"), path("<path:rest>", view)]
+
+
+def _ask(check: Check, request: HttpRequest) -> object:
+    answer = check(request)
+    return async_to_sync(_awaited)(answer) if isawaitable(answer) else answer
+
+
+async def _awaited(answer: Awaitable[object]) -> object:
+    return await answer
+
+
+def _turn_away(request: HttpRequest, rest: str) -> HttpResponse:
+    is_anonymous = hasattr(request, "user") and not request.user.is_authenticated
+    if is_anonymous and rest in _PAGES:
+        from django.contrib.auth.views import redirect_to_login  # A site without that app cannot import it.
+
+        return redirect_to_login(request.get_full_path())
+    return _response(refusal())
+
+
+def _response(reply: Reply) -> HttpResponse:
+    return HttpResponse(reply.body, status=reply.status, headers=reply.headers)

@@ -1,0 +1,58 @@
+"""`Dashboard`: what a site mounts. A framework is imported only when it is used."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+from openmessaging.app.application import App
+from openmessaging.dashboard.gateway import Gateway
+from openmessaging.model.errors import bad_argument
+
+
+class Dashboard:
+    """The dashboard of an app's jobs, for a site in FastAPI, Starlette or Django.
+
+    Mount it with `site.mount("/jobs", dashboard)`, or in Django with `path("jobs/", dashboard.urls)`. It uses the app's
+    connection, and visitors see all queues that the app's account can. It refuses requests from other sites' pages.
+
+    Args:
+        app: the app. It need not run in this process.
+        allow: is called with the framework's request, for every request, and returns True to let it in. It may be
+            async, and may raise the framework's own exceptions. Any other true value is refused as a mistake.
+        read_only: whether changes are refused and their buttons hidden. A function decides that for each request.
+
+    Raises OMSRuntimeException 1418 for an argument of another type.
+    """
+
+    def __init__(
+        self,
+        app: App,
+        *,
+        allow: Callable[[Any], bool | Awaitable[bool]],
+        read_only: bool | Callable[[Any], bool | Awaitable[bool]] = False,
+    ) -> None:
+        if not isinstance(app, App):
+            step = 'Give your oms.App. With django.tasks, that is task_backends["default"].app'
+            raise bad_argument(f"app must be an oms.App, not {type(app).__name__}", next_step=step, field="app")
+        if not callable(allow):
+            step = "Write allow=lambda request: request.user.is_staff"
+            raise bad_argument("allow must be a function", next_step=step, field="allow")
+        if not callable(read_only) and not isinstance(read_only, bool):
+            step = "Give True, False, or a function of the request"
+            raise bad_argument(f"invalid read_only: {read_only!r}", next_step=step, field="read_only")
+
+        self._gateway = Gateway(app, allow, read_only if callable(read_only) else lambda _: read_only)
+
+    async def __call__(self, scope: Any, receive: Any, send: Any) -> None:
+        """Answer a request as an ASGI application inside Starlette or FastAPI."""
+        from openmessaging.dashboard.in_starlette import serve
+
+        await serve(self._gateway, scope, receive, send)
+
+    @property
+    def urls(self) -> tuple[list[Any], str, str]:
+        """The URLs for Django's `path`, under WSGI or ASGI. `reverse("oms-dashboard:index")` gives the address."""
+        from openmessaging.dashboard.in_django import url_patterns
+
+        return url_patterns(self._gateway), "oms-dashboard", "oms-dashboard"

@@ -1,0 +1,75 @@
+"""The dashboard outside `oms serve`: its page, and those of its routes that a client of any system can answer."""
+
+from __future__ import annotations
+
+from typing import cast
+
+from openmessaging.endpoint.security import Identity
+from openmessaging.endpoint.spi import Driver
+from openmessaging.model.errors import Code, error
+from openmessaging.model.spi import Capability
+from openmessaging.model.spi import Driver as ClientDriver
+from openmessaging.runtime.aio.producing.producer import Producer
+from openmessaging.server.config import Config, StoreSection
+from openmessaging.server.http import ui
+from openmessaging.server.http.api import browse, cluster, groups, job_selections, jobs, queues, search, sends, timers
+from openmessaging.server.http.app import Application
+from openmessaging.server.http.protocol.request import Request
+from openmessaging.server.http.protocol.router import Route
+from openmessaging.server.node import Node
+from openmessaging.tasks.catalog import Catalog
+from openmessaging.tasks.store.queues import require_support
+
+SAFE_METHODS = ("GET", "HEAD")
+_ROOT = Route(method="GET", path="/", handler=ui.to_page, summary="To the dashboard", public=True)
+
+
+class ClientApplication(Application):
+    """An application without users: the system checks the rights of the account that it is connected with.
+
+    Subclasses decide who may visit. Raises OMSUnsupportException if the system cannot keep the state of jobs.
+    """
+
+    def __init__(self, catalog: Catalog, producer: Producer, driver: ClientDriver, *, read_only: bool) -> None:
+        access_point = catalog.access_point
+        require_support(access_point)
+
+        node = Node(Config(store=StoreSection(path="oms:memory:unused")), ())  # It only lends its limits.
+        node.check()
+        node.driver = cast(Driver, driver)
+        node.jobs.borrowed = catalog, producer
+
+        # A search counts on offsets without gaps, and a send on the partitions of our own brokers.
+        has_messages = access_point.is_own and not self.is_mounted
+        super().__init__(node, self._routes(has_messages), node.config.http)
+
+        optional = {
+            "messages": has_messages,
+            "delayed": Capability.RECALL in access_point.capabilities,
+            "schedules": Capability.SCHEDULE in access_point.capabilities,
+        }
+        self.parts = ["jobs", "tasks", "errors", "workers", "queues", "dead-letters", *filter(optional.get, optional)]
+        self.read_only = read_only
+
+    def check_visitor(self, request: Request, public: bool) -> None:
+        """Raise OMSSecurityException unless a request may be answered."""
+        raise NotImplementedError
+
+    async def authenticate(self, request: Request, public: bool) -> None:
+        """Admit a request. Raises as `check_visitor`, and OMSSecurityException 1403 for a change if read-only."""
+        self.check_visitor(request, public)
+        if self.read_only and request.method not in SAFE_METHODS:
+            raise error(Code.FORBIDDEN, "this dashboard is read-only", next_step="Ask someone who may make changes")
+
+        request.driver = self.node.driver
+        request.identity = Identity("local", "local", peer=request.client, everything=True)
+
+    def _routes(self, has_messages: bool) -> list[Route]:
+        modules = [jobs, job_selections, queues, groups, browse, timers, cluster, ui]
+        if has_messages:
+            modules += [search, sends]
+
+        routes = [_ROOT, *(route for module in modules for route in module.ROUTES)]
+        if self.is_mounted:  # A site's staff must not be able to call any task with any arguments.
+            return [route for route in routes if route.handler not in (jobs.enqueue, timers.put_schedule)]
+        return routes

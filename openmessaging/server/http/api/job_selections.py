@@ -1,0 +1,170 @@
+"""Endpoints for many jobs at once: list, count, chart, group by error, retry and cancel."""
+
+from __future__ import annotations
+
+from typing import Annotated, cast
+
+import msgspec
+from msgspec import Meta
+
+from openmessaging.model.jobs.types import MAX_INTERVALS, JobState
+from openmessaging.server.http.api.job_views import (
+    JobCountList,
+    JobCountView,
+    JobErrorList,
+    JobErrorView,
+    JobList,
+    JobTimeline,
+    State,
+    summary_of,
+)
+from openmessaging.server.http.api.jobs import JobPlace, Queue, catalog_of
+from openmessaging.server.http.protocol.request import Request, invalid_body
+from openmessaging.server.http.protocol.router import Route, tagged
+from openmessaging.tasks.admin.bulk import Action, BulkResult, change_by_id, change_matching
+from openmessaging.tasks.admin.selection import SEARCHED, Selection, select
+from openmessaging.tasks.admin.statistics import ErrorGroups, latest_intervals, series_by_task
+from openmessaging.tasks.store.interface import SCAN
+
+_MAX_IDS = 100
+
+
+class JobsFilter(JobPlace, forbid_unknown_fields=True):
+    """Which jobs are meant."""
+
+    state: State | None = None
+    task: str | None = None
+    error: Annotated[str, Meta(description="The `error` of a group in `/v1/job-errors`, or of a job in it.")] | None = (
+        None
+    )
+    search: Annotated[str, Meta(min_length=1, description="A text in the id, arguments or error.")] | None = None
+    before: Annotated[str, Meta(description="The `cursor` of the previous answer.")] = ""
+
+    def selection(self) -> Selection:
+        """Convert the filter."""
+        states = (JobState(self.state),) if self.state else ()
+        return Selection(
+            queue=self.queue, group=self.group, states=states, task=self.task, error=self.error, search=self.search
+        )
+
+
+class JobsQuery(JobsFilter, forbid_unknown_fields=True):
+    """Which jobs to list."""
+
+    limit: Annotated[int, Meta(ge=1, le=1000)] = 50
+
+
+class BulkRequest(JobsFilter, forbid_unknown_fields=True):
+    """The jobs to change: those in `ids`, or `all` that match the other fields."""
+
+    ids: Annotated[list[str], Meta(max_length=_MAX_IDS)] | None = None
+    all: bool = False
+
+
+class CountsQuery(msgspec.Struct, forbid_unknown_fields=True):
+    """Which jobs to count."""
+
+    queue: Queue | None = None
+
+
+class TimelineQuery(CountsQuery, forbid_unknown_fields=True):
+    """The intervals in which to count jobs. The last one contains the present."""
+
+    step: Annotated[int, Meta(ge=1, le=86_400, description="The length of an interval in seconds.")] = 60
+    intervals: Annotated[int, Meta(ge=1, le=MAX_INTERVALS)] = 60
+
+
+async def list_jobs(request: Request) -> JobList:
+    """GET /v1/jobs"""
+    query: JobsQuery = request.query
+    rows = await select(await catalog_of(request), query.selection(), query.limit, query.before)
+    return JobList(list(map(summary_of, rows.listing().jobs)), rows.more, rows.cursor or msgspec.UNSET)
+
+
+async def count(request: Request) -> JobCountList:
+    """GET /v1/job-counts"""
+    catalog = await catalog_of(request)
+
+    views = []
+    for queue, counts in (await catalog.count(request.query.queue)).items():
+        views += [
+            JobCountView(queue.name, queue.group, each.task, cast(State, each.state), each.count) for each in counts
+        ]
+    return JobCountList(views)
+
+
+async def timeline(request: Request) -> JobTimeline:
+    """GET /v1/job-timeline"""
+    query: TimelineQuery = request.query
+    intervals = latest_intervals(query.step * 1000, query.intervals)
+    tasks = await series_by_task(await catalog_of(request), query.queue, intervals)
+    return JobTimeline(intervals.start_ms, query.step, tasks)
+
+
+async def group_errors(request: Request) -> JobErrorList:
+    """GET /v1/job-errors"""
+    query: JobsFilter = request.query
+    groups = ErrorGroups()
+    cursor = await groups.read(await catalog_of(request), query.selection(), query.before)
+
+    views = [
+        JobErrorView(each.task, each.error, each.count, each.first_ms, each.last_ms) for each in groups.largest_first()
+    ]
+    return JobErrorList(views, groups.more, cursor)
+
+
+async def retry_many(request: Request) -> BulkResult:
+    """POST /v1/job-retries"""
+    return await _change(request, Action.RETRY)
+
+
+async def cancel_many(request: Request) -> BulkResult:
+    """POST /v1/job-cancellations"""
+    return await _change(request, Action.CANCEL)
+
+
+async def _change(request: Request, action: Action) -> BulkResult:
+    given: BulkRequest = request.input
+    catalog = await catalog_of(request)
+    if given.all and given.ids is None:
+        return await change_matching(catalog, action, given.selection(), given.before)
+
+    has_only_ids = given == BulkRequest(queue=given.queue, group=given.group, ids=given.ids)
+    if given.ids is None or not has_only_ids:
+        raise invalid_body('give either `ids`, or `"all": true` with any filters')
+    return await change_by_id(catalog, action, given.ids, given.queue, given.group)
+
+
+_UNCOUNTABLE = f"A system without an index refuses this for a queue with more than {SCAN:,} records."
+_IN_STEPS = "With `all`, repeat the request with the answer's `cursor` as `before`, until that is null."
+
+ROUTES: list[Route] = tagged(
+    "jobs",
+    Route(
+        method="GET", path="/v1/jobs", handler=list_jobs, query=JobsQuery, answer=JobList, errors=(1404, 1405),
+        summary="List jobs, the newest first",
+        description=f"With `error` or `search`, a request compares up to {SEARCHED:,} jobs, so a page with a `cursor` "
+        f"may be short or empty. A system without an index searches {SCAN:,} records.",
+    ),
+    Route(
+        method="GET", path="/v1/job-counts", handler=count, query=CountsQuery, answer=JobCountList,
+        errors=(1404, 1405), summary="Count jobs by queue, task and state", description=_UNCOUNTABLE,
+    ),
+    Route(
+        method="GET", path="/v1/job-timeline", handler=timeline, query=TimelineQuery, answer=JobTimeline,
+        errors=(1404, 1405), summary="Count each task's done and failed jobs over time", description=_UNCOUNTABLE,
+    ),
+    Route(
+        method="GET", path="/v1/job-errors", handler=group_errors, query=JobsFilter, answer=JobErrorList,
+        errors=(1404, 1405), summary="Group jobs by task and error",
+        description=f"`state` defaults to `failed`. A request groups up to {SEARCHED:,} jobs, the newest first.",
+    ),
+    Route(
+        method="POST", path="/v1/job-retries", handler=retry_many, input=BulkRequest, answer=BulkResult,
+        errors=(1404, 1405), summary="Run many failed jobs again", description=_IN_STEPS,
+    ),
+    Route(
+        method="POST", path="/v1/job-cancellations", handler=cancel_many, input=BulkRequest, answer=BulkResult,
+        errors=(1404, 1405), summary="Cancel many jobs", description=_IN_STEPS,
+    ),
+)  # fmt: skip
