@@ -341,7 +341,8 @@ class Catalog:
 
     async def seek(self, queue: Queue, stream: str, group: str, after: str) -> None:
         """Move a group to just after an entry, and end its leases."""
-        await self.connection.write(script(scripts.SEEK, [stream, queue.keys.retry(stream, group)], group, after))
+        keys = [stream, queue.keys.retry(stream, group)]
+        await self.connection.write(script(scripts.SEEK, keys, group, after, names.READY))
 
     async def delete_group(self, queue: Queue, group: str) -> None:
         """Delete a group with its metadata."""

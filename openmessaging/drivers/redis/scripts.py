@@ -366,7 +366,13 @@ return floor and redis.call('XTRIM', KEYS[1], 'MINID', floor) or 0
 """
 
 SEEK = """
--- Seek a group to just after an entry; its leases end. KEYS: stream, retry set. ARGV: group, id.
+-- Seek a group to just after an entry; its leases end. KEYS: stream, retry set. ARGV: group, id, and the prefix
+-- of the consumers that hold jobs which were read ahead. Those may have a whole backlog, so they are dropped at once.
+for _, holder in ipairs(redis.call('XPENDING', KEYS[1], ARGV[1])[4] or {}) do
+  if string.sub(holder[1], 1, #ARGV[3]) == ARGV[3] then
+    redis.pcall('XGROUP', 'DELCONSUMER', KEYS[1], ARGV[1], holder[1])
+  end
+end
 while true do
   local rows = redis.call('XPENDING', KEYS[1], ARGV[1], '-', '+', 1000)
   for _, row in ipairs(rows) do redis.call('XACK', KEYS[1], ARGV[1], row[1]) end

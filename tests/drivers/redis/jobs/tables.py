@@ -96,15 +96,17 @@ class Jobs:
     async def renew(self, job, **options):
         return await self._update(job, LeaseAction.RENEW, job.attempt, **options)
 
-    async def finish(self, job, state="done", messages=(), **options):
-        record = RecordWrite(self.queue, id_of(job), Report(JobState(state), 3600, job.attempt))
+    async def finish(self, job, state="done", messages=(), keep=3600, **options):
+        record = RecordWrite(self.queue, id_of(job), Report(JobState(state), keep, job.attempt))
         writes = JobWrites(messages=list(messages), records=[record])
         action = LeaseAction.ACKNOWLEDGE if state in ENDED else LeaseAction.REDELIVER
         attempts = job.attempt - 1 if state == "waiting" else job.attempt
         return await self._update(job, action, attempts, writes=writes, **options)
 
     async def fail(self, job):
-        return await self.finish(job, "failed", [MessageWrite(f"{self.queue}.{GROUP}.dead-letter", job.record)])
+        """End a job with a dead letter, which is all that keeps its row."""
+        letter = MessageWrite(f"{self.queue}.{GROUP}.dead-letter", job.record)
+        return await self.finish(job, "failed", [letter], keep=0)
 
     async def _update(self, job, action, attempts, **options):
         (status,) = await job.receipt.source.update([JobUpdate(id_of(job), job.receipt, action, attempts, **options)])

@@ -92,7 +92,7 @@ function Place.reconcile(queue)
   end
 end
 
--- Counts all places anew and has the lanes built again, after the limits have changed or the group has lost its entries.
+-- Counts all places anew and has the lanes built again, after a change of the limits, a purge or a seek.
 function Place.rebuild(queue)
   Lane.forget_all(queue)
 

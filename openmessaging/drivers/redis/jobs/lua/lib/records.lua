@@ -2,6 +2,7 @@
 
 local KEPT_ATTEMPTS = 21 -- the first and the latest 20
 local FOREVER = 36500 * DAY
+local LETTER_LAG = 60000 -- the ms for which a checkpoint waits for its job's dead letter to be read from another slot
 local STATES = {waiting = true, running = true, retrying = true, done = true, failed = true, cancelled = true}
 
 local Record = {}
@@ -176,6 +177,9 @@ function Record.apply(queue, fields, at, is_imported)
 
   row.task = report.task or row.task
   row.enqueued = row.enqueued or to_count(report.enqueued_ms)
+
+  local awaits_letter = queue.is_spread and row.has_checkpoint and report.state == 'failed'
+  if awaits_letter then report.lasts = math.max(report.lasts, LETTER_LAG) end
 
   if report.moved_to then
     apply_move(queue, job, report.moved_to, at)
