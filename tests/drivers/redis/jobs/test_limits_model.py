@@ -173,7 +173,7 @@ class Model:
         await self.claim()
 
 
-@pytest.mark.parametrize("seed", [0, 1, *[pytest.param(seed, marks=pytest.mark.soak) for seed in range(2, 30)]])
+@pytest.mark.parametrize("seed", [0, 1, 2, *[pytest.param(seed, marks=pytest.mark.soak) for seed in range(3, 30)]])
 @connected
 async def test_no_limit_is_exceeded_and_no_lane_stays_closed(jobs, client, queue, seed):
     model = Model(jobs, client, queue, [await jobs.worker(), await jobs.worker()], seed)

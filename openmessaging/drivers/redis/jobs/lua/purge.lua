@@ -7,13 +7,22 @@ local function drop_pending(stream, group)
   unlink(Stream.retry_set(stream, group))
 end
 
+-- Redis would go on counting the purged entries that a group has not read as its lag.
+local function skip_unread(stream, group)
+  local added = to_map(redis.pcall('XINFO', 'STREAM', stream))['entries-added']
+  if added then redis.pcall('XGROUP', 'SETID', stream, group, '$', 'ENTRIESREAD', added) end
+end
+
 return run(function(queue)
   if Queue.is_shared(queue) and not Feed.catch_up(queue) then return AGAIN end
 
   local purged = call('ZCARD', Queue.key(queue, 'timers'))
   for _, stream in ipairs(queue.streams) do
     purged = purged + call('XTRIM', stream, 'MAXLEN', 0)
-    if queue.state.group then drop_pending(stream, queue.state.group) end
+    if queue.state.group then
+      drop_pending(stream, queue.state.group)
+      skip_unread(stream, queue.state.group)
+    end
   end
 
   for _, kind in ipairs({'timers', 'delayed', 'locks', 'plans', 'plan-times'}) do unlink(Queue.key(queue, kind)) end
