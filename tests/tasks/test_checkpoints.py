@@ -10,18 +10,22 @@ from datetime import date
 import pytest
 
 import openmessaging as oms
+from openmessaging.app.run.pool.pool import FORKS
 from openmessaging.jobs import JobContext, current_job
 from openmessaging.model.errors import Code, error
 from openmessaging.model.jobs.types import ClaimStatus
 from openmessaging.tasks.catalog import Catalog
 from openmessaging.testing import SyncTestApp
-from tests.platforms import windows_lacks
 from tests.tasks.test_systems import ONCE, THRICE
 from tests.tasks.test_systems import queue as queue
 from tests.waiting import ENDLESS, PATIENCE, until, until_async
 
 SERVERS = [pytest.param(name, marks=pytest.mark.system(name)) for name in ("postgresql", "redis")]
-IN_CHILD = [pytest.param(place, marks=windows_lacks("fork")) for place in ("process", "process with middleware")]
+FORKING = pytest.mark.skipif(not FORKS, reason="only a fork has the tasks that a test declares")
+IN_CHILD = [
+    pytest.param("process", marks=FORKING),
+    pytest.param("process with middleware", marks=[FORKING, pytest.mark.slow]),
+]
 
 
 @dataclass
