@@ -75,7 +75,8 @@ class JobMethods(Sender):
         Args:
             job_id: `id` of a task's handle, or `message_id` of a send. Any other text gives the state `unknown`.
             kind: the type of the result.
-            wait: seconds to wait for the job to end. It is then returned as it is.
+            wait: seconds to wait for the job to end. It is then returned as it is, and earlier if the caller is a job
+                that holds the slot which it needs.
             queue: its queue; None: those of all tasks and listeners with `keep_results`. It may be another app's.
             group: its group, if several that keep results consume the queue.
 

@@ -10,7 +10,15 @@ from typing import Any
 
 from openmessaging.model.message import Message, Record
 from openmessaging.runtime.listener import ListenerContext
-from openmessaging.tasks.context import NO_NEW_CHECKPOINT, JobContext, Operation, WorkerLink, current, is_suspension
+from openmessaging.tasks.context import (
+    NO_NEW_CHECKPOINT,
+    JobContext,
+    Operation,
+    WorkerLink,
+    current,
+    current_job,
+    is_suspension,
+)
 
 
 class LocalLink(WorkerLink):
@@ -31,6 +39,7 @@ class LocalLink(WorkerLink):
         return self.checkpoint
 
     async def acall(self, operation: Operation, *arguments: Any) -> Any:
+        """See `WorkerLink.acall`."""
         if operation in ("report_wait", "end_wait"):  # It is the outer job that holds a slot.
             return await self._outer.acall(operation, *arguments)
         return self.call(operation, *arguments)
@@ -53,7 +62,7 @@ class DirectCall:
         self._function = function
 
         # Inside another job it has that job's id and progress. With its checkpoint too, a second call would skip work.
-        self._job = copy(current.get(None) or job_without_worker())
+        self._job = copy(current_job())
         self._link = link or LocalLink(self._job._link)
         self._job._link = self._link
         self._job._checkpoint_class = None

@@ -39,5 +39,5 @@ async def wait_in_job(find: Callable[[float], Awaitable[Job[Any]]], timeout: flo
 
 async def _tell(link: WorkerLink, operation: Operation, *arguments: Any) -> bool:
     # The link fails in a job's own fork and in a thread that has outlived its job, but both may still wait.
-    [answer] = await asyncio.gather(link.acall(operation, *arguments), return_exceptions=True)
-    return answer is True
+    answers = await asyncio.gather(link.acall(operation, *arguments), return_exceptions=True)
+    return answers[0] is True
