@@ -250,8 +250,7 @@ class Worker(Consumer):
         intervals = self._access_point.intervals
         self._subscription = await store.subscribe(self._queue, self._membership.spec(self._queue.name))
         try:
-            if any(self._limits.values()):
-                await self._subscription.declare_limits(self._limits)
+            await self._subscription.declare_limits(self._limits)
         except BaseException:
             await self._subscription.close()
             raise

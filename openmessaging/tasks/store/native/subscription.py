@@ -46,7 +46,7 @@ class TableSubscription:
         self.spec = spec
         self.worker = process_name()
         self.outages = Outages(queue, intervals.retry)
-        self.declare_limits = lambda limits: source.declare_limits(limits)
+        self.declare_limits = source.declare_limits
         self.wait_for_cancellation = source.wait_for_cancellation
 
         self._source = source
