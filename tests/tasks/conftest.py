@@ -28,10 +28,14 @@ def each_job_store(request):
     return request.param
 
 
-@pytest.fixture(params=["directory", *(pytest.param(name, marks=pytest.mark.system(name)) for name in JOB_TABLES)])
+@pytest.fixture(
+    params=["directory", "oms", *(pytest.param(name, marks=pytest.mark.system(name)) for name in JOB_TABLES)]
+)
 def new_app(request, tmp_path):
     """Make apps that share a fresh queue, on each store that knows jobs."""
-    url = request.getfixturevalue(f"{request.param}_server").url if request.param in JOB_TABLES else str(tmp_path)
+    url = str(tmp_path)
+    if request.param != "directory":
+        url = request.getfixturevalue(f"{request.param}_server").url
     queue = f"tasks-{uuid.uuid4().hex[:8]}"
 
     def make(**settings):

@@ -9,7 +9,7 @@ from typing import Any
 from openmessaging.broker.group import Cursor, Group
 from openmessaging.broker.limits.turns import UNLIMITED, UNREADABLE, Lane
 from openmessaging.broker.stored import Contents
-from openmessaging.model.jobs.call import KEY, MAX_KEY_LENGTH, TASK
+from openmessaging.model.jobs.call import KEY, TASK, is_key
 from openmessaging.model.jobs.types import TaskLimit
 
 _READ_COST = 3
@@ -95,6 +95,6 @@ class LaneScan:
             return task, ""
 
         key = properties.get(KEY)
-        if isinstance(key, str) and 0 < len(key) <= MAX_KEY_LENGTH and key.isprintable():
+        if is_key(key):
             return task, key
         return UNLIMITED

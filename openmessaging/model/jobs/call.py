@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import zlib
 from enum import StrEnum
+from typing import TypeGuard
 
 import msgspec
 
@@ -140,7 +141,7 @@ def task_name_of(message: Message) -> str | None:
     return name if isinstance(name, str) else None
 
 
-def is_key(value: object) -> bool:
+def is_key(value: object) -> TypeGuard[str]:
     """Whether a value can be the key of a limit."""
     return isinstance(value, str) and 0 < len(value) <= MAX_KEY_LENGTH and value.isprintable()
 

@@ -9,13 +9,12 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Awaitable, Callable, Collection, Container
+from collections.abc import Callable, Collection, Container
 from contextlib import suppress
 from contextvars import copy_context
-from functools import cache, partial
+from functools import cache
 
 from openmessaging.model.errors import OMSRuntimeException
-from openmessaging.model.jobs.call import task_name_of
 from openmessaging.model.spi import GroupConfig
 from openmessaging.runtime.aio.consuming.consumer import Consumer
 from openmessaging.runtime.aio.consuming.message import ReceivedMessage, release
@@ -78,7 +77,6 @@ class Worker(Consumer):
         self._client = client
         self._tasks = tasks
         self._queue = client.queue(tasks, queue)
-        self._limits = tasks.limits_in(self._queue.name, client.full_name)
         self._handler_of = cache(handler_of)
         self._slots = slots
         self._grace = grace
@@ -145,16 +143,13 @@ class Worker(Consumer):
         while self._claimed and self._share.take():
             attempt = JobAttempt(self._claimed.popleft(), self._services, self._free_slot)
             self._slots_taken += 1
-            self._spawn(attempt, partial(attempt.run, self._interceptors))
+            self._attempts[attempt] = self._loop.create_task(self._work(attempt), context=self._context.copy())
             started.append(attempt)
         return started
 
-    def _spawn(self, attempt: JobAttempt, work: Callable[[], Awaitable[None]]) -> None:
-        self._attempts[attempt] = self._loop.create_task(self._work(attempt, work), context=self._context.copy())
-
-    async def _work(self, attempt: JobAttempt, work: Callable[[], Awaitable[None]]) -> None:
+    async def _work(self, attempt: JobAttempt) -> None:
         try:
-            await work()
+            await attempt.run(self._interceptors)
         except Exception:
             logger.exception("a job of %s could not be finished, and will be delivered again", self._queue.name)
             count_failures("job-attempt")
@@ -208,18 +203,12 @@ class Worker(Consumer):
         messages = [
             each for each in self._claimed if partitions is None or each.arrival.delivery.partition in partitions
         ]
-        unlimited = []
         for message in messages:
             self._claimed.remove(message)
-            if self._limits.get(task_name_of(message) or "") is None:
-                unlimited.append(message)
-            else:  # A plain release would use up a start of its rate.
-                attempt = JobAttempt(message, self._services, self._free_slot)
-                self._spawn(attempt, attempt.give_back)
 
         self._changed.set()
         with suppress(OMSRuntimeException):  # Their leases expire instead.
-            release(unlimited)
+            release(messages)
 
     # ---- leases ------------------------------------------------------------------------------------------------------
 
@@ -250,7 +239,7 @@ class Worker(Consumer):
         intervals = self._access_point.intervals
         self._subscription = await store.subscribe(self._queue, self._membership.spec(self._queue.name))
         try:
-            await self._subscription.declare_limits(self._limits)
+            await self._subscription.declare_limits(self._tasks.limits_in(self._queue.name, self._client.full_name))
         except BaseException:
             await self._subscription.close()
             raise
