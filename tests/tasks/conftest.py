@@ -4,6 +4,7 @@ import pytest
 
 import openmessaging as oms
 from openmessaging.tasks.store.emulated.store import EmulatedJobStore
+from openmessaging.testing.servers.oms import OmsServer
 from tests.app.conftest import django_project as django_project
 
 JOB_TABLES = ("postgresql", "redis")
@@ -26,6 +27,12 @@ def each_job_store(request):
     if request.param == "emulated":
         request.getfixturevalue("emulated_jobs")
     return request.param
+
+
+@pytest.fixture(scope="module")
+def oms_server():
+    with OmsServer() as server:
+        yield server
 
 
 @pytest.fixture(

@@ -146,6 +146,26 @@ async def test_each_enqueue_restarts_the_delay_until_max_wait_and_nothing_is_lef
         assert not any({each.key: each.data for each in test.messages("tasks.default.job-notes")}.values())
 
 
+async def test_the_job_carries_the_values_of_the_newest_enqueue():
+    app = oms.App("memory://never-opened", before_enqueue=[lambda job: {job.args[1]: "yes"}])
+    index, _, _ = indexer(app)
+    carried = []
+
+    @app.middleware
+    def note(handler):
+        async def around(message, context):
+            carried.extend(name for name, value in message.properties.items() if value == "yes")
+            return await handler(message, context)
+
+        return around
+
+    async with TestApp(app) as test:
+        await index.aenqueue(1, "older")
+        await index.aenqueue(1, "newer")
+        await test.advance(1)
+    assert carried == ["newer"]
+
+
 async def test_without_a_key_only_equal_arguments_form_a_burst():
     app = oms.App("memory://never-opened")
     index, calls, _ = indexer(app, Debounce(10))

@@ -93,6 +93,10 @@ class ClaimedJob(msgspec.Struct):
 
     def set_call(self, call: TaskCall) -> None:
         """Replace the job's call, also in this worker's copy of its message."""
+        for name in self.call.properties:
+            self.message.properties.pop(name, None)
+        self.message.properties.update(call.properties)
+
         self.call = call
         self.body = msgspec.json.encode(call)
         self.message.data = self.body

@@ -16,7 +16,7 @@ from openmessaging.tasks.job import INSTEAD_OF_WAITING
 from openmessaging.tasks.worker.execution import AwaitedJob, Execution
 
 if TYPE_CHECKING:
-    from openmessaging.tasks.worker.attempt import WorkerServices
+    from openmessaging.tasks.worker.services import WorkerServices
 
 logger = logging.getLogger("openmessaging.app")
 

@@ -18,7 +18,7 @@ from openmessaging.tasks.context import Operation, WorkerLink
 from openmessaging.tasks.worker.execution import AwaitedJob, Execution
 
 if TYPE_CHECKING:
-    from openmessaging.tasks.worker.attempt import WorkerServices
+    from openmessaging.tasks.worker.services import WorkerServices
 
 T = TypeVar("T")
 

@@ -28,7 +28,7 @@ from openmessaging.system.supervisor import count_failures, supervise
 from openmessaging.tasks.client import JobClient
 from openmessaging.tasks.definition import GROUP_RETRY, TaskDefinition, TaskRegistry
 from openmessaging.tasks.store.interface import LEASE_SECONDS
-from openmessaging.tasks.worker.attempt import JobAttempt, WorkerServices
+from openmessaging.tasks.worker.attempt import JobAttempt
 from openmessaging.tasks.worker.catch_up import CatchUp
 from openmessaging.tasks.worker.deadlocks import deadlocks_of
 from openmessaging.tasks.worker.execution import Executions, TaskHandler
@@ -37,6 +37,7 @@ from openmessaging.tasks.worker.heartbeats import Heartbeats
 from openmessaging.tasks.worker.log import JobLog
 from openmessaging.tasks.worker.metrics import JobMetrics, TaskStats
 from openmessaging.tasks.worker.outages import Outages
+from openmessaging.tasks.worker.services import WorkerServices
 
 logger = logging.getLogger("openmessaging.app")
 

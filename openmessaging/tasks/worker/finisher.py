@@ -1,0 +1,109 @@
+"""`Finisher`: stores how an attempt has ended, together with the steps that follow from that."""
+
+from __future__ import annotations
+
+import logging
+from contextlib import suppress
+from functools import partial
+from random import SystemRandom
+
+import msgspec
+from msgspec.structs import replace
+
+from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.model.jobs.call import (
+    JOIN,
+)
+from openmessaging.model.jobs.records import unique_lock_key
+from openmessaging.model.jobs.types import (
+    ENDED,
+    TAGGED,
+    ClaimStatus,
+    EncodedValue,
+    JobOutcome,
+    JobState,
+)
+from openmessaging.runtime.listener import Refusal, reason_of
+from openmessaging.tasks.arguments.parameters import TaskResult
+from openmessaging.tasks.store.changes import Changes, StepOutcome
+from openmessaging.tasks.worker import policy
+from openmessaging.tasks.worker.bursts import take_newest_call
+from openmessaging.tasks.worker.claimed import ClaimedJob
+from openmessaging.tasks.worker.report import AttemptReport
+from openmessaging.tasks.worker.services import WorkerServices
+
+logger = logging.getLogger("openmessaging.app")
+
+_random = SystemRandom().random
+
+
+class Finisher:
+    """Ends one attempt in the store, and notes in `report` what became of it."""
+
+    def __init__(self, services: WorkerServices, report: AttemptReport) -> None:
+        self.has_called_task = False
+        self._services = services
+        self._store = services.store
+        self._queue = services.queue
+        self._report = report
+
+    async def succeed(self, job: ClaimedJob, result: TaskResult) -> None:
+        """Store a result. Raises Refusal if the store will never accept it."""
+        try:
+            await self.finish(job, JobOutcome(JobState.DONE, EncodedValue(TAGGED, result.data), result.secrets))
+        except OMSRuntimeException as failure:
+            if not policy.is_refusal(failure):
+                raise
+            raise Refusal(f"the result of {job.task} cannot be kept or passed on: {reason_of(failure)}") from failure
+
+    async def fail(self, job: ClaimedJob, failure: BaseException) -> None:
+        """Have a job retried, or make it a dead letter after its last attempt."""
+        outcome = policy.outcome_of_failure(job, failure, _random())
+        if job.call.burst is not None and outcome.state is JobState.FAILED:
+            with suppress(OMSRuntimeException, ValueError):  # The failure may be that it cannot be read.
+                await self._services.outages.outlast(take_newest_call, self._store, self._queue, job)
+            outcome = replace(outcome, call=job.body)
+
+        for simpler_job in policy.with_ever_fewer_steps(job):
+            try:
+                await self.finish(simpler_job, outcome)
+            except OMSRuntimeException as refusal:
+                if not policy.is_refusal(refusal):
+                    raise
+                logger.error("a step after the failed job %s was refused: %s", job.id, refusal)
+            else:
+                return
+
+    async def finish(self, job: ClaimedJob, outcome: JobOutcome, changes: Changes | None = None) -> None:
+        """Store an outcome with the changes that follow from it, unless the claim has ended."""
+        # Middleware may have nacked or rejected the message itself, and then the outcome does not end the job.
+        was_returned = job.message.lease.was_returned(job.message.leased_offset)
+        if was_returned and outcome.state in ENDED:
+            outcome = JobOutcome(JobState.RETRYING, error=outcome.error)
+            changes = None
+        if changes is None:
+            changes = self._next_steps(job, outcome)
+        if not self.has_called_task:
+            outcome = replace(outcome, skipped=True)
+
+        finish = partial(self._store.finish, self._queue, job.message, job.claim(), outcome, changes)
+        if await self._services.outages.outlast(finish) is ClaimStatus.LOST:
+            self._report.lost()
+        else:
+            self._report.stored(outcome, was_returned)
+
+    def _next_steps(self, job: ClaimedJob, outcome: JobOutcome) -> Changes:
+        if outcome.state not in ENDED or not (job.call.then or job.call.notes) or job.task == JOIN:
+            return Changes()
+
+        if outcome.state is JobState.DONE:
+            ending = StepOutcome(outcome.state, msgspec.Raw(outcome.result.data), secrets=outcome.secrets)
+        else:
+            ending = StepOutcome(outcome.state, job_id=job.id, error=outcome.error or "")
+
+        workflow = self._services.workflow()
+        workflow.follow(job.call.then, ending)
+        workflow.free(self._queue.name, job.call.notes)
+        if job.call.burst is not None and not self.has_called_task:
+            workflow.free(self._queue.name, [unique_lock_key(job.call.burst.key, job.id)])
+        return workflow.changes
