@@ -200,7 +200,7 @@ class App(Declared, Declarations):
         """
         from openmessaging.app.outbox.relay import Relay
 
-        late.refuse_if_running(self, f"the relay {name}")
+        late.warn_if_running(self, f"the relay {name}")
         made = Relay(self, outbox, name, interval, batch)
         self.relays.append(made)
         return made

@@ -21,6 +21,7 @@ from openmessaging.runtime.clock import now_ms
 from openmessaging.runtime.requirements import require
 from openmessaging.tasks.definition import TaskRegistry
 from openmessaging.tasks.request import EnqueueRequest, with_lock
+from openmessaging.tasks.store.base import as_intercepted
 from openmessaging.tasks.store.broker import open_store
 from openmessaging.tasks.store.changes import Changes, GroupEntry, StepOutcome
 from openmessaging.tasks.store.interface import JobQueue, JobStore
@@ -108,7 +109,8 @@ class JobClient:
             for name in sorted({message.queue for message in writes.messages}):
                 yield from database.provide(name, declared.get(name))
 
-            conflict = yield from database.enqueue(queue.name, queue.group_name, writes, conditions)
+            final_conditions = as_intercepted(conditions, draft.messages)
+            conflict = yield from database.enqueue(queue.name, queue.group_name, writes, final_conditions)
             return holder_of(conflict)
 
         return intercepted(self._producer._interceptors, draft.messages, store(), partial(refusal_for, conditions))
@@ -154,7 +156,7 @@ class JobClient:
         return partial(store.enqueue, queue, Changes(freed=[(queue.name, mark)]), JobConditions())
 
     def _begin(self, tasks: TaskRegistry, request: EnqueueRequest) -> tuple[JobQueue, Changes]:
-        if request.max_wait and self._is_emulated:
+        if request.is_debounced and self._is_emulated:
             raise needs_job_store("debounce")
 
         self._require_features(request.steps)
@@ -182,7 +184,7 @@ class JobClient:
                     require(self.capabilities, Capability.PRIORITY, self._enabled_by)
 
     def _conditions(self, tasks: TaskRegistry, request: EnqueueRequest, changes: Changes) -> JobConditions:
-        if request.max_wait:
+        if request.is_debounced:
             return JobConditions(request.unique, newest_call=msgspec.json.encode(changes.jobs[0].call))
         if not request.chosen_ids:
             return JobConditions(request.unique)

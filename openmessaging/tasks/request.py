@@ -29,6 +29,11 @@ class EnqueueRequest(msgspec.Struct, frozen=True, omit_defaults=True):
     max_wait: float = 0.0
     """If that job is debounced, the seconds after which its burst ends at the latest."""
 
+    @property
+    def is_debounced(self) -> bool:
+        """Whether its call replaces that of the job which holds its unique key."""
+        return self.max_wait > 0
+
 
 def new_id(queue: str) -> str:
     """A random id of 32 hex digits, which begins with `id_prefix`."""
@@ -96,7 +101,7 @@ def debounced_request(step: TaskStep, parameters: Parameters, debounce: Debounce
 
 def with_lock(step: TaskStep, request: EnqueueRequest, now_ms: int) -> TaskStep:
     """Return the job of a unique or debounced request, with the lock that its end frees."""
-    if not request.max_wait:
+    if not request.is_debounced:
         return replace(step, call=replace(step.call, notes=[unique_lock_key(request.unique, step.id)]))
 
     burst = Burst(request.unique, _digest(request.unique), now_ms + round(request.max_wait * 1000))

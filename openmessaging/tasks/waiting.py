@@ -15,7 +15,7 @@ _INTERVAL = 1.0
 
 
 async def wait_in_job(find: Callable[[float], Awaitable[Job[Any]]], timeout: float, link: WorkerLink) -> Job[Any]:
-    """Return what `find(timeout)` would, but early if this very wait keeps the job from starting."""
+    """Return what `find(timeout)` would, and report the wait to the worker meanwhile."""
     now = asyncio.get_running_loop().time
     deadline = now() + timeout
 
@@ -28,16 +28,13 @@ async def wait_in_job(find: Callable[[float], Awaitable[Job[Any]]], timeout: flo
 
     try:
         while not is_over(job):
-            is_deadlocked = await _tell(link, "report_wait", job.id, job.queue, job.state is JobState.RUNNING)
-            if is_deadlocked:
-                break
+            await _tell(link, "report_wait", job.id, job.queue, job.state is JobState.RUNNING)
             job = await find(min(max(deadline - now(), 0.0), _INTERVAL))
     finally:
         await _tell(link, "end_wait", job.id)
     return job
 
 
-async def _tell(link: WorkerLink, operation: Operation, *arguments: Any) -> bool:
+async def _tell(link: WorkerLink, operation: Operation, *arguments: Any) -> None:
     # The link fails in a job's own fork and in a thread that has outlived its job, but both may still wait.
-    answers = await asyncio.gather(link.acall(operation, *arguments), return_exceptions=True)
-    return answers[0] is True
+    await asyncio.gather(link.acall(operation, *arguments), return_exceptions=True)

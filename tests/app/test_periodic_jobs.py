@@ -90,6 +90,19 @@ async def test_a_worker_runs_only_the_newest_of_the_jobs_that_it_has_missed(url,
     assert len(runs) == catch_up
 
 
+async def test_the_default_catch_up_drops_no_stored_job(tmp_path, monkeypatch):
+    monkeypatch.setattr("openmessaging.tasks.worker.catch_up.DEFAULT_CATCH_UP", 3)
+    runs = []
+    app, digest = shop_on(tmp_path, runs)
+    app.schedule("often", digest.step("ann"), every=0.1, count=6, catch_up=3)
+    async with oms.connect(tmp_path) as mq:
+        await app.provide(mq)
+        info = await until_async(lambda: mq.resource_manager().describe_schedule("often"), lambda info: info.over)
+
+    async with app:
+        await until_async(lambda: len(runs) == info.sent)
+
+
 async def test_a_worker_that_is_behind_skips_nothing(tmp_path):
     runs = []
     app, digest = shop_on(tmp_path, runs)

@@ -24,8 +24,8 @@ def shop_on(url, queue, concurrency, run_in="thread", inner_queue=None):
         return 7
 
     @app.task(name="outer")
-    def outer(delay=None):
-        return inner.using(delay=delay).enqueue().result(ENDLESS)
+    def outer(delay=None, timeout=ENDLESS):
+        return inner.using(delay=delay).enqueue().result(timeout)
 
     @app.task(name="outermost")
     async def outermost():
@@ -45,10 +45,10 @@ async def start(task, **arguments):
 
 
 @pytest.mark.parametrize("run_in", ["thread", IN_CHILD[0]])
-async def test_one_job_fails_with_the_cure_and_the_other_gets_its_result(url, queue, run_in, caplog):
+async def test_one_job_times_out_with_the_cure_and_the_other_gets_its_result(url, queue, run_in, caplog):
     shop = shop_on(url, queue, 2, run_in)
     async with shop.app.sending():
-        handles = [await shop.outer.aenqueue() for _ in range(2)]
+        handles = [await shop.outer.aenqueue(timeout=timeout) for timeout in (ENDLESS, 8)]
     async with shop.app:
         done, failed = sorted([await handle.ajob(PATIENCE) for handle in handles], key=lambda job: job.state)
         assert shop.app.health().ready
@@ -62,8 +62,12 @@ async def test_one_job_fails_with_the_cure_and_the_other_gets_its_result(url, qu
 async def test_nested_waits_across_queues_that_share_the_slots_are_detected(url, queue):
     shop = shop_on(url, queue, 2, inner_queue=f"{queue}-inner")
     async with shop.app:
-        job = await (await shop.outermost.aenqueue()).ajob(PATIENCE)
-    assert "holds a slot" in job.error
+        handle = await shop.outermost.aenqueue()
+        health = await until_async(shop.app.health, lambda health: not health.ready)
+        assert "jobs of outer, outermost" in health.reasons[0]
+
+        async with shop_on(url, queue, 1, inner_queue=f"{queue}-inner").app:
+            assert await handle.aresult(PATIENCE) == 7
 
 
 async def test_beside_a_busy_worker_the_job_goes_on_waiting_and_health_says_why(url, queue):

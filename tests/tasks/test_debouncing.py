@@ -7,6 +7,7 @@ from collections import defaultdict
 import pytest
 
 import openmessaging as oms
+from openmessaging.interceptors import ProducerInterceptor
 from openmessaging.jobs import Debounce, Limit, current_job
 from openmessaging.testing import TestApp
 from tests.waiting import ENDLESS, PATIENCE, until_async
@@ -144,6 +145,44 @@ async def test_each_enqueue_restarts_the_delay_until_max_wait_and_nothing_is_lef
         await test.advance(3)
         assert calls == [(1, "e")]
         assert not any({each.key: each.data for each in test.messages("tasks.default.job-notes")}.values())
+
+
+async def test_a_ttl_counts_from_the_newest_enqueue():
+    app = oms.App("memory://never-opened")
+    index, calls, _ = indexer(app, ttl=60)
+    async with TestApp(app) as test:
+        manager = app.access_point.resource_manager()
+        await manager.pause_group("tasks", "default")
+        await index.aenqueue(1, "old")
+        await test.advance(100)
+
+        await index.aenqueue(1, "new")
+        await manager.resume_group("tasks", "default")
+        await test.advance(1)
+    assert calls == [(1, "new")]
+
+
+async def test_a_call_that_no_worker_can_run_is_replaced_by_the_next(new_app):
+    app, older = new_app(), new_app()
+    index, _, _ = indexer(app)
+    outdated = older.task(name="index", debounce=SHORT)(lambda page, colour: None)
+    async with app, older.sending():
+        parked = await outdated.aenqueue(1, colour="red")
+        await until_async(parked.ajob, lambda job: job.error)
+        assert await (await index.aenqueue(1, "new")).aresult(PATIENCE) == "new"
+
+
+async def test_an_interceptor_can_change_the_newest_call(new_app):
+    class Redactor(ProducerInterceptor):
+        def pre_send(self, message, context):
+            message.data = message.data.replace(b"card", b"****")
+
+    app = new_app()
+    index, _, _ = indexer(app)
+    async with app.sending():
+        app._job_client()._producer.add_interceptor(Redactor())
+        await index.aenqueue(1, "card 1")
+        assert (await (await index.aenqueue(1, "card 2")).ajob()).args == (1, "**** 2")
 
 
 async def test_the_job_carries_the_values_of_the_newest_enqueue():

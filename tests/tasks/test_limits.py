@@ -4,6 +4,7 @@ import asyncio
 import uuid
 from collections import Counter
 from dataclasses import dataclass
+from operator import length_hint
 
 import pytest
 from pydantic import SecretStr
@@ -159,6 +160,26 @@ async def test_the_limit_holds_for_steps_and_for_senders_that_know_nothing_of_it
         assert (await handles[1].ajob()).attempt == 1
 
     assert exports.most["big"] == 1
+
+
+async def test_a_job_keeps_its_checkpoint_when_a_deploy_limits_its_task_in_another_queue(new_app):
+    async def export(customer: str) -> str:
+        if saved := await current_job().aload_checkpoint():
+            return f"resumed {saved}"
+        await current_job().asave_checkpoint(next(starts))
+        await until_async(lambda: current_job().stopping)
+        return current_job().suspend()
+
+    starts = iter(["once"])
+    older, newer = new_app(), new_app()
+    task = older.task(name="export")(export)
+    newer.task(name="export", queue=[f"{new_app.queue}-new", new_app.queue], limit=ONE_AT_A_TIME)(export)
+    async with older:
+        handle = await task.aenqueue("a")
+        await until_async(lambda: not length_hint(starts))
+
+    async with newer:
+        assert await newer.handle(handle.id).aresult(PATIENCE) == "resumed once"
 
 
 async def test_the_test_kit_applies_a_rate_by_its_own_clock(exports):

@@ -551,7 +551,7 @@ class Declarations(JobMethods, ScheduleMethods):
         is_interactive = caller.get("__name__") == "__main__" and "__file__" not in caller
 
         def add(app: Declared) -> None:
-            late.refuse_if_running(app, f"the window {made.name}")
+            late.warn_if_running(app, f"the window {made.name}")
             if is_interactive:  # it may have no function that would tell a cell that runs again
                 app.windows[:] = [each for each in app.windows if (each.name, each.queues) != (made.name, made.queues)]
             if any(each.name == made.name for each in app.windows):
@@ -572,7 +572,7 @@ class Declarations(JobMethods, ScheduleMethods):
 
     def _decorator(self, add: Callable[[Callable[..., Any], Declared], object]) -> Callable[[F], F]:
         def add_in_time(function: Callable[..., Any], app: Declared) -> None:
-            late.refuse_if_running(app, name_of(function))
+            late.warn_if_running(app, name_of(function))
             add(function, app)
 
         def decorate(function: F) -> F:

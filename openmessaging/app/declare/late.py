@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import sys
 from collections.abc import Callable, Coroutine, Iterator
 from functools import partial
@@ -11,23 +12,23 @@ from typing import TYPE_CHECKING, Any, cast
 from openmessaging.app.run.providing import create_queue, store_schedule
 from openmessaging.app.schedule_methods import ScheduleDefinition
 from openmessaging.app.sender import Sender
-from openmessaging.model.errors import bad_argument
 from openmessaging.system.loops import runs_here
 
 if TYPE_CHECKING:
     from openmessaging.app.declare.declared import Declared
     from openmessaging.runtime.aio.access_point import AccessPoint
 
+logger = logging.getLogger("openmessaging.app")
 
 _SCRIPTS = ("__main__", "__mp_main__")
 _VIEW_CALLERS = ("anyio._backends._asyncio.WorkerThread.", "asgiref.sync.SyncToAsync.", "django.core.handlers.")
 
 
-def refuse_if_running(app: Declared, what: str) -> None:
-    """Raise OMSRuntimeException 1418 for a part that only a start of the app would run."""
+def warn_if_running(app: Declared, what: str) -> None:
+    """Warn of a part that only a start of the app would run. An error would fail a job that imports it by the way."""
     if _is_running(app):
         step = "Declare it, or import its module, before the app starts. For periodic work, use app.add_schedule"
-        raise bad_argument(f"{what} is declared after the app has started, so it would never run", next_step=step)
+        logger.warning("%s is declared after the app has started, so this worker will not run it. %s", what, step)
 
 
 def declare_queue(app: Declared, name: str, partitions: int, settings: dict[str, Any]) -> None:

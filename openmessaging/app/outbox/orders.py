@@ -45,7 +45,7 @@ def written(step: Step[R]) -> tuple[bytes, dict[str, Any], JobHandle[R]]:
     task = next(step._invocations()).task
     order = submission.request
     handle = submission.handle
-    if order.max_wait:
+    if order.is_debounced:
         text = f"{task.name} is debounced, so the id of its job cannot be known in the transaction"
         raise bad_argument(text, next_step="Write task.using(debounce=None).step(…)", field="debounce")
     if order.unique:

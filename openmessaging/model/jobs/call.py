@@ -135,6 +135,15 @@ Steps = list[TaskStep | GroupStep | JoinStep]
 read_call = msgspec.json.Decoder(TaskCall).decode
 
 
+def read_debounced_call(body: bytes) -> TaskCall | None:
+    """Decode the call of a debounced job. Returns None for any other body, as an interceptor may make one."""
+    try:
+        call = read_call(body)
+    except (ValueError, RecursionError):
+        return None
+    return call if call.burst is not None else None
+
+
 def task_name_of(message: Message) -> str | None:
     """The name of the task that a message calls, if it calls one."""
     name = (message.record.properties or {}).get(TASK)

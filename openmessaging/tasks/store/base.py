@@ -22,6 +22,7 @@ from openmessaging.model.jobs.call import (
     is_parked,
     priority_of,
     read_call,
+    read_debounced_call,
     requeues_of,
 )
 from openmessaging.model.jobs.operations import JobConditions
@@ -245,6 +246,13 @@ def job_message(job: NewJob) -> Message:
 def drops_duplicate(changes: Changes, conditions: JobConditions) -> bool:
     """Whether an enqueue has a job that is dropped if another holds its unique key."""
     return bool(changes.jobs and conditions.unique_key and not conditions.newest_call)
+
+
+def as_intercepted(conditions: JobConditions, messages: list[Message]) -> JobConditions:
+    """Return conditions whose newest call has the changes that interceptors have made to its message, the last one."""
+    if conditions.newest_call and read_debounced_call(messages[-1].data):
+        return replace(conditions, newest_call=messages[-1].data)
+    return conditions
 
 
 def requeued_copy(producer: Producer, queue: JobQueue, message: Message, job_id: str, *, parks: bool) -> Message:

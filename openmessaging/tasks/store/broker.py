@@ -38,7 +38,13 @@ from openmessaging.model.spi import Driver
 from openmessaging.runtime.direct import call_direct, send_direct
 from openmessaging.runtime.positions import messages_of
 from openmessaging.runtime.sending import send_in_order
-from openmessaging.tasks.store.base import QueueJobStore, dead_letter_traceback, drops_duplicate, wait_for_end
+from openmessaging.tasks.store.base import (
+    QueueJobStore,
+    as_intercepted,
+    dead_letter_traceback,
+    drops_duplicate,
+    wait_for_end,
+)
 from openmessaging.tasks.store.batching import Batcher
 from openmessaging.tasks.store.changes import Changes, CompletedGroup
 from openmessaging.tasks.store.groups import GroupReader
@@ -143,6 +149,7 @@ class BrokerJobStore(QueueJobStore):
             return holder
 
         with await self._producer._pack(messages) as packed:
+            conditions = as_intercepted(conditions, messages)
             holder = await self._broker.enqueue_jobs(queue.name, queue.group_name, packed.batches, conditions)
             if holder is not None and may_be_duplicate:
                 packed.refuse(error(Code.DESTINATION_ALREADY_EXISTS, f"the job {holder} has the same unique key"))

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger("openmessaging.app")
 
 PARTITIONS = 16
-"""Partitions of the states and the notes that a client of `oms:http` creates. It reads only one for a lookup."""
+"""Partitions of the states and the notes on our own broker, if a client emulates the job store there."""
 CANCELLATION_AGE = 30 * 86_400.0
 """Seconds that a request to cancel lasts without tables, unless its job is delayed for longer."""
 _ABILITIES = {

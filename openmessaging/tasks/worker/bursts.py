@@ -9,7 +9,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from openmessaging.model.errors import ErrorKind, OMSRuntimeException
-from openmessaging.model.jobs.call import Burst, read_call
+from openmessaging.model.jobs.call import Burst, read_debounced_call
 from openmessaging.model.jobs.operations import JobConditions
 from openmessaging.model.jobs.records import unique_lock_key
 from openmessaging.runtime.clock import now_ms
@@ -23,9 +23,8 @@ _LONGEST_PAUSE = 30.0
 
 
 async def end_burst(store: JobStore, queue: JobQueue, job: ClaimedJob, burst: Burst) -> float:
-    """Make a debounced job ready to run, and return 0. If it has to wait, return for how many seconds."""
-    await take_newest_call(store, queue, job)
-    time_left = (job.call.due_ms - now_ms()) / 1000
+    """Make a job with its newest call ready to run, and return 0. If it has to wait, return for how many seconds."""
+    time_left = (min(job.call.due_ms, burst.until_ms) - now_ms()) / 1000
     if time_left > 0:
         return time_left
 
@@ -41,12 +40,11 @@ async def take_newest_call(store: JobStore, queue: JobQueue, job: ClaimedJob) ->
     """Give a debounced job the arguments and options of its newest enqueue."""
     first = job.call
     record = (await store.get([queue], job.id)).get(queue)
-    if first.burst is None or record is None or not record.call:
+    if record is None or not record.call:
         return
 
-    newest = read_call(record.call)
-    due_ms = min(newest.due_ms, first.burst.until_ms)
-    job.set_call(replace(newest, due_ms=due_ms, notes=first.notes, burst=first.burst, key=first.key))
+    if newest := read_debounced_call(record.call):
+        job.set_call(replace(newest, notes=first.notes, burst=first.burst, key=first.key))
 
 
 async def _exchange_keys(store: JobStore, queue: JobQueue, job_id: str, burst: Burst) -> bool:

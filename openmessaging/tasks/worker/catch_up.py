@@ -7,7 +7,7 @@ import logging
 from typing import TYPE_CHECKING
 
 from openmessaging.model.batch import SEQUENCE_BITS
-from openmessaging.model.driver.schedule import BORN_HOST, NAME_PROPERTY, TIME_PROPERTY, ScheduleInfo
+from openmessaging.model.driver.schedule import BORN_HOST, DEFAULT_CATCH_UP, NAME_PROPERTY, TIME_PROPERTY, ScheduleInfo
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.runtime.clock import now_ms
 from openmessaging.tasks.worker.claimed import ClaimedJob
@@ -39,6 +39,8 @@ class CatchUp:
 
         schedule = await self._find(str(job.message.properties.get(NAME_PROPERTY)))
         if schedule is None or schedule.queue != job.message.destination:
+            return False
+        if schedule.catch_up == DEFAULT_CATCH_UP:  # Nobody has asked for stored jobs to be dropped.
             return False
 
         try:

@@ -60,7 +60,7 @@ class Finisher:
         """Have a job retried, or make it a dead letter after its last attempt."""
         outcome = policy.outcome_of_failure(job, failure, _random())
         if job.call.burst is not None and outcome.state is JobState.FAILED:
-            with suppress(OMSRuntimeException, ValueError):  # The failure may be that it cannot be read.
+            with suppress(OMSRuntimeException):  # The failure may be that it cannot be read.
                 await self._services.outages.outlast(take_newest_call, self._store, self._queue, job)
             outcome = replace(outcome, call=job.body)
 

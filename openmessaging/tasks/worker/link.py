@@ -112,11 +112,11 @@ class ExecutionLink(WorkerLink):
             self._checkpoint = data
             execution.has_new_checkpoint = data != self._first_checkpoint
 
-    async def report_wait(self, job_id: str, queue: str, is_running: bool) -> bool:
-        """Note that the job waits for another. Returns True if that is a deadlock, so that it must stop waiting."""
+    async def report_wait(self, job_id: str, queue: str, is_running: bool) -> None:
+        """Note that the job waits for another."""
         awaited = AwaitedJob(job_id, queue, is_running)
         self._execution.awaited_jobs[job_id] = awaited
-        return await self._services.deadlocks.must_give_up(self._execution, awaited)
+        await self._services.deadlocks.check(awaited)
 
     async def end_wait(self, job_id: str) -> None:
         """Note that the job no longer waits for another."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from openmessaging.model.errors import OMSMessageFormatException, OMSRuntimeException
+from openmessaging.model.errors import OMSMessageFormatException, OMSRuntimeException, OMSUnsupportException
 from openmessaging.model.jobs.call import (
     JOIN,
     NEWEST_VERSION,
@@ -29,7 +29,7 @@ from openmessaging.tasks.request import with_key
 from openmessaging.tasks.restriction import forbidden_step
 from openmessaging.tasks.store.changes import Changes, CompletedGroup, NewJob
 from openmessaging.tasks.worker import policy
-from openmessaging.tasks.worker.bursts import end_burst
+from openmessaging.tasks.worker.bursts import end_burst, take_newest_call
 from openmessaging.tasks.worker.claimed import ClaimedJob
 from openmessaging.tasks.worker.finisher import Finisher
 from openmessaging.tasks.worker.services import WorkerServices
@@ -55,7 +55,7 @@ class Triage:
             raise Refusal(job.defect)
         elif job.task == JOIN:
             await self._join(job)
-        elif await self._services.catch_up.skips(job):
+        elif await self._services.catch_up.skips(job) and not await self._has_state_here(job):
             await self._finisher.finish(job, JobOutcome(JobState.CANCELLED))
         elif policy.has_expired(job, now_ms()):
             await self._finisher.finish(job, JobOutcome(JobState.FAILED, error=EXPIRED))
@@ -63,7 +63,7 @@ class Triage:
             await self.put_off(job, f"this worker has no task {job.task} in format {job.call.version}")
         elif job.definition is None:
             await self.put_off(job, f"this worker has no task {job.task}")
-        elif job.is_misplaced or job.evades_limit:
+        elif job.is_misplaced or (job.evades_limit and not await self._has_state_here(job)):
             await self._move(job, job.definition)
         elif mismatch := self._certain_mismatch(job, job.definition):
             await self.put_off(job, mismatch)
@@ -75,14 +75,32 @@ class Triage:
 
     def _certain_mismatch(self, job: ClaimedJob, task: TaskDefinition) -> str | None:
         """Say why a job's arguments do not fit, unless middleware has yet to get its chance to adapt them."""
-        if self._services.has_middleware and not is_parked(job.message) and not job.lacks_key:
+        needs_arguments_now = job.lacks_key or job.call.burst is not None
+        if self._services.has_middleware and not is_parked(job.message) and not needs_arguments_now:
             return None
         return task.parameters.mismatch(job.call)
+
+    async def _has_state_here(self, job: ClaimedJob) -> bool:
+        """Whether a job has a burst or a checkpoint, which would be lost if it were skipped or moved."""
+        if job.call.burst is not None:
+            return True
+        if job.keep is None:
+            return False
+
+        try:
+            return bool(await self._services.outages.outlast(self._store.checkpoint, self._queue, job.id))
+        except OMSUnsupportException:
+            return False
 
     async def _end_burst(self, job: ClaimedJob, burst: Burst) -> bool:
         """Return whether a debounced job goes on now. Otherwise it was cancelled, or waits in its queue again."""
         if await self._finish_if_cancelled(job):
             return False
+
+        await self._services.outages.outlast(take_newest_call, self._store, self._queue, job)
+        cannot_run_here = job.definition is None or job.definition.parameters.mismatch(job.call)
+        if cannot_run_here and not policy.has_expired(job, now_ms()):
+            return True  # It is put off with its burst open, so that a better call can replace this one.
 
         delay = await self._services.outages.outlast(end_burst, self._store, self._queue, job, burst)
         if not delay:

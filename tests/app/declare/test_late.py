@@ -29,10 +29,10 @@ async def work() -> None: ...
         lambda app: app.relay(None),
     ],
 )
-async def test_what_only_a_start_would_run_is_refused(app, declare):
+async def test_what_only_a_start_would_run_is_logged(app, declare, caplog):
     async with app:
-        with pytest.raises(oms.OMSRuntimeException, match="after the app has started"):
-            declare(app)
+        declare(app)
+    assert "after the app has started" in caplog.text
 
 
 async def test_a_task_and_its_schedule_work(app):

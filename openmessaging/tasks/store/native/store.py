@@ -45,6 +45,7 @@ from openmessaging.runtime.interceptor import SendHooks
 from openmessaging.system.loops import block_on
 from openmessaging.system.supervisor import supervise
 from openmessaging.tasks.store.base import (
+    as_intercepted,
     dead_letter_traceback,
     drops_duplicate,
     job_message,
@@ -144,6 +145,7 @@ class NativeJobStore:
         try:
             writes = draft.finish(self._driver.max_body_bytes)
             if has_conditions:
+                conditions = as_intercepted(conditions, draft.messages)
                 all_writes = [writes] if changes else []
                 holder = holder_of(await self._table.enqueue(queue.name, queue.group_name, all_writes, conditions))
             else:
