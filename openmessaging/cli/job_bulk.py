@@ -12,7 +12,7 @@ from openmessaging.cli.job_options import Source
 from openmessaging.cli.options import confirm
 from openmessaging.cli.output import print_json
 from openmessaging.tasks.admin.bulk import Action, BulkResult, change_matching
-from openmessaging.tasks.admin.selection import PAGE, Selection, select
+from openmessaging.tasks.admin.selection import SEARCHED, Selection, select
 from openmessaging.tasks.catalog import Catalog
 
 _PAST = {Action.RETRY: "retried", Action.CANCEL: "cancelled"}
@@ -41,7 +41,7 @@ async def _count(selection: Selection, catalog: Catalog) -> BulkResult:
     """Return what the result would be if no job were skipped."""
     total = BulkResult(cursor="")
     while total.cursor is not None:
-        page = await select(catalog, selection, PAGE, total.cursor)
+        page = await select(catalog, selection, SEARCHED, total.cursor)
         total = BulkResult(total.changed + len(page.jobs), more=page.more, cursor=page.cursor)
     return total
 

@@ -140,7 +140,7 @@ class Catalog:
         return (await self.rows(queue, None, wanted)).listing()
 
     async def rows(
-        self, queue: str | None, group: str | None, wanted: JobFilter, states: Sequence[JobState] = ()
+        self, queue: str | None, group: str | None, wanted: JobFilter, states: Sequence[JobState | None] = ()
     ) -> Rows:
         """List the jobs in any of `states`, or else in the filter's state. The queues share the filter's `scan`.
 

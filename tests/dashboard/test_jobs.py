@@ -8,6 +8,7 @@ import pytest
 from pydantic import SecretStr
 
 import openmessaging as oms
+from openmessaging.tasks.store.emulated import store as emulated
 from tests.cli.conftest import oms_cli  # noqa: F401 - a fixture
 from tests.cli.test_dashboard import started, stop
 from tests.dashboard.conftest import PICTURES
@@ -95,6 +96,18 @@ def test_counts_charts_and_a_search(visit, shop):
         page.get_by_label("Contains").fill("LATER")
         press(page, "Find")
         expect(page.get_by_role("rowheader")).to_have_text([re.compile('"later"')])
+
+
+def test_a_system_without_an_index_says_when_it_cannot_count(visit, shop, monkeypatch):
+    monkeypatch.setattr("openmessaging.tasks.client.open_store", emulated.EmulatedJobStore)
+    monkeypatch.setattr(emulated, "SCAN", 2)
+
+    with visit("#/jobs", http=shop.node.http, refused="400") as page:
+        expect(page.get_by_text("No counts:")).to_contain_text("has no index")
+        press(page, "Failed")
+        expect(page.get_by_role("rowheader")).to_contain_text([str(ORDER)])
+        follow(page, "Tasks")
+        expect(page.get_by_role("alert")).to_contain_text("has no index")
 
 
 def test_a_group_of_errors_is_retried_once(visit, shop):

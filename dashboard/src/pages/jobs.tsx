@@ -14,15 +14,18 @@ import type { JobFilter, JobList, JobSummary } from "../types";
 import { useLoaded } from "../use";
 
 const FIELDS = ["state", "task", "queue", "error", "search"];
+/** How many jobs the server compares in one request. */
+const SEARCHED = 5000;
 
 const keyOf = (job: JobSummary): string => `${job.queue} ${job.group} ${job.id}`;
 const filterOf = (entries: [string, string][]): JobFilter => Object.fromEntries(entries.filter(([name, value]) => value && FIELDS.includes(name)));
 const isSearch = (filter: JobFilter): boolean => Boolean(filter.search || filter.error);
 
-/** One page. The server compares a few thousand jobs at a time, so a search goes on until it has found one. */
-async function load(filter: JobFilter, before: string | undefined, signal: AbortSignal): Promise<JobList> {
+/** One page. A search goes on until it has found a job, and tells `progress` how many requests found none. */
+async function load(filter: JobFilter, before: string | undefined, signal: AbortSignal, progress: (steps: number) => void, steps = 0): Promise<JobList> {
+  progress(steps);
   const page = await get<JobList>(`jobs${query({ ...filter, before })}`, signal);
-  return page.jobs.length || !page.cursor ? page : load(filter, page.cursor, signal);
+  return page.jobs.length || !page.cursor ? page : load(filter, page.cursor, signal, progress, steps + 1);
 }
 
 function when({ state, sinceTimestamp, dueTimestamp, retryTimestamp }: JobSummary) {
@@ -116,6 +119,7 @@ function Toolbar({ filter, matching, ticked, ask }: { filter: JobFilter; matchin
           {forAll.verb} all {matching === undefined ? "that match" : count(matching)}…
         </button>
       )}
+      {ticked.length > 0 && <span class="tag warn">updates paused</span>}
     </div>
   );
 }
@@ -144,12 +148,13 @@ function Pager({ page, cursors, turn }: { page: JobList; cursors: string[]; turn
 
 function Jobs({ filter, matching, changed }: { filter: JobFilter; matching?: number; changed: () => void }) {
   const [cursors, setCursors] = useState<string[]>([]);
+  const [steps, setSteps] = useState(0);
   const [held, hold] = useState<{ page: JobList; ticked: JobSummary[] } | null>(null); // Rows stand still while some are ticked.
   const [order, ask] = useState<BulkOrder | null>(null);
-  const { data, failure, reload } = useLoaded(cursors.join(), (signal) => load(filter, cursors.at(-1), signal), isSearch(filter) ? undefined : 3);
+  const { data, failure, reload } = useLoaded(cursors.join(), (signal) => load(filter, cursors.at(-1), signal, setSteps), isSearch(filter) ? undefined : 3);
 
   const page = held?.page ?? data;
-  if (!page) return <Waiting failure={failure} text={isSearch(filter) ? "Searching…" : undefined} />;
+  if (!page) return <Waiting failure={failure} text={steps ? `Searching… none among about ${count(steps * SEARCHED)} jobs so far` : undefined} />;
 
   const refresh = (): void => {
     hold(null);

@@ -5,7 +5,6 @@ Stores index the queue, state and task. Errors and arguments are compared here, 
 
 from __future__ import annotations
 
-import asyncio
 import re
 from functools import lru_cache
 
@@ -19,7 +18,7 @@ from openmessaging.tasks.store.interface import SCAN, JobFilter
 SEARCHED = 5_000
 """How many jobs one call of `select` compares at most."""
 PAGE = 500
-"""How many jobs are read at once. A store does nothing else meanwhile."""
+"""How many of them it reads first, which is enough if most of them match."""
 
 _LONGEST_PATTERN = 200
 _WORD = re.compile(
@@ -78,14 +77,13 @@ async def select(catalog: Catalog, selection: Selection, limit: int, before: str
         return await _read_page(catalog, selection, limit, before)
 
     found: list[QueuedRow] = []
-    for _ in range(SEARCHED // PAGE):
-        page = await _read_page(catalog, selection, PAGE, before)
+    for size in (PAGE, SEARCHED - PAGE):
+        page = await _read_page(catalog, selection, size, before)
         found += [each for each in page.jobs if selection.matches_text(each.row)]
-        if len(found) >= limit or page.cursor is None:
+        is_half_full = 2 * len(found) >= limit
+        if is_half_full or page.cursor is None:
             break
-
         before = page.cursor
-        await asyncio.sleep(0)  # This may be the event loop of a broker or a web site.
 
     if len(found) > limit:
         return Rows(found[:limit], more=True, cursor=found[limit - 1].row.cursor)

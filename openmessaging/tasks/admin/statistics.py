@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-
 import msgspec
 from msgspec.structs import replace
 
 from openmessaging.model.jobs.types import Intervals, JobState
 from openmessaging.runtime.clock import now_ms
-from openmessaging.tasks.admin.selection import PAGE, SEARCHED, Selection, error_pattern, select
-from openmessaging.tasks.catalog import Catalog, QueuedRow
+from openmessaging.tasks.admin.selection import SEARCHED, Selection, error_pattern, select
+from openmessaging.tasks.catalog import Catalog
 
 
 class ErrorGroup(msgspec.Struct):
@@ -35,27 +33,20 @@ class ErrorGroups:
     async def read(self, catalog: Catalog, selection: Selection, before: str = "") -> str | None:
         """Add a few thousand jobs, and return the cursor at which to go on, if any. The state defaults to failed."""
         selection = replace(selection, states=selection.states or (JobState.FAILED,))
-        candidates = replace(selection, error=None, search=None)
+        page = await select(catalog, selection, SEARCHED, before)
 
-        for _ in range(SEARCHED // PAGE):
-            page = await select(catalog, candidates, PAGE, before)
-            self._add(each for each in page.jobs if selection.matches_text(each.row))
-            self.more = page.more
-            if page.cursor is None:
-                return None
-            before = page.cursor
-        return before
+        for job, _ in page.jobs:
+            key = (job.task, error_pattern(job.error))
+            group = self._groups.setdefault(key, ErrorGroup(*key, job.since_ms, job.since_ms))
+            group.first_ms = job.since_ms  # The newest job comes first.
+            group.count += 1
+
+        self.more = page.more
+        return page.cursor
 
     def largest_first(self) -> list[ErrorGroup]:
         """Return the groups."""
         return sorted(self._groups.values(), key=lambda group: -group.count)
-
-    def _add(self, newest_first: Iterable[QueuedRow]) -> None:
-        for job, _ in newest_first:
-            key = (job.task, error_pattern(job.error))
-            group = self._groups.setdefault(key, ErrorGroup(*key, job.since_ms, job.since_ms))
-            group.first_ms = job.since_ms
-            group.count += 1
 
 
 class TaskSeries(msgspec.Struct):

@@ -17,7 +17,7 @@ from openmessaging.model.errors import (
     OMSSecurityException,
     error,
 )
-from openmessaging.model.jobs.operations import LARGEST_PAGE, LONGEST_WAIT, FinishedJob, JobConditions, JobOperations
+from openmessaging.model.jobs.operations import LONGEST_WAIT, FinishedJob, JobConditions, JobOperations
 from openmessaging.model.jobs.records import NOTES, subject_of, unique_lock_key
 from openmessaging.model.jobs.types import (
     ClaimStatus,
@@ -48,7 +48,7 @@ from openmessaging.tasks.store.base import (
 from openmessaging.tasks.store.batching import Batcher
 from openmessaging.tasks.store.changes import Changes, CompletedGroup
 from openmessaging.tasks.store.groups import GroupReader
-from openmessaging.tasks.store.interface import JobFilter, JobQueue, JobStore
+from openmessaging.tasks.store.interface import LIST_STEP, JobFilter, JobQueue, JobStore
 from openmessaging.tasks.store.queues import has_job_store, stem_of
 
 if TYPE_CHECKING:
@@ -306,13 +306,14 @@ class BrokerJobStore(QueueJobStore):
         jobs: list[JobRow] = []
         before = wanted.before
         while True:
-            limit = min(wanted.limit - len(jobs), LARGEST_PAGE)
+            limit = min(wanted.limit - len(jobs), LIST_STEP)
             page = await self._broker.list_jobs(queue.name, queue.group, wanted.state, wanted.task, limit, before)
             jobs += page.jobs
             if not page.more or not page.jobs or len(jobs) >= wanted.limit:
                 return JobPage(jobs, page.more)
 
             before = jobs[-1].cursor
+            await asyncio.sleep(0)  # A broker in this process may have answered without leaving the event loop.
 
     @_emulated_on_old_brokers
     async def count(self, queue: JobQueue) -> list[JobCount]:

@@ -31,6 +31,8 @@ if TYPE_CHECKING:
 
 LEASE_SECONDS = 30.0
 """How long a job stays with a worker that gives no sign of life."""
+LIST_STEP = 200
+"""How many jobs of a long list a store with an index is asked for at once. It may do nothing else meanwhile."""
 SCAN = 20_000
 """How many records a store without an index searches for a list, by default."""
 

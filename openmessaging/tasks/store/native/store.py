@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from openmessaging.model import dead_letter
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.jobs.call import is_parked
-from openmessaging.model.jobs.operations import LARGEST_PAGE, JobConditions, key_in_use
+from openmessaging.model.jobs.operations import JobConditions, key_in_use
 from openmessaging.model.jobs.records import digest_of, unique_locks_of
 from openmessaging.model.jobs.table import (
     BlockingJobTable,
@@ -55,7 +55,7 @@ from openmessaging.tasks.store.base import (
 from openmessaging.tasks.store.batching import Batcher
 from openmessaging.tasks.store.changes import Changes, CompletedGroup
 from openmessaging.tasks.store.groups import GroupReader
-from openmessaging.tasks.store.interface import JobFilter, JobQueue, JobStore, JobSubscription
+from openmessaging.tasks.store.interface import LIST_STEP, JobFilter, JobQueue, JobStore, JobSubscription
 from openmessaging.tasks.store.native.ownership import Ownership
 from openmessaging.tasks.store.native.rows import position_of, to_record, to_row
 from openmessaging.tasks.store.native.writes import Draft, holder_of, refusal_for, size_of, writes_of
@@ -338,7 +338,7 @@ class NativeJobStore:
         jobs: list[StoredJob] = []
         before = position_of(wanted.before)
         while len(jobs) <= wanted.limit:  # One more than is wanted tells that there are others.
-            limit = min(wanted.limit + 1 - len(jobs), LARGEST_PAGE)
+            limit = min(wanted.limit + 1 - len(jobs), LIST_STEP)
             found = await self._table.page(queue.name, wanted.state, wanted.task, before, limit)
             jobs += found
             if len(found) < limit:
