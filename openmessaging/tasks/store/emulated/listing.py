@@ -251,7 +251,13 @@ class Scan:
         if is_old and self._left is not None and (letter.partition, letter.offset) not in self._left:
             return None
         task, began = last.report.task if last else None, _beginning(records)
-        job = JobRow(letter.id, JobState.FAILED, task, letter.stored_ms, letter.attempt)
+
+        # The letter and the record of a failure come in any order. The second must not move the job in a list.
+        since_ms = letter.stored_ms
+        if last and last.report.state is JobState.FAILED and last.report.redrives == letter.redrives:
+            since_ms = min(since_ms, last.entry.stored_ms)
+
+        job = JobRow(letter.id, JobState.FAILED, task, since_ms, letter.attempt)
         return replace(job, worker=began.report.worker if began else None, error=letter.error)
 
     def _queued(self, message: _Copy) -> JobRow | None:
@@ -300,11 +306,13 @@ def _with_details(job: JobRow, records: Sequence[_Record], copy: _Copy | None) -
     if began := _beginning(records):
         has_ended = last.report.attempt == job.attempt > 0 and last.report.state is not JobState.RUNNING
         job = replace(job, call=began.call, run_ms=last.entry.stored_ms - began.entry.stored_ms if has_ended else None)
-    return _with_cursor(job, last.entry.offset)
+    return _with_cursor(job, (began or last).entry.offset)
 
 
 def _with_cursor(job: JobRow, offset: int) -> JobRow:
     """Give a job a cursor that does not depend on other jobs, which may be retried or cancelled between two pages."""
+    if job.state is JobState.FAILED:  # Its offset would change when its letter or its record follows.
+        offset = 0
     return replace(job, cursor=f"{job.since_ms:012x}{offset:016x}{job.id}")
 
 
