@@ -61,4 +61,6 @@ class JobFailures(ConsumerInterceptor):
             f"a job of {missed[0].task} has failed, and the test has not looked at it. Give the test kit "
             "raise_errors=True to fail such a test, or raise_errors=False if the failure is intended\n"
         )
-        warnings.warn(text + "".join(traceback.format_exception(missed[0].error)), RuntimeWarning, stacklevel=3)
+        with warnings.catch_warnings():
+            warnings.simplefilter("always")  # Tests of earlier releases must pass under `-W error` too.
+            warnings.warn(text + "".join(traceback.format_exception(missed[0].error)), RuntimeWarning, stacklevel=3)

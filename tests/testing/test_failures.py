@@ -5,7 +5,11 @@ import pytest
 import openmessaging as oms
 from openmessaging.testing import SyncTestApp, TestApp
 
-pytestmark = pytest.mark.filterwarnings("error:a job of")
+
+@pytest.fixture(autouse=True)
+def no_other_warning(recwarn):
+    yield
+    assert not [each for each in recwarn if "a job of" in str(each.message)]
 
 
 @pytest.fixture

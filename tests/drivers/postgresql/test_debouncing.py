@@ -11,6 +11,7 @@ from openmessaging.model.errors import ErrorKind, OMSRuntimeException
 from openmessaging.model.jobs.operations import JobConditions
 from openmessaging.model.jobs.table import Conflict, JobWrites, NoteWrite
 from tests.drivers.postgresql.jobs import GROUP, QUEUE, message, open_jobs
+from tests.waiting import until_async
 
 
 def call(number):
@@ -151,3 +152,28 @@ async def test_each_job_runs_with_the_last_call_that_was_answered_with_its_id(ur
 
         await sending
         assert ran == expected
+
+
+@pytest.mark.parametrize("begin", ["READ COMMITTED"], indirect=True)
+async def test_overlapping_transactions_cannot_keep_a_burst_open(url, begin, sql):
+    async def until_blocked(count):
+        await until_async(lambda: len(sql("SELECT pid FROM pg_locks WHERE NOT granted")) == count)
+
+    not_due_yet = 10**13
+    async with open_jobs(url) as jobs:
+        await jobs.table.enqueue(*request(1))
+        await jobs.table.enqueue(*request(not_due_yet))
+        await jobs.claim()
+        earlier, later = begin(), begin()
+        enqueue_in(earlier, 2)
+
+        ending = asyncio.create_task(end_burst(jobs, "1"))
+        await until_blocked(1)
+        joining = asyncio.create_task(asyncio.to_thread(enqueue_in, later, 4))
+        await until_blocked(2)
+        assert enqueue_in(earlier, 3) == Conflict("1")
+        earlier.commit()
+
+        assert await ending is None
+        assert await joining is None, "it begins the next burst"
+        assert (await jobs.table.get(QUEUE, "1", 0)).call == call(3)

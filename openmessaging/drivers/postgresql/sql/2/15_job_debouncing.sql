@@ -32,6 +32,36 @@ BEGIN
     END LOOP;
 END $$;
 
+-- Returns the advisory lock with which a worker keeps further transactions out of a job's burst.
+CREATE FUNCTION burst_gate(_queue text, _id text) RETURNS bigint LANGUAGE sql IMMUTABLE AS $$
+    SELECT hashtextextended('oms burst ' || _queue || ' ' || _id, 0)
+$$;
+
+-- Waits while a gate is closed, unless this transaction has passed it before: then the worker is waiting for it.
+CREATE FUNCTION pass_gate(_gate bigint) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    _passed text = coalesce(current_setting('oms.passed_gates', true), '');
+BEGIN
+    IF strpos(_passed, _gate::text) > 0 THEN
+        RETURN;
+    END IF;
+    PERFORM set_config('oms.passed_gates', left(_gate || ' ' || _passed, 2000), true);
+
+    BEGIN
+        PERFORM pg_advisory_xact_lock_shared(_gate);
+        RAISE lock_not_available; -- Only a rollback frees the lock now. The server has room for few of them.
+    EXCEPTION WHEN lock_not_available OR deadlock_detected THEN
+        RETURN;
+    END;
+END $$;
+
+-- Keeps further transactions out of a burst, and waits for those that have joined it.
+CREATE FUNCTION drain_burst(_queue text, _id text) RETURNS void LANGUAGE plpgsql SET lock_timeout = 900 AS $$
+BEGIN
+    PERFORM pg_advisory_xact_lock(burst_gate(_queue, _id));
+    PERFORM FROM job_locks WHERE job_id = _id AND queue || '' = _queue FOR UPDATE;
+END $$;
+
 -- Gives a request's newest call to the holder of its unique key. Returns false if that job no longer holds the key.
 CREATE FUNCTION join_burst(_request jsonb, _holder text, _is_joined boolean) RETURNS boolean LANGUAGE plpgsql AS $$
 DECLARE
@@ -40,6 +70,7 @@ DECLARE
     _locked_for text;
 BEGIN
     IF _is_joined THEN
+        PERFORM pass_gate(burst_gate(_queue, _holder));
         SELECT job_id INTO _locked_for FROM job_locks WHERE queue = _queue AND digest = _digest FOR KEY SHARE;
     ELSE -- These senders take turns, because shared locks that overlap would keep the worker out.
         SELECT job_id INTO _locked_for FROM job_locks WHERE queue = _queue AND digest = _digest FOR NO KEY UPDATE;
@@ -71,6 +102,11 @@ DECLARE
 BEGIN
     _conflict = take_ids_and_key(_request);
     IF _conflict IS NULL THEN
+        -- Calls are still coming in after max_wait, so their transactions may never leave a gap.
+        IF (SELECT due_ms > now_ms() - 1000 FROM job_rows WHERE queue = _queue AND id = _id AND call_number > 0) THEN
+            PERFORM drain_burst(_queue, _id);
+        END IF;
+
         PERFORM FROM job_locks WHERE job_id = _id AND queue || '' = _queue FOR UPDATE;
         PERFORM apply_newest_call(_queue, _id);
     END IF;
