@@ -35,6 +35,8 @@ class Call(ListenerContext):
     """Its time limit in seconds."""
     results: Any
     """The dispatcher's `ResultSender`."""
+    is_debugged = False
+    """Whether it has come to a breakpoint in a terminal."""
     is_timed = True
     """False while its result is sent, which has a timeout of its own, and while it waits for a child process."""
     awaited: Any = None
@@ -43,6 +45,11 @@ class Call(ListenerContext):
     """When it is abandoned if it has not ended; infinite until it is interrupted."""
     failure: BaseException | None = None
     """Set if it exceeded its time limit."""
+
+    def enter_debugger(self) -> None:
+        """Note that it has come to a breakpoint in a terminal, and lift its time limit."""
+        self.is_debugged = True
+        self.is_timed = False
 
     def cancel(self) -> None:
         """See `ListenerContext.cancel`."""

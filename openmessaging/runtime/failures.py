@@ -75,6 +75,11 @@ def for_log(failure: BaseException) -> BaseException:
     return failure.with_traceback(None) if _IN_CHILD in vars(failure) else failure
 
 
+def is_debugger_quit(failure: BaseException) -> bool:
+    """Return whether a call has failed because its debugger has quit."""
+    return "BdbQuit" in (type(failure).__name__, type(failure.__cause__).__name__)
+
+
 def is_interrupt(raised: BaseException) -> bool:
     """Whether an exception is a real Ctrl-C, which only the main thread receives."""
     return isinstance(raised, KeyboardInterrupt) and threading.current_thread() is threading.main_thread()

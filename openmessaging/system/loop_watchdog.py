@@ -15,7 +15,7 @@ from time import monotonic
 from types import FrameType
 
 from openmessaging.system.fork import at_fork
-from openmessaging.system.stacks import current_frames
+from openmessaging.system.stacks import current_frames, is_in_debugger
 from openmessaging.system.supervisor import SupervisedThread
 
 logger = logging.getLogger("openmessaging")
@@ -97,11 +97,13 @@ class _Watch:
         now = monotonic()
         if now - beat.done < beat.interval * OVERDUE or not beat.loop.is_running():
             return
-        if self._logged.get(beat.loop, 0.0) < beat.last:
+
+        frame = current_frames().get(beat.thread)
+        if self._logged.get(beat.loop, 0.0) < beat.last and not is_in_debugger(frame):
             self._logged[beat.loop] = now
             text = "the event loop has stalled for %.1f s, and nothing else is handled: something blocks it, %s"
             step = "Make it a plain function in an app, or call what blocks with `await asyncio.to_thread(...)`"
-            logger.warning(f"{text}. {step}", now - beat.last, place_of(current_frames().get(beat.thread)))
+            logger.warning(f"{text}. {step}", now - beat.last, place_of(frame))
         beat.done = now - beat.interval * (OVERDUE - 1)  # again in an interval
         try:
             beat.meanwhile()

@@ -6,6 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 import openmessaging as oms
+from openmessaging.jobs import Limit
 from tests.tasks.test_checkpoints import IN_CHILD
 from tests.tasks.test_checkpoints import url as url
 from tests.tasks.test_systems import ONCE
@@ -56,7 +57,7 @@ async def test_one_job_times_out_with_the_cure_and_the_other_gets_its_result(url
     assert done.result == 7
     assert "holds a slot" in failed.error
     assert "as steps" in failed.error
-    assert "all 2 slot(s) of this worker are held by jobs of outer" in caplog.text
+    assert caplog.text.count("all 2 slot(s) of this worker are held by jobs of outer") == 1
 
 
 async def test_nested_waits_across_queues_that_share_the_slots_are_detected(url, queue):
@@ -93,3 +94,30 @@ async def test_a_job_may_wait_for_a_delayed_one_that_an_idle_worker_will_run(url
     async with shop.app, shop_on(url, queue, 1).app:
         assert await (await shop.outer.aenqueue(delay=6)).aresult(PATIENCE) == 7
     assert "slot(s)" not in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("limit", "customers", "cause"),
+    [
+        (Limit(key="customer", concurrency=1), ["ann", "ann"], "same key 'ann'"),
+        (Limit(concurrency=2), ["ann", "bob", "eve"], "same task"),
+        (Limit(key="customer", concurrency=1), ["ann", "bob"], None),
+        (Limit(key="customer", concurrency=2), ["ann", "ann"], None),
+    ],
+)
+async def test_waiting_jobs_that_fill_their_own_limit_are_warned_of_once(url, queue, caplog, limit, customers, cause):
+    app = oms.App(url, concurrency=4, grace=0, tasks={"queue": queue, "retry": ONCE})
+
+    @app.task(limit=limit)
+    async def visit(customer, others):
+        if not others:
+            await asyncio.Event().wait()
+        await (await visit.aenqueue(others[0], others[1:])).aresult(ENDLESS)
+
+    async with app:
+        handle = await start(visit, customer=customers[0], others=customers[1:])
+        if cause:
+            await until_async(lambda: cause in caplog.text)
+        assert (await handle.ajob(wait=2)).state == "running"
+
+    assert caplog.text.count("Limit(concurrency=") == (1 if cause else 0)

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
+from openmessaging.runtime.failures import is_debugger_quit
 from openmessaging.system.terminal import attach_input, detach_input
 from openmessaging.tasks.context import current_job
 
@@ -33,9 +34,12 @@ class BreakpointHook:
 
         A debugger stops in the frame that has called it. With a method, that would be ours instead of the task's.
         """
-        if os.environ.get("PYTHONBREAKPOINT") != "0":
+        chosen = os.environ.get("PYTHONBREAKPOINT")
+        if chosen != "0":
             self._prepare()
-        return self._debugger
+
+        is_default = not chosen and self._debugger is sys.__breakpointhook__
+        return _set_trace if is_default else self._debugger
 
     def _prepare(self) -> None:
         if self._terminal is None and not os.isatty(0):
@@ -55,9 +59,18 @@ class BreakpointHook:
 
     def explain(self, failure: BaseException) -> None:
         """Log how to get a debugger, if a job has failed because its debugger had no input."""
-        has_quit = "BdbQuit" in (type(failure).__name__, type(failure.__cause__).__name__)
-        if has_quit and not self.has_terminal:
+        if is_debugger_quit(failure) and not self.has_terminal:
             logger.warning(
                 "the debugger has no input in this child process. Start the worker in a terminal, and write "
                 'breakpoint(). On Windows, or for pdb.set_trace(), also give the task run_in="thread"'
             )
+
+
+def _set_trace(*, header: str | None = None, **options: Any) -> None:
+    """Do what `pdb.set_trace` does, but leave Ctrl-C to the worker. After `continue`, pdb would keep it for good."""
+    import pdb
+
+    debugger = pdb.Pdb(nosigint=True)
+    if header is not None:
+        debugger.message(header)
+    debugger.set_trace(sys._getframe(1), **options)

@@ -27,7 +27,7 @@ from openmessaging.runtime.calls import Call as Context
 from openmessaging.system.fork import keep_private
 from openmessaging.system.processes import inherited_socket
 from openmessaging.system.signals import stop_once
-from openmessaging.system.stacks import current_frames
+from openmessaging.system.stacks import current_frames, is_in_debugger
 from openmessaging.system.supervisor import SupervisedThread, detach, detach_thread, failure_counts
 from openmessaging.system.user_threads import on_thread
 from openmessaging.tasks.definition import TaskDefinition
@@ -164,7 +164,9 @@ class SupervisorChannel:
                 beat = channel.Beat(abandoned=self._abandoned)
             elif served is not None:
                 beat = channel.Beat(True, self._slots.get(asyncio.current_task(served[1])), self._abandoned)
-            self.tell(channel.Beat() if (beat.is_blocked or beat.abandoned) and _is_in_debugger() else beat)
+            if (beat.is_blocked or beat.abandoned) and any(map(is_in_debugger, current_frames().values())):
+                beat = channel.Beat()
+            self.tell(beat)
 
     def _report_failures(self) -> None:
         """Let the supervisor keep the totals, which then cover all workers and survive their replacement."""
@@ -191,17 +193,6 @@ class SupervisorChannel:
         self._has_turned = True
         health = app.health()
         self._abandoned = "" if health.live else "; ".join(each for each in health.reasons if each.endswith(_ABANDONED))
-
-
-def _is_in_debugger() -> bool:
-    """Whether a thread waits at a breakpoint."""
-    frame: Any
-    for frame in current_frames().values():
-        while frame is not None:
-            if frame.f_globals.get("__name__") in ("pdb", "bdb") or frame.f_code.co_name == "do_wait_suspend":  # IDEs
-                return True
-            frame = frame.f_back
-    return False
 
 
 def open_channel(descriptor: int) -> SupervisorChannel:

@@ -1,4 +1,4 @@
-"""Detects that all slots of a worker are held by jobs that wait for jobs which need one of those slots.
+"""Detects that jobs fill a worker's slots or a task's limit while they wait for jobs that need the same.
 
 Such a stall is reported, but no wait is cut short: another worker may still come to the awaited jobs.
 """
@@ -6,12 +6,14 @@ Such a stall is reported, but no wait is cut short: another worker may still com
 from __future__ import annotations
 
 import logging
+import math
 from time import monotonic
 from typing import TYPE_CHECKING
 from weakref import WeakKeyDictionary
 
 from openmessaging.model.errors import OMSRuntimeException
-from openmessaging.runtime.failures import LogLimiter
+from openmessaging.model.jobs.call import read_call
+from openmessaging.model.jobs.types import ENDED
 from openmessaging.runtime.slots import Slots
 from openmessaging.tasks.job import INSTEAD_OF_WAITING
 from openmessaging.tasks.worker.execution import AwaitedJob, Execution
@@ -23,6 +25,7 @@ logger = logging.getLogger("openmessaging.app")
 
 _PATIENCE = 2.0
 """Seconds in which a worker with a free slot would have taken a due job."""
+_WARNING_INTERVAL = 60.0
 
 
 class _Stall:
@@ -41,9 +44,38 @@ class Deadlocks:
         self.queues: dict[str, WorkerServices] = {}
         """Those that are served now, by their full names."""
         self._stall = _Stall(set())
-        self._warnings = LogLimiter(60.0)
+        self._warned_at: dict[str | None, float] = {}
+        """When each task's limit was last warned of. None stands for the slots."""
 
-    async def check(self, awaited: AwaitedJob) -> None:
+    async def check_limit(self, waiter: Execution, services: WorkerServices) -> None:
+        """Log a warning if this worker's jobs fill the limit of `waiter`, and all wait for jobs under that limit."""
+        job = waiter.job
+        limit = job.definition.options.limit if job.definition else None
+        if limit is None or limit.concurrency is None:
+            return
+
+        by_key = limit.key is not None
+        holders = [each for each in services.executions.running() if each.job.task == job.task]
+        if by_key:
+            holders = [each for each in holders if each.job.call.key == job.call.key]
+        if len(holders) < limit.concurrency:
+            return
+
+        for holder in holders:
+            if not await _waits_for_own_limit(holder, services, by_key=by_key):
+                return
+
+        if self._may_warn(job.task):
+            logger.warning(
+                "the job %s of %s waits for a job with the same %s, but waiting jobs fill its Limit(concurrency=%d), "
+                "so no other can start. Chain the jobs as steps, as in first.step().then(second)",
+                job.id,
+                job.task,
+                f"key {job.call.key!r}" if by_key else "task",
+                limit.concurrency,
+            )
+
+    async def check_slots(self, awaited: AwaitedJob) -> None:
         """Take note of a wait, and log a warning if it has stalled this worker."""
         if not self._needs_slot(awaited) or not self._blocked():
             return
@@ -54,9 +86,8 @@ class Deadlocks:
         if blocked != self._stall.executions:
             self._stall = _Stall(blocked)
 
-        self._warnings.suppressed(monotonic())
         problem = self.problem()
-        if problem is not None and self._warnings.passes(awaited.queue, monotonic()):
+        if problem is not None and self._may_warn(None):
             logger.warning("%s: %s", awaited.queue, problem)
 
     def problem(self) -> str | None:
@@ -69,6 +100,14 @@ class Deadlocks:
         tasks = ", ".join(sorted({str(execution.job.task) for execution in self._stall.executions}))
         cause = f"all {self._slots} slot(s) of this worker are held by jobs of {tasks} that wait for other jobs"
         return f"{cause}, which need a slot too. {INSTEAD_OF_WAITING}"
+
+    def _may_warn(self, task: str | None) -> bool:
+        now = monotonic()
+        if now < self._warned_at.get(task, -math.inf) + _WARNING_INTERVAL:
+            return False
+
+        self._warned_at[task] = now
+        return True
 
     def _blocked(self) -> set[Execution]:
         """Return the running executions if they fill the slots and all wait for this worker, and otherwise none."""
@@ -92,6 +131,18 @@ _by_slots: WeakKeyDictionary[Slots, Deadlocks] = WeakKeyDictionary()
 def deadlocks_of(slots: Slots) -> Deadlocks:
     """Return the one detector of all queues that share some slots."""
     return _by_slots.setdefault(slots, Deadlocks(slots.size))
+
+
+async def _waits_for_own_limit(holder: Execution, services: WorkerServices, *, by_key: bool) -> bool:
+    """Return whether a job waits for an unfinished one that counts against the same limit."""
+    for awaited in list(holder.awaited_jobs.values()):
+        found = await services.store.get([services.queue], awaited.id)
+        job = next(iter(found.values()), None)
+        if job is None or job.state in ENDED or job.task != holder.job.task:
+            continue
+        if not by_key or read_call(job.call or b"{}").key == holder.job.call.key:
+            return True
+    return False
 
 
 async def _may_have_due_jobs(services: WorkerServices) -> bool:

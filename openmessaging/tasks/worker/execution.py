@@ -15,7 +15,8 @@ from openmessaging.model.jobs.types import ClaimStatus, EncodedValue
 from openmessaging.runtime.aio.consuming.message import ReceivedMessage, begin
 from openmessaging.runtime.aio.primitives import Alarm
 from openmessaging.runtime.calls import CLEANUP, MAX_COPIES, Abandoned, Call
-from openmessaging.runtime.failures import is_interrupt
+from openmessaging.runtime.failures import is_debugger_quit, is_interrupt
+from openmessaging.runtime.listener import Refusal
 from openmessaging.system.fork import exit_if_forked
 from openmessaging.system.loops import settle
 from openmessaging.system.user_threads import ThreadCall, left_running, still_running
@@ -101,10 +102,18 @@ class Execution(Call):
                 self.is_lost = True  # The attempt counts, since the job may be why the user has ended the worker.
                 raise
             if not self.is_stopped():
-                self.failure = self._failure_of_suspension() if is_suspension(failure) else failure
+                self.failure = self._failure_of(failure)
         finally:
             self.awaited = None
             settle(self.ended, None, None)
+
+    def _failure_of(self, raised: BaseException) -> BaseException | None:
+        """Return the failure that an exception of the task stands for, if any."""
+        if is_suspension(raised):
+            return self._failure_of_suspension()
+        if self.is_debugged and is_debugger_quit(raised):  # A retry would open the debugger again at once.
+            return Refusal("the debugger was quit. Run the job again with `oms job retry`")
+        return raised
 
     def _failure_of_suspension(self) -> Exception | None:
         """Return why a suspension counts as a failed attempt, if it does. Such a job could otherwise run for ever."""
@@ -278,6 +287,8 @@ class Executions:
         self._is_shutting_down = True
         for execution in self.running():
             execution.is_shutting_down = True
+            if execution.is_debugged:  # It would sit at its prompt for the whole grace period.
+                execution.release()
         self._alarm.ring_soon()
 
     def give_back(self) -> int:

@@ -42,7 +42,7 @@ class ExecutionLink(WorkerLink):
 
     def lift_time_limit(self) -> None:
         """See `WorkerLink.lift_time_limit`."""
-        self._execution.is_timed = False
+        self._execution.enter_debugger()
 
     def call(self, operation: Operation, *arguments: Any) -> Any:
         """See `WorkerLink.call`."""
@@ -116,7 +116,8 @@ class ExecutionLink(WorkerLink):
         """Note that the job waits for another."""
         awaited = AwaitedJob(job_id, queue, is_running)
         self._execution.awaited_jobs[job_id] = awaited
-        await self._services.deadlocks.check(awaited)
+        await self._services.deadlocks.check_slots(awaited)
+        await self._services.deadlocks.check_limit(self._execution, self._services)
 
     async def end_wait(self, job_id: str) -> None:
         """Note that the job no longer waits for another."""

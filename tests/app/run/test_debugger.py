@@ -17,10 +17,12 @@ RUN = [sys.executable, "-m", "openmessaging.cli", "run", "shop:app"]
 SHOP = """
 import openmessaging as oms
 from openmessaging.app.run.pool import pool
+from openmessaging.tasks.worker import worker
+worker.LEASE_SECONDS = 9  # A stall of the event loop is noticed after half of this.
 pool.FORKS &= {forks}
-app = oms.App("./store", concurrency=2)
+app = oms.App("./store", concurrency=2, grace=3600)
 
-@app.task(max_processing=2, retry=oms.Backoff(max_delivery=1), run_in={run_in!r})
+@app.task(max_processing=2, retry=oms.Backoff(max_delivery={attempts}), run_in={run_in!r})
 {kind} double(x):
     breakpoint()
     return 2 * x
@@ -40,8 +42,10 @@ def enqueue(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.delenv("PYTHONBREAKPOINT", raising=False)
 
-    def enqueue(kind="def", run_in="process", forks=True, jobs=1):
-        (tmp_path / "shop.py").write_text(SHOP.format(kind=kind, run_in=run_in, forks=forks, jobs=jobs))
+    def enqueue(kind="def", run_in="process", forks=True, jobs=1, attempts=1):
+        (tmp_path / "shop.py").write_text(
+            SHOP.format(kind=kind, run_in=run_in, forks=forks, jobs=jobs, attempts=attempts)
+        )
         subprocess.run([sys.executable, "shop.py"], check=True, timeout=PATIENCE)
 
     return enqueue
@@ -59,6 +63,9 @@ class Terminal:
 
     def expect(self, text, times=1):
         until(self.read, lambda screen: screen.count(text) >= times)
+
+    def press_ctrl_c(self):
+        os.write(self._descriptor, b"\x03")
 
     def type(self, line):
         os.write(self._descriptor, f"{line}\n".encode())
@@ -94,6 +101,7 @@ def test_the_debugger_answers_beyond_the_time_limit(enqueue, task, options):
         time.sleep(7)  # This is the fault: longer than the time limit, and than the watchdog's patience.
         terminal.type("p 'ab' * x")
         terminal.expect("abababab")
+        assert "has stalled" not in terminal.read().partition("(Pdb)")[2]
         terminal.type("continue")
         terminal.expect("the result is 8")
 
@@ -115,3 +123,25 @@ def test_without_a_terminal_the_log_says_what_to_do(enqueue):
     enqueue()
     ended = subprocess.run([*RUN, "--once"], input="", capture_output=True, text=True, timeout=PATIENCE)
     assert "Start the worker in a terminal" in ended.stderr
+
+
+@pytest.mark.parametrize("task", [{}, {"kind": "async def", "run_in": "thread"}], ids=["child", "coroutine"])
+@pytest.mark.parametrize(("command", "ending"), [("continue", "the result is 8"), ("quit", "stays failed")])
+def test_after_the_debugger_the_job_ends_and_ctrl_c_stops_the_worker(enqueue, task, command, ending):
+    enqueue(**task, attempts=5)
+    with worker_in_terminal() as terminal:
+        terminal.expect("(Pdb)")
+        terminal.type(command)
+        terminal.expect(ending)
+        terminal.press_ctrl_c()
+        terminal.expect("app has stopped")
+
+
+@pytest.mark.parametrize("run_in", ["process", "thread"])
+def test_ctrl_c_at_the_prompt_gives_the_job_back_at_once(enqueue, run_in):
+    enqueue(run_in=run_in)
+    with worker_in_terminal() as terminal:
+        terminal.expect("(Pdb)")
+        terminal.press_ctrl_c()
+        terminal.expect("goes back to its queue")
+        terminal.expect("app has stopped")

@@ -228,7 +228,7 @@ def _apply(frame: Progress | Settle | AtBreakpoint, call: Call) -> None:
     if isinstance(frame, Progress):
         job_context(call)._report(frame.how, frame.body)
     elif isinstance(frame, AtBreakpoint):
-        call.is_timed = False
+        call.enter_debugger()
     elif frame.method == "cancel":
         call.cancel()
     else:
