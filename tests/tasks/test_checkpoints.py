@@ -167,7 +167,8 @@ async def test_a_shutdown_needs_no_checkpoint_and_returning_means_done(app, susp
         handle = await export.aenqueue()
         await until_async(handle.ajob, lambda job: job.progress)
     async with app.sending():
-        assert (await handle.ajob()).state == state
+        job = await handle.ajob()
+        assert (job.state, job.attempt) == (state, 0 if suspends else 1)
 
 
 async def test_suspending_with_the_same_checkpoint_uses_up_the_attempts(app):

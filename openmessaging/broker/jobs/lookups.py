@@ -12,7 +12,7 @@ from openmessaging.model import dead_letter
 from openmessaging.model.errors import Code, bad_argument, error
 from openmessaging.model.jobs.call import task_name_of
 from openmessaging.model.jobs.operations import LARGEST_PAGE, NotePage, invalid_cursor
-from openmessaging.model.jobs.records import add_history, add_message, report_of
+from openmessaging.model.jobs.records import add_history, add_message, counted_attempts, report_of
 from openmessaging.model.jobs.types import (
     EXPIRED,
     LISTED_CALL_BYTES,
@@ -134,7 +134,7 @@ def _summary(index: GroupIndex, job: IndexedJob, status: Status) -> JobRecord:
     if state is JobState.WAITING and report.state is not JobState.WAITING:
         return found
 
-    found.attempt = report.attempt
+    found.attempt = counted_attempts(report)
     if state in (JobState.DONE, JobState.RUNNING):
         found.secrets = report.secrets
         if report.body:

@@ -209,6 +209,11 @@ def apply_report(old: RecordedState | None, report: Report, offset: int, at_ms: 
     return current_state(old, new)
 
 
+def counted_attempts(record: Report | RecordedState) -> int:
+    """Return how many attempts a job has used. A run that has given it back to its queue is none."""
+    return max(record.attempt - 1, 0) if record.state is JobState.WAITING else record.attempt
+
+
 def current_state(old: RecordedState | None, new: RecordedState) -> RecordedState:
     """Choose between a job's state and that of its next record.
 

@@ -2,12 +2,15 @@
 
 import asyncio
 from collections import Counter
+from types import SimpleNamespace
 
 import pytest
 
 from openmessaging.model.jobs.types import JobState
 from openmessaging.tasks.admin import bulk
 from openmessaging.tasks.admin.bulk import Action, BulkResult, change_by_id, change_matching
+from openmessaging.tasks.admin.selection import Selection, select
+from openmessaging.tasks.catalog import Catalog
 from tests.tasks.admin.conftest import on_every_store
 from tests.waiting import ENDLESS, PATIENCE, until_async
 
@@ -63,3 +66,18 @@ async def test_jobs_that_cannot_be_changed_are_skipped(billing):
         ids = [done.id, failed.id, failed.id, unique.id, "unknown"]
         assert await change_by_id(billing.catalog, Action.RETRY, ids, billing.queue, None) == BulkResult(1, 3)
         assert await change_by_id(billing.catalog, Action.CANCEL, [done.id, holder.id], None, None) == BulkResult(1, 1)
+
+
+@pytest.mark.parametrize(("new_app", "each_job_store"), [("directory", "emulated")], indirect=True)
+async def test_the_delayed_jobs_of_a_listener_are_cancelled_beyond_the_first_page(new_app, each_job_store):
+    app = new_app()
+
+    @app.listener("reminders", keep_results=ENDLESS)
+    async def remind(number: int):
+        pass
+
+    async with app:
+        await asyncio.gather(*(app.send("reminders", number, delay=ENDLESS - number) for number in range(20)))
+        reminders = SimpleNamespace(catalog=Catalog(app._job_client(), None), selection=Selection)
+        assert (await select(reminders.catalog, Selection(queue="reminders", scan=10), 100)).more
+        assert sum([step.changed async for step in steps(reminders, Action.CANCEL, queue="reminders")]) == 20

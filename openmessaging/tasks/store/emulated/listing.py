@@ -24,6 +24,7 @@ from openmessaging.model.jobs.records import (
     RecordedState,
     Report,
     apply_report,
+    counted_attempts,
     current_state,
     report_of,
     waiting_key,
@@ -48,6 +49,8 @@ from openmessaging.tasks.store.emulated.tail import BYTES_PER_MESSAGE, Tail
 from openmessaging.tasks.store.interface import JobFilter
 
 _FIRST_SCAN = 500
+_LATEST_MS = 16**12 - 1
+"""The latest time that a cursor can hold."""
 _BEFORE_ID, _, _AFTER_ID = waiting_key("\0").partition("\0")
 
 
@@ -97,7 +100,8 @@ class Scan:
         limit = self._wanted.limit
         most = self._wanted.scan
         await self._open()
-        delayed = await self._delayed(most if self._wanted.before else min(most, limit + 1))
+        delayed = await self._delayed(most)
+        has_more_delayed = most <= len(delayed) < self._not_due
 
         budget = min(most, _FIRST_SCAN)
         while True:
@@ -116,7 +120,7 @@ class Scan:
             is_whole = not horizon_ms and not self._is_unsure
             is_full = len(rows) >= limit and rows[limit - 1].since_ms >= horizon_ms
             if is_whole or is_full or budget >= most:
-                return JobPage(rows[:limit], not is_whole or len(rows) > limit)
+                return JobPage(rows[:limit], not is_whole or has_more_delayed or len(rows) > limit)
             budget = min(most, 7 * budget)
 
     def _is_wanted(self, job: JobRow) -> bool:
@@ -171,9 +175,12 @@ class Scan:
         """The delayed jobs of a listener, which have no notes."""
         if self._has_notes or not self._not_due or Capability.RECALL not in self._driver.capabilities:
             return {}
+        if self._state not in (None, JobState.WAITING, JobState.CANCELLED):
+            return {}
+
         found = await self._driver.list_delayed(self._jobs.queue, most)
         jobs = [self._waiting(each.message_id, None, self._now_ms, each.due_ms) for each in found]
-        return {job.id: _with_cursor(job, 0) for job in jobs}
+        return {job.id: _with_delayed_cursor(job) for job in jobs}
 
     async def _ask_for_letters(self, most: int) -> None:
         """Learn which dead letters are left, if one may have been sent back or deleted in a part that was not read."""
@@ -222,7 +229,8 @@ class Scan:
     def _recorded(self, entry: RecordedState, last: _Record, records: Sequence[_Record]) -> JobRow | None:
         report, lapsed, began = last.report, entry.has_lapsed(self._now_ms), _beginning(records)
         task = next((each.report.task for each in records if each.report.task), None)
-        job = JobRow(last.id, entry.state, task, entry.stored_ms, entry.attempt, began.report.worker if began else None)
+        attempt = counted_attempts(entry)
+        job = JobRow(last.id, entry.state, task, entry.stored_ms, attempt, began.report.worker if began else None)
         if entry.cancelling and lapsed:
             return replace(job, state=JobState.CANCELLED)
         floor = self._floors[report.partition] if report.partition < len(self._floors) else 0
@@ -314,6 +322,11 @@ def _with_cursor(job: JobRow, offset: int) -> JobRow:
     if job.state is JobState.FAILED:  # Its offset would change when its letter or its record follows.
         offset = 0
     return replace(job, cursor=f"{job.since_ms:012x}{offset:016x}{job.id}")
+
+
+def _with_delayed_cursor(job: JobRow) -> JobRow:
+    """Place a delayed job, whose age is not known, ahead of all others. The one that is due next comes first."""
+    return replace(job, cursor=f"{_LATEST_MS:012x}{_LATEST_MS - (job.due_ms or 0):016x}{job.id}")
 
 
 def _by_id(copies: Sequence[_Copy]) -> dict[str, _Copy]:

@@ -31,6 +31,7 @@ from openmessaging.model.jobs.records import (
     add_history,
     add_message,
     apply_report,
+    counted_attempts,
     new_record,
     report_of,
     waiting_key,
@@ -143,7 +144,7 @@ class JobLookup:
 
         if entry.state is JobState.RUNNING:
             return JobRecord(job_id, JobState.RETRYING, entry.attempt, error=LOST)
-        return JobRecord(job_id, entry.state, entry.attempt, error=report.error)
+        return JobRecord(job_id, entry.state, counted_attempts(entry), error=report.error)
 
     async def _has_changed(self, job_id: str, entry: RecordedState | None) -> bool:
         _, latest = await self._entry(job_id)
