@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from datetime import datetime
 from typing import Any
 
@@ -129,6 +130,9 @@ def show(named: Named, group: str | None, wait: float, source: Source, as_json: 
         print_json(_plain(msgspec.structs.asdict(job) | {"waiting_for": reasons}))
     else:
         _print_job(job, reasons)
+        if job.state is JobState.UNKNOWN:
+            search = escape_controls(f"oms job list --search {shlex.quote(job.id)}")
+            click.echo(f"oms: no job with this id is kept. If it is only a part of an id, run `{search}`", err=True)
     return NOTHING if job.state is JobState.UNKNOWN else 0
 
 

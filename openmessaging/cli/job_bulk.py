@@ -24,7 +24,7 @@ def change_all(source: Source, action: Action, selection: Selection, *, yes: boo
     if not yes:
         matching = source.run(partial(_count, selection))
         if not matching.changed:
-            return _report(action, matching, as_json)
+            return _report(action, selection, matching, as_json)
         confirm(f"{action.capitalize()} {matching.changed:,} job(s)?", yes)
 
     total = BulkResult(cursor="")
@@ -34,7 +34,7 @@ def change_all(source: Source, action: Action, selection: Selection, *, yes: boo
         if total.changed and not as_json:
             click.echo(f"oms: {_PAST[action]} at least {total.changed:,} before it stopped", err=True)
         raise
-    return _report(action, total, as_json)
+    return _report(action, selection, total, as_json)
 
 
 async def _count(selection: Selection, catalog: Catalog) -> BulkResult:
@@ -58,11 +58,14 @@ async def _change(action: Action, selection: Selection, total: BulkResult, catal
             click.echo(f"{_PAST[action]} {total.changed:,}\r", nl=False, err=True)
 
 
-def _report(action: Action, total: BulkResult, as_json: bool) -> int:
+def _report(action: Action, selection: Selection, total: BulkResult, as_json: bool) -> int:
     if as_json:
         print_json({_PAST[action]: total.changed, "skipped": total.skipped, "more": total.more})
     else:
         print(f"{_PAST[action]} {total.changed:,}, skipped {total.skipped:,}")
+        if selection.task and not total.changed and not total.skipped:
+            hint = "--task takes the whole name, such as module.function; `oms job list` shows the names"
+            click.echo(f"oms: no job of the task {selection.task!r} matches. {hint}", err=True)
 
     if total.more:
         click.echo("oms: older jobs were not searched; raise --scan", err=True)

@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 
 from openmessaging.model.arguments.keywords import Properties, ScheduleSettings
-from openmessaging.model.driver.schedule import MAX_BODY_BYTES, ScheduleSpec
+from openmessaging.model.driver.schedule import MAX_BODY_BYTES, MIN_EVERY_MS, ScheduleSpec
 from openmessaging.model.errors import bad_argument
 from openmessaging.model.headers import NAMES
 from openmessaging.model.message import Message
@@ -64,13 +64,24 @@ def spec_of(name: str, queue: str, message: Message, rule: Rule) -> ScheduleSpec
         checked_record(message, MAX_BODY_BYTES),
         " ".join((rule.cron or "").split()),
         rule.zone,
-        0 if rule.every is None else delay_ms_of(rule.every, "every"),
+        _every_ms(rule.every),
         _time(rule.start, "start"),
         _time(rule.end, "end"),
         rule.count or 0,
         rule.catch_up,
         float(rule.growth or 0),
     )
+
+
+def _every_ms(every: Seconds | None) -> int:
+    if every is None:
+        return 0
+
+    every_ms = delay_ms_of(every, "every")
+    if not every_ms:  # A store would take it for no interval at all.
+        step = f"Give at least {MIN_EVERY_MS / 1000} seconds"
+        raise bad_argument(f"every: {every!r} is too short", next_step=step, field="every")
+    return every_ms
 
 
 def _time(moment: datetime | float | None, field: str) -> int:

@@ -71,7 +71,8 @@ async def test_a_failed_cron_run_is_listed_and_can_be_retried(url, skips):
 
 
 @pytest.mark.parametrize("catch_up", [1, 3])
-async def test_a_worker_runs_only_the_newest_of_the_jobs_that_it_has_missed(url, catch_up):
+async def test_a_worker_runs_only_the_newest_of_the_jobs_that_it_has_missed(url, catch_up, caplog):
+    caplog.set_level("INFO", "openmessaging.jobs")
     runs = []
     app, digest = shop_on(url, runs)
     app.schedule("often", digest.step("ann"), every=0.1, count=6, catch_up=catch_up)
@@ -88,6 +89,7 @@ async def test_a_worker_runs_only_the_newest_of_the_jobs_that_it_has_missed(url,
 
         await until_async(states, lambda found: found == expected)
     assert len(runs) == catch_up
+    assert caplog.text.count("is cancelled: it was missed") == 6 - catch_up
 
 
 async def test_the_default_catch_up_drops_no_stored_job(tmp_path, monkeypatch):

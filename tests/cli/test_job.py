@@ -50,6 +50,10 @@ def test_list_show_and_retry_tasks(oms_cli):
         assert oms_cli.json("job", "retry", "nothing", code=3) == {"id": "nothing", "retried": False}
         oms_cli("job", "show", "a", "b", "c", code=2)
 
+        end = ids["done"][-8:]
+        assert f"oms job list --search {end}" in oms_cli("job", "show", end, code=3).stderr
+        assert ids["done"] in oms_cli("job", "list", "--search", end).stdout
+
 
 def test_count_has_a_row_for_each_task(oms_cli):
     with Shop(oms_cli.url).working() as shop:
@@ -94,6 +98,7 @@ def test_retry_and_cancel_all_that_match(oms_cli):
             oms_cli("job", "cancel", *wrong, code=2)
         assert "cannot cancel" in oms_cli("job", "cancel", "--all", "--state", "done", code=1).stderr
         oms_cli("job", "cancel", "--all", "--task", "", code=3)
+        assert "the whole name" in oms_cli("job", "cancel", "--all", "--task", "mail", code=3).stderr
         assert "cancelled 1, skipped 0" in oms_cli("job", "cancel", "--all", "--task", "shop.mail", input="y\n").stdout
 
 

@@ -66,3 +66,8 @@ def test_growth_is_a_number() -> None:
     message = scheduled_message("q", b"", None, None, {})
     rule = Rule(None, 2.0, "UTC", None, None, None, 1, 3)
     assert spec_of("s", "default://q", message, rule).growth == 3.0
+
+
+def test_an_interval_of_zero_is_too_short():
+    with pytest.raises(OMSRuntimeException, match="every: 0 is too short"):
+        spec(every=0)

@@ -5,6 +5,7 @@ import logging
 
 import openmessaging as oms
 from openmessaging.model.errors import error
+from openmessaging.model.jobs.types import LOST
 from openmessaging.tasks.store.base import QueueJobStore
 from openmessaging.testing import TestApp
 from tests.servers import memory
@@ -123,3 +124,19 @@ async def test_a_record_factory_may_use_the_names_of_our_fields(app, caplog, mon
         await test.settle()
 
     assert [line.job_id for line in lines_of_jobs(caplog)] == [handle.id]
+
+
+async def test_a_lost_last_attempt_is_not_logged_as_one_more(app, caplog):
+    pay = raising(app, ValueError, retry=oms.Backoff(max_delivery=1))
+    app.url = memory()
+    async with oms.connect(app.url) as mq:
+        async with app:
+            pass
+        async with app.sending():
+            handle = await pay.aenqueue()
+        async with mq.create_pull_consumer("tasks", group=app.group) as consumer:
+            await (await consumer.receive(PATIENCE)).nack(delay=0)
+
+        async with app:
+            assert (await handle.ajob(PATIENCE)).error == LOST
+    assert "(attempt 1 of 1)" in caplog.text

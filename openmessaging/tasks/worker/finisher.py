@@ -74,6 +74,11 @@ class Finisher:
             else:
                 return
 
+    async def cancel(self, job: ClaimedJob, reason: str) -> None:
+        """Cancel a job although nobody has asked for that. The reason goes to the log."""
+        self._report.reason = reason
+        await self.finish(job, JobOutcome(JobState.CANCELLED))
+
     async def finish(self, job: ClaimedJob, outcome: JobOutcome, changes: Changes | None = None) -> None:
         """Store an outcome with the changes that follow from it, unless the claim has ended."""
         # Middleware may have nacked or rejected the message itself, and then the outcome does not end the job.

@@ -59,6 +59,8 @@ class JobLog:
             return
 
         level, event = _ENDINGS[report.outcome]
+        if report.outcome == "cancelled" and report.reason:
+            event = f"{event}: {report.reason}"
         self._write(job_logger if level <= logging.INFO else logger, level, job, report, event)
 
     def _failed(self, job: ClaimedJob, report: AttemptReport, failure: BaseException) -> None:
@@ -105,9 +107,13 @@ class JobLog:
         if not target.isEnabledFor(level):
             return
 
+        attempt = job.attempt
+        if report.outcome == "failed" and report.run_seconds is None:
+            attempt = min(attempt, job.retry.max_delivery)  # The delivery after a lost last attempt only reports that.
+
         text = "the job %s of %s %s (attempt %d of %d)"
         task = job.task or self._queue.name
-        arguments: tuple[object, ...] = (job.id, task, event, job.attempt, job.retry.max_delivery)
+        arguments: tuple[object, ...] = (job.id, task, event, attempt, job.retry.max_delivery)
         if report.run_seconds is not None:
             text = "the job %s of %s %s (attempt %d of %d, waited %.3f s, ran %.3f s)"
             arguments += (report.wait_seconds, report.run_seconds)
@@ -123,7 +129,7 @@ class JobLog:
             "job_id": job.id,
             "queue": self._queue.name,
             "outcome": report.outcome or None,
-            "attempt": job.attempt,
+            "attempt": attempt,
             "wait_seconds": report.wait_seconds,
             "run_seconds": report.run_seconds,
         }

@@ -56,7 +56,7 @@ class Triage:
         elif job.task == JOIN:
             await self._join(job)
         elif await self._services.catch_up.skips(job) and not await self._has_state_here(job):
-            await self._finisher.finish(job, JobOutcome(JobState.CANCELLED))
+            await self._finisher.cancel(job, "it was missed, and its schedule's catch_up keeps only newer runs")
         elif policy.has_expired(job, now_ms()):
             await self._finisher.finish(job, JobOutcome(JobState.FAILED, error=EXPIRED))
         elif job.call.version > NEWEST_VERSION:
