@@ -11,6 +11,7 @@ from pydantic import SecretStr
 
 import openmessaging as oms
 from openmessaging.jobs import Limit, current_job, group
+from openmessaging.runtime.clock import now_ms
 from openmessaging.tasks.limits import stored_limit
 from openmessaging.testing import TestApp
 from tests.waiting import ENDLESS, PATIENCE, until_async
@@ -102,6 +103,25 @@ async def test_a_key_goes_on_when_its_period_is_over(new_app, exports):
     assert (jobs[2].attempts[0].started_at - jobs[0].enqueued_at).total_seconds() >= 1
 
 
+async def test_a_bucket_expires_one_period_after_its_last_start(new_app, exports):
+    day_ms = 86_400_000
+    app = new_app()
+    export = exports.on(app, Limit(rate="2/d"))
+    async with app:
+        times = [now_ms()]
+        for _ in range(2):
+            await results([await export.aenqueue("a")])
+            times.append(now_ms())
+
+        client = app._job_client()
+        store = await client.store()
+        usage = await store.limit_usage(client.queue(app._task_registry(), new_app.queue), "export", "")
+
+    before, between, after = times
+    is_one_bucket = before // (day_ms // 32) == after // (day_ms // 32)
+    assert (between if is_one_bucket else before) <= usage.next_start_ms - day_ms <= after
+
+
 async def test_cancelled_and_expired_jobs_do_not_use_up_a_rate(new_app, exports):
     app = new_app()
     export = exports.on(app, Limit(key="customer", rate="1/h"))
@@ -188,10 +208,10 @@ async def test_the_test_kit_applies_a_rate_by_its_own_clock(exports):
     async with TestApp(app) as test:
         for _ in range(5):
             await export.aenqueue("a")
-        await test.advance(3500)
+        await test.advance(3599)
         assert len(exports.started) == 2
 
-        await test.advance(300)
+        await test.advance(2)
         assert len(exports.started) == 4
 
 

@@ -37,7 +37,7 @@ class RecentStarts:
     def add(self, key: str, now_ms: int) -> None:
         """Count a start."""
         buckets = self._current(key, now_ms)
-        if buckets and self._expiry_ms(buckets[-1][0]) >= self._expiry_ms(now_ms):
+        if buckets and self._bucket_of(buckets[-1][0]) >= self._bucket_of(now_ms):
             last_ms, count = buckets.pop()
             buckets.append((max(last_ms, now_ms), count + 1))
         else:
@@ -50,7 +50,7 @@ class RecentStarts:
     def refund(self, key: str, start_ms: int) -> None:
         """Take a start back, unless it is forgotten already."""
         counts = dict(self.by_key.get(key) or ())
-        last_ms = next((each for each in counts if self._expiry_ms(each) == self._expiry_ms(start_ms)), None)
+        last_ms = next((each for each in counts if self._bucket_of(each) == self._bucket_of(start_ms)), None)
         if last_ms is None:
             return
 
@@ -82,7 +82,10 @@ class RecentStarts:
             del buckets[0]
         return buckets
 
-    def _expiry_ms(self, start_ms: int) -> int:
-        """Return when a start stops counting, rounded up so that many starts share a bucket."""
+    def _expiry_ms(self, last_ms: int) -> int:
+        """Return when a bucket stops counting, given the time of its last start."""
+        return last_ms + self.limit.period_ms
+
+    def _bucket_of(self, start_ms: int) -> int:
         width_ms = max(self.limit.period_ms // _BUCKETS_PER_PERIOD, 1)
-        return (start_ms + self.limit.period_ms + width_ms - 1) // width_ms * width_ms
+        return start_ms // width_ms

@@ -91,10 +91,10 @@ async def test_a_blocked_backlog_rests_until_its_next_start(jobs):
     await jobs.limit(**ONE_A_MINUTE)
     await jobs.driver.declare_job_limits(QUEUE, GROUP, {"other": None})
     next_ms = (await jobs.usage("a")).next_start_ms
-    assert 60_000 <= next_ms - jobs.clock.now_ms() < 62_000
+    assert next_ms - jobs.clock.now_ms() == 60_000
     assert (jobs.runner.next_due_ms(), jobs.runner.storage.max_index(), woken) == (next_ms, logged, [])
 
-    jobs.clock.advance(62)
+    jobs.clock.advance(60)
     jobs.maintain()
     assert woken
     assert await claimed(jobs) == "a2"

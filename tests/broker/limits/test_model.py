@@ -15,6 +15,7 @@ from openmessaging.model.message import Record
 from tests.broker.harness import QUEUE, Broker, decide_trim
 
 PERIOD_MS = 3_200
+BUCKET_MS = 100
 
 
 class History:
@@ -101,7 +102,10 @@ class History:
         assert self.is_open(lane, running), f"{lane} exceeds its limit"
         running[lane] += 1
         if lane and self.limits[lane[0]].starts:
-            self.starts[lease.lease_id, offset] = lane, (self.broker.now + PERIOD_MS + 99) // 100 * 100
+            until_ms = self.broker.now + PERIOD_MS
+            bucket = lane, until_ms // BUCKET_MS
+            peers = [receipt for receipt, (each, ms) in self.starts.items() if (each, ms // BUCKET_MS) == bucket]
+            self.starts |= dict.fromkeys([*peers, (lease.lease_id, offset)], (lane, until_ms))
 
     def receive(self, wanted, room):
         def bound(_, start, end):
@@ -159,7 +163,7 @@ class History:
         self.engine.decide_peek(self.broker.now, self.group, 5, lambda _, __, end: end)
 
     def pass_time(self):
-        self.broker.now += self.random.randint(1, 1_500)
+        self.broker.now += self.random.randint(1, self.random.choice((BUCKET_MS, 1_500, PERIOD_MS)))
         self.broker.tick()
 
     def set_back(self):

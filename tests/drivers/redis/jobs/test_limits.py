@@ -154,8 +154,7 @@ async def test_a_start_outlasts_an_empty_lane_and_follows_a_new_period(jobs):
     await jobs.send("a2")
     assert await claim_ids(worker) == []
     next_start = (await jobs.usage("a")).next_start_ms
-    assert before <= next_start - 3_600_000 <= now_ms() + 112_500
-    assert next_start % 112_500 == 0
+    assert before <= next_start - 3_600_000 <= now_ms()
 
     await worker.declare_limits({"mail": TaskLimit(by_key=True, starts=1, period_ms=10)})
     assert await next_ids(worker) == ["a2"]

@@ -62,7 +62,7 @@ CREATE TABLE job_places (
     group_id bigint,
     message_offset bigint,
     token bigint NOT NULL,
-    counted_until_ms bigint, -- of its row in job_starts
+    bucket_ms bigint, -- of its row in job_starts
     partition int,
     lane bytea NOT NULL,
     PRIMARY KEY (group_id, partition, message_offset)
@@ -77,8 +77,15 @@ CREATE TABLE job_freed_places (
     PRIMARY KEY (group_id, number)
 );
 
-CREATE TABLE job_starts (lane bytea, until_ms bigint, count int NOT NULL, PRIMARY KEY (lane, until_ms));
-CREATE INDEX ON job_starts (until_ms) WHERE until_ms > 0; -- The condition keeps queries by lane from using it.
+-- The starts that count against a rate, in buckets.
+CREATE TABLE job_starts (
+    lane bytea,
+    bucket_ms bigint, -- one period after the bucket's end
+    until_ms bigint NOT NULL, -- one period after its last start; not indexed, since every start changes it
+    count int NOT NULL,
+    PRIMARY KEY (lane, bucket_ms)
+);
+CREATE INDEX ON job_starts (bucket_ms) WHERE bucket_ms > 0; -- The condition keeps queries by lane from using it.
 
 CREATE FUNCTION has_lanes(_group_id bigint) RETURNS boolean LANGUAGE plpgsql AS $$
 BEGIN
@@ -116,7 +123,7 @@ BEGIN
 
     RETURN max(until_ms) FROM (
         SELECT until_ms, sum(count) OVER (ORDER BY until_ms DESC) AS counted FROM job_starts
-        WHERE lane = _lane AND until_ms > _now
+        WHERE lane = _lane AND bucket_ms > _now AND until_ms > _now
     ) newest_first WHERE counted >= _limit.starts;
 END $$;
 

@@ -7,14 +7,16 @@ DECLARE
         SELECT period_ms FROM job_limits WHERE group_id = _lane.group_id AND task = _lane.task AND starts > 0
     );
     _step_ms bigint = greatest(_period_ms / 32, 1);
-    _until_ms bigint = (now_ms() + _period_ms + _step_ms - 1) / _step_ms * _step_ms;
+    _now bigint = now_ms();
+    _bucket_ms bigint = (_now / _step_ms + 1) * _step_ms + _period_ms;
 BEGIN
-    INSERT INTO job_places (group_id, partition, message_offset, token, counted_until_ms, lane)
-    VALUES (_lease.group_id, _lease.partition, _lease.message_offset, _lease.token, _until_ms, _lane.lane);
+    INSERT INTO job_places (group_id, partition, message_offset, token, bucket_ms, lane)
+    VALUES (_lease.group_id, _lease.partition, _lease.message_offset, _lease.token, _bucket_ms, _lane.lane);
 
-    IF _until_ms IS NOT NULL THEN
-        INSERT INTO job_starts AS known VALUES (_lane.lane, _until_ms, 1)
-        ON CONFLICT (lane, until_ms) DO UPDATE SET count = known.count + 1;
+    IF _bucket_ms IS NOT NULL THEN
+        INSERT INTO job_starts AS known VALUES (_lane.lane, _bucket_ms, _now + _period_ms, 1)
+        ON CONFLICT (lane, bucket_ms) DO UPDATE
+        SET count = known.count + 1, until_ms = greatest(known.until_ms, excluded.until_ms);
     END IF;
 END $$;
 
@@ -27,9 +29,9 @@ BEGIN
     SELECT * INTO _place FROM job_places
     WHERE group_id = _group.id AND partition = _partition AND message_offset = _offset AND token = _token;
 
-    UPDATE job_starts SET count = count - 1 WHERE lane = _place.lane AND until_ms = _place.counted_until_ms;
+    UPDATE job_starts SET count = count - 1 WHERE lane = _place.lane AND bucket_ms = _place.bucket_ms;
     IF FOUND THEN
-        DELETE FROM job_starts WHERE lane = _place.lane AND until_ms = _place.counted_until_ms AND count = 0;
+        DELETE FROM job_starts WHERE lane = _place.lane AND bucket_ms = _place.bucket_ms AND count = 0;
         PERFORM schedule_lane(_place.lane);
         PERFORM pg_notify(current_schema, _group.queue) FROM job_lanes WHERE lane = _place.lane;
     END IF;
@@ -73,8 +75,8 @@ DECLARE
     _now bigint = now_ms();
     _group_id bigint;
     _expired tid[] = ARRAY(
-        SELECT ctid FROM job_starts WHERE until_ms > 0 AND until_ms <= _now
-        ORDER BY until_ms LIMIT _step_size FOR UPDATE SKIP LOCKED
+        SELECT ctid FROM job_starts WHERE bucket_ms > 0 AND bucket_ms <= _now
+        ORDER BY bucket_ms LIMIT _step_size FOR UPDATE SKIP LOCKED
     );
 BEGIN
     DELETE FROM job_starts WHERE ctid = ANY (_expired);

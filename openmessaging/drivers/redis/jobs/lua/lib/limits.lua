@@ -47,8 +47,13 @@ local Starts = {}
 
 -- Returns the time from which a start no longer counts.
 local function end_of_start(limit, started)
-  local grain = math.max(math.floor(limit.period_ms / COUNTERS_PER_PERIOD), 1)
-  return math.ceil((started + limit.period_ms) / grain) * grain
+  return started + limit.period_ms
+end
+
+-- The starts of one bucket share a counter.
+local function bucket_of(limit, started)
+  local width = math.max(math.floor(limit.period_ms / COUNTERS_PER_PERIOD), 1)
+  return math.floor(started / width)
 end
 
 local function has_rate(limit)
@@ -92,7 +97,7 @@ function Starts.add(queue, lane)
 
   local counters = load_counters(queue, lane, limit)
   local newest = counters[#counters]
-  if newest and end_of_start(limit, newest.latest) >= end_of_start(limit, now) then
+  if newest and bucket_of(limit, newest.latest) >= bucket_of(limit, now) then
     newest.latest = math.max(newest.latest, now)
     newest.count = newest.count + 1
   else
