@@ -367,7 +367,7 @@ class App(Declared, Declarations):
         If the directory of its store is deleted or replaced, the process exits at once with code 1.
 
         Args:
-            once: also stop when no message is due. Messages that wait for a retry or in a paused group stay queued.
+            once: also stop when no message is due. Those that wait for a retry, a `Limit` or a paused group stay.
             only: as for `start`.
             exclude: as for `start`.
         """

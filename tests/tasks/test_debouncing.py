@@ -9,6 +9,7 @@ import pytest
 import openmessaging as oms
 from openmessaging.interceptors import ProducerInterceptor
 from openmessaging.jobs import Debounce, Limit, current_job
+from openmessaging.tasks.worker.successors import Successors
 from openmessaging.testing import TestApp
 from tests.waiting import ENDLESS, PATIENCE, until_async
 
@@ -66,6 +67,30 @@ async def test_enqueues_during_a_run_cause_one_more_run_afterwards(new_app):
 
     assert calls == [(1, "a"), (2, "later"), (1, "c")]
     assert (job.result, job.attempt, len(job.attempts)) == ("c", 1, 1)
+
+
+@pytest.mark.parametrize(("first", "expected"), [("a", ["a", "b"]), ("bad", ["bad"])])
+async def test_running_once_waits_for_a_job_whose_predecessor_has_ended(new_app, monkeypatch, first, expected):
+    app = new_app(concurrency=4)
+    index, calls, gate = indexer(app, Debounce(0.001, key="page"), retry=oms.Backoff(ENDLESS, maximum=ENDLESS))
+    gate.clear()
+    note_pause = Successors.note_pause
+
+    def end_predecessor(self, seconds):
+        note_pause(self, seconds)
+        if calls:
+            gate.set()
+
+    monkeypatch.setattr(Successors, "note_pause", end_predecessor)
+    monkeypatch.setattr("openmessaging.tasks.worker.bursts._SHORTEST_PAUSE", 0.7)
+    async with app.sending():
+        await index.aenqueue(1, first)
+
+    async with asyncio.timeout(PATIENCE), asyncio.TaskGroup() as tasks:
+        tasks.create_task(app.run(once=True))
+        await until_async(lambda: calls)
+        await index.aenqueue(1, "b")
+    assert [text for _, text in calls] == expected
 
 
 async def test_retries_and_the_dead_letter_have_the_newest_arguments(new_app):

@@ -122,6 +122,42 @@ async def test_a_bucket_expires_one_period_after_its_last_start(new_app, exports
     assert (between if is_one_bucket else before) <= usage.next_start_ms - day_ms <= after
 
 
+@pytest.mark.parametrize("backlog", [4, pytest.param(9_000, marks=pytest.mark.slow)])
+async def test_running_once_leaves_only_the_jobs_that_lack_a_start(new_app, exports, caplog, backlog):
+    app = new_app()
+    export = exports.on(app, Limit(key="customer", concurrency=1, rate="3/h"))
+    async with app.sending():
+        await asyncio.gather(*(export.aenqueue("a") for _ in range(backlog)))
+
+    for customer in "bc":
+        async with app.sending():
+            await export.aenqueue(customer)
+        await asyncio.wait_for(app.run(once=True), PATIENCE)
+
+    assert sorted(customer for customer, _ in exports.started) == [*"aaabc"]
+    assert caplog.text.count(f"{backlog - 3} job(s) of default://{new_app.queue} are left waiting") == 2
+
+
+async def test_running_once_waits_for_places_and_for_the_rate_limit_of_the_group(new_app, caplog):
+    app = new_app()
+
+    @app.task(limit=Limit(concurrency=1))
+    async def work(seconds: float) -> None:
+        await asyncio.sleep(seconds)  # It outlasts several checks.
+        ended.append(seconds)
+
+    ended = []
+    async with app:
+        await app.access_point.resource_manager().limit_group(new_app.queue, "default", 2)
+    async with app.sending():
+        for seconds in (0.5, 0, 0):
+            await work.aenqueue(seconds)
+
+    await asyncio.wait_for(app.run(once=True), PATIENCE)
+    assert len(ended) == 3
+    assert "left waiting" not in caplog.text
+
+
 async def test_cancelled_and_expired_jobs_do_not_use_up_a_rate(new_app, exports):
     app = new_app()
     export = exports.on(app, Limit(key="customer", rate="1/h"))

@@ -20,6 +20,7 @@ from openmessaging.app.describe import checking
 from openmessaging.app.run import announcement
 from openmessaging.app.run.cron import CronRunner
 from openmessaging.app.run.cron_reports import CronReports
+from openmessaging.app.run.draining import Backlog, any_has_work
 from openmessaging.app.run.handler import handler, with_rules
 from openmessaging.app.run.health import Health as Health
 from openmessaging.app.run.limits import OTHER_TASKS, Limits
@@ -279,26 +280,39 @@ class AppResources(Connection):
             raise failures[0]
 
     async def drain(self, stop: asyncio.Event) -> None:
-        """Wait until two checks in a row find no due messages and no progress, or until `stop` is set."""
+        """Wait until two checks in a row find nothing that can start and no progress, or until `stop` is set."""
         before: object = None
         for job in self.windows:
             job.counts_pause = True  # or no run would last long enough to see a partition fall silent
-        since = time.monotonic()
+        since = progressed_at = time.monotonic()
+        was_due = True
+
         while not stop.is_set():
             are_idle = have_caught_up(self.windows, since)
             results = [each.results for each in self.windows]
-            groups = [group for _, group in await self._groups()]
-            done = [group.committed_offsets for group in groups], results
-            due = any(group.in_flight or (group.lag > group.retrying and not group.paused) for group in groups)
+            backlogs = await self._backlogs()
+            done = [each.progress() for each in backlogs], results
+            if done != before:
+                progressed_at = time.monotonic()
+
+            due = await any_has_work(backlogs, time.monotonic() - progressed_at)
             if done != before or due:
                 before, since = done, time.monotonic()
-            elif are_idle:
+            elif are_idle and not was_due:
                 for job in self.windows:
                     job.check_has_counted()
+                for backlog in backlogs:
+                    backlog.log_waiting_jobs()
                 return
+
+            was_due = due
             with suppress(TimeoutError):
                 async with asyncio.timeout(POLL_INTERVAL):
                     await stop.wait()
+
+    async def _backlogs(self) -> list[Backlog]:
+        workers = {listener: each for listener, each in self.consumers.items() if isinstance(each, Worker)}
+        return [Backlog(group, workers.get(listener)) for listener, group in await self._groups()]
 
     def _log_parts(self, chosen: Selection) -> None:
         if self._new_store is not None:

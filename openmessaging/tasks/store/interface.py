@@ -82,6 +82,12 @@ class JobSubscription(Protocol):
     async def claim(self, limit: int) -> list[ReceivedMessage]:
         """Lease up to `limit` due jobs. This waits for a while if there is none, and may then return nothing."""
 
+    async def claim_now(self, limit: int) -> list[ReceivedMessage] | None:
+        """Claim without waiting for a job. An empty list means that none can start now.
+
+        Returns None if the store cannot tell yet, as while it sorts a backlog.
+        """
+
     def interrupt(self) -> None:
         """Make a waiting `claim` return now."""
 

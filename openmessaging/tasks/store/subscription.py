@@ -28,6 +28,8 @@ logger = logging.getLogger("openmessaging.app")
 
 _MAX_BYTES = 8 << 20
 """The most bytes that one claim asks for."""
+_ANSWER_WITHIN = 0.5
+"""Seconds after which a server's client gives up a fetch, so that an empty result no longer says anything."""
 
 
 class QueueSubscription:
@@ -86,12 +88,25 @@ class QueueSubscription:
 
     async def claim(self, limit: int) -> list[ReceivedMessage]:
         """See `JobSubscription.claim`. A failure is logged, and shows in `problems`."""
+        return await self._claim(limit, self._intervals.fetch) or []
+
+    async def claim_now(self, limit: int) -> list[ReceivedMessage] | None:
+        """See `JobSubscription.claim_now`."""
+        now = asyncio.get_running_loop().time
+        deadline = now() + _ANSWER_WITHIN
+        claimed = await self._claim(limit, 0.0)
+        return claimed if claimed or now() < deadline else None
+
+    async def _claim(self, limit: int, wait: float) -> list[ReceivedMessage] | None:
+        """Return the jobs of one fetch, or None if it fails."""
         fetch = partial(self._subscription.fetch, limit, _MAX_BYTES)
         try:
-            await self._fetcher.run([(None, fetch)], self._intervals.fetch)
+            await self._fetcher.run([(None, fetch)], wait)
         except Exception as failure:
             self._reception.fetch_failed(failure)
             await asyncio.sleep(self._intervals.retry)
+            if not self._claimed:
+                return None
 
         claimed = self._claimed
         self._claimed = []

@@ -24,7 +24,7 @@ _LONGEST_PAUSE = 30.0
 
 async def end_burst(store: JobStore, queue: JobQueue, job: ClaimedJob, burst: Burst) -> float:
     """Make a job with its newest call ready to run, and return 0. If it has to wait, return for how many seconds."""
-    time_left = (min(job.call.due_ms, burst.until_ms) - now_ms()) / 1000
+    time_left = seconds_until_due(job, burst)
     if time_left > 0:
         return time_left
 
@@ -34,6 +34,11 @@ async def end_burst(store: JobStore, queue: JobQueue, job: ClaimedJob, burst: Bu
 
     await take_newest_call(store, queue, job)  # An enqueue may have come just before the exchange.
     return 0.0
+
+
+def seconds_until_due(job: ClaimedJob, burst: Burst) -> float:
+    """Return how long a burst goes on without another enqueue, which is negative once it is over."""
+    return (min(job.call.due_ms, burst.until_ms) - now_ms()) / 1000
 
 
 async def take_newest_call(store: JobStore, queue: JobQueue, job: ClaimedJob) -> None:

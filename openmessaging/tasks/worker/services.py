@@ -16,6 +16,7 @@ from openmessaging.tasks.worker.heartbeats import Heartbeats
 from openmessaging.tasks.worker.log import JobLog
 from openmessaging.tasks.worker.metrics import JobMetrics
 from openmessaging.tasks.worker.outages import Outages
+from openmessaging.tasks.worker.successors import Successors
 from openmessaging.tasks.workflow import Workflow
 
 
@@ -35,6 +36,7 @@ class WorkerServices:
     heartbeats: Heartbeats
     outages: Outages
     catch_up: CatchUp
+    successors: Successors
     log: JobLog
     metrics: JobMetrics
     worker_name: str

@@ -29,7 +29,7 @@ from openmessaging.tasks.request import with_key
 from openmessaging.tasks.restriction import forbidden_step
 from openmessaging.tasks.store.changes import Changes, CompletedGroup, NewJob
 from openmessaging.tasks.worker import policy
-from openmessaging.tasks.worker.bursts import end_burst, take_newest_call
+from openmessaging.tasks.worker.bursts import end_burst, seconds_until_due, take_newest_call
 from openmessaging.tasks.worker.claimed import ClaimedJob
 from openmessaging.tasks.worker.finisher import Finisher
 from openmessaging.tasks.worker.services import WorkerServices
@@ -104,12 +104,15 @@ class Triage:
 
         delay = await self._services.outages.outlast(end_burst, self._store, self._queue, job, burst)
         if not delay:
+            self._services.successors.note_run()
             return True
 
         # This is no attempt, so it gets neither a record nor a line in the log.
         claim = replace(job.claim(), keep=None)
         outcome = JobOutcome(JobState.WAITING, delay=delay, skipped=True)
         await self._services.outages.outlast(self._store.finish, self._queue, job.message, claim, outcome, Changes())
+        if seconds_until_due(job, burst) <= 0:
+            self._services.successors.note_pause(delay)
         return False
 
     async def _add_key(self, job: ClaimedJob, task: TaskDefinition) -> None:

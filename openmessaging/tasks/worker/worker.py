@@ -38,11 +38,14 @@ from openmessaging.tasks.worker.log import JobLog
 from openmessaging.tasks.worker.metrics import JobMetrics, TaskStats
 from openmessaging.tasks.worker.outages import Outages
 from openmessaging.tasks.worker.services import WorkerServices
+from openmessaging.tasks.worker.successors import Successors
 
 logger = logging.getLogger("openmessaging.app")
 
 _MAX_UNSTORED = 64
 """A worker claims nothing while so many outcomes wait for the store."""
+_PROBE_TIMEOUT = 5.0
+"""Seconds that `may_find_job` waits for a claim."""
 _WIND_UP = 2.0
 """Seconds that a stopping worker waits for the jobs that it has interrupted."""
 
@@ -96,6 +99,11 @@ class Worker(Consumer):
         self._is_suspended = False
         self._is_stopping = False
 
+        self.ended_attempts = 0
+        self._has_limits = False
+        self._probe: asyncio.Future[bool] | None = None
+        """The answer that `may_find_job` waits for."""
+
     # ---- the loop ----------------------------------------------------------------------------------------------------
 
     async def _run(self) -> None:
@@ -103,10 +111,12 @@ class Worker(Consumer):
             self._changed.clear()
             self._start_claimed()
 
-            if self._claimed:
+            if self._probe is not None:
+                await self._answer_probe(self._probe)
+            elif self._claimed:
                 await self._wait_for_slot()
             elif room := self._room():
-                await self._claim(room)
+                await self._accept(await self._subscription.claim(room), room)
             elif self._executions.is_clogged():  # Nothing tells when a thread that hangs has ended.
                 await self._wait_for_change(self._access_point.intervals.retry)
             else:
@@ -126,8 +136,7 @@ class Worker(Consumer):
     def _may_start(self) -> bool:
         return not (self._is_stopping or self._is_suspended or self._executions.is_clogged())
 
-    async def _claim(self, room: int) -> None:
-        messages = await self._subscription.claim(room)
+    async def _accept(self, messages: list[ReceivedMessage], room: int) -> None:
         if messages:
             self._claimed.extend(messages)
             self._claimed_at = self._loop.time()
@@ -156,6 +165,7 @@ class Worker(Consumer):
             count_failures("job-attempt")
         finally:
             del self._attempts[attempt]
+            self.ended_attempts += 1
             self._changed.set()
 
     def _free_slot(self, attempt: JobAttempt) -> None:
@@ -211,6 +221,34 @@ class Worker(Consumer):
         with suppress(OMSRuntimeException):  # Their leases expire instead.
             release(messages)
 
+    # ---- running once ------------------------------------------------------------------------------------------------
+
+    def is_busy(self) -> bool:
+        """Return whether it has jobs, or expects a debounced one that has paused for one of them."""
+        return bool(self._claimed or self._attempts) or self._services.successors.are_awaited()
+
+    def may_have_blocked_jobs(self) -> bool:
+        """Return whether the group's statistics may count jobs as due that wait for a limit or a predecessor."""
+        return self._has_limits or self._services.successors.have_paused()
+
+    async def may_find_job(self) -> bool:
+        """Claim at once, and return False only if the store has no job that can start now."""
+        probe = self._probe = self._loop.create_future()
+        self._subscription.interrupt()
+        self._changed.set()
+
+        await asyncio.wait([probe], timeout=_PROBE_TIMEOUT)
+        return not probe.done() or probe.result()
+
+    async def _answer_probe(self, probe: asyncio.Future[bool]) -> None:
+        self._probe = None
+        room = 0 if self._claimed or self._attempts else self._room()
+        messages = await self._subscription.claim_now(room) if room > 0 else None
+
+        probe.set_result(messages is None or bool(messages))
+        if messages:
+            await self._accept(messages, room)
+
     # ---- leases ------------------------------------------------------------------------------------------------------
 
     def _leases(self) -> set[Lease]:
@@ -240,7 +278,9 @@ class Worker(Consumer):
         intervals = self._access_point.intervals
         self._subscription = await store.subscribe(self._queue, self._membership.spec(self._queue.name))
         try:
-            await self._subscription.declare_limits(self._tasks.limits_in(self._queue.name, self._client.full_name))
+            limits = self._tasks.limits_in(self._queue.name, self._client.full_name)
+            self._has_limits = any(limits.values())
+            await self._subscription.declare_limits(limits)
         except BaseException:
             await self._subscription.close()
             raise
@@ -266,6 +306,7 @@ class Worker(Consumer):
             heartbeats=Heartbeats(store, self._queue, self._subscription, self._executions),
             outages=Outages(self._queue, intervals.retry),
             catch_up=CatchUp(self._access_point),
+            successors=Successors(),
             log=JobLog(self._queue, intervals.log_summary),
             metrics=self._metrics,
             worker_name=process_name(),

@@ -56,6 +56,7 @@ class TableSubscription:
         self._updates = Batcher[JobUpdate, ClaimStatus](source.update)
         self._background: set[asyncio.Task[Any]] = set()
         self._waiting: Interruptible | None = None
+        self._skips_wait = False
         self._has_claimed_several = False
         self._on_lost: Callable[[Collection[int]], None] | None = None
 
@@ -70,16 +71,38 @@ class TableSubscription:
 
     async def claim(self, limit: int) -> list[ReceivedMessage]:
         """See `JobSubscription.claim`. A failure is logged, and shows in `problems`."""
-        self._waiting = Interruptible()
+        return await self._claim(limit) or []
+
+    async def claim_now(self, limit: int) -> list[ReceivedMessage] | None:
+        """See `JobSubscription.claim_now`."""
+        self._skips_wait = True
+        messages = await self._claim(limit)
+        if messages is None or messages:
+            return messages
+
         try:
-            await self._waiting.run(self._source.wait_for_jobs())
+            async with asyncio.timeout(0):  # A source that has more to sort returns without waiting.
+                await self._source.wait_for_jobs()
+        except TimeoutError:
+            return []
+
+        self._skips_wait = True  # The wake-up for the next claim is used up.
+        return None
+
+    async def _claim(self, limit: int) -> list[ReceivedMessage] | None:
+        """Return the jobs of one claim, or None if it fails or is interrupted."""
+        try:
+            if not self._skips_wait:
+                self._waiting = Interruptible()
+                await self._waiting.run(self._source.wait_for_jobs())
+            self._skips_wait = False
             jobs = await self._source.claim(limit, self.worker)
         except Interrupted:
-            return []
+            return None
         except Exception as failure:
             self._reception.fetch_failed(failure)
             await asyncio.sleep(self._intervals.retry)
-            return []
+            return None
 
         self._has_claimed_several = len(jobs) > 1
         return [message for job in jobs if (message := self._deliver(job)) is not None]
