@@ -63,6 +63,11 @@ def only_for_tasks(method: str) -> Refusal:
     return Refusal(f"a listener cannot use {method}, since only the jobs of tasks resume. Declare it with @app.task")
 
 
+def needs_kept_state(task: str | None) -> Refusal:
+    """Return the error for a task that uses checkpoints although nothing is kept of its jobs."""
+    return Refusal(f"{task} cannot use checkpoints with keep_results=None. Remove that option")
+
+
 class JobContext:
     """The running job. Any thread may use it.
 

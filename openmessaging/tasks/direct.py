@@ -22,9 +22,13 @@ from openmessaging.tasks.context import (
 
 
 class LocalLink(WorkerLink):
-    """Keeps a checkpoint in memory. `outer` is the link of the job that has called the task."""
+    """Keeps a checkpoint in memory. `outer` is the link of the job that has called the task.
 
-    def __init__(self, outer: WorkerLink) -> None:
+    With a `refusal`, every use of the checkpoint raises that.
+    """
+
+    def __init__(self, outer: WorkerLink, refusal: Exception | None = None) -> None:
+        self._refusal = refusal
         self._outer = outer
         self.checkpoint = b""
 
@@ -34,6 +38,9 @@ class LocalLink(WorkerLink):
 
     def call(self, operation: Operation, *arguments: Any) -> Any:
         """See `WorkerLink.call`."""
+        if self._refusal is not None:
+            raise self._refusal
+
         if operation == "save_checkpoint":
             [self.checkpoint] = arguments
         return self.checkpoint

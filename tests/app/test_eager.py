@@ -131,6 +131,12 @@ def test_limits_and_debouncing_hold_nothing_back(app):
     assert count.enqueue("a", 2).result(0) == 2
 
 
+def test_a_checkpoint_is_refused_where_a_worker_would_refuse_it(app):
+    task = app.task(name="export", keep_results=None)(lambda: current_job().save_checkpoint(1))
+    with pytest.raises(oms.Reject, match="keep_results=None"):
+        task.enqueue()
+
+
 def test_a_checkpoint_outlasts_a_suspension_and_a_retry(app):
     @app.task
     def export():

@@ -22,7 +22,7 @@ from openmessaging.runtime.failures import class_and_traceback
 from openmessaging.runtime.listener import Retry, cause_of, reason_of
 from openmessaging.tasks.arguments.parameters import ArgumentMismatch
 from openmessaging.tasks.client import JobClient
-from openmessaging.tasks.context import WorkerLink
+from openmessaging.tasks.context import WorkerLink, needs_kept_state
 from openmessaging.tasks.direct import LocalLink
 from openmessaging.tasks.request import EnqueueRequest
 from openmessaging.tasks.store.changes import Changes, CompletedGroup, GroupEntry, GroupPlan, NewJob, StepOutcome
@@ -114,7 +114,8 @@ class EagerRun:
         task = self._app.tasks.by_name[new.task]
         job.record.call = task.parameters.mark_secrets(msgspec.json.encode(new.call))
         retry = new.call.retry or task.options.retry
-        link = LocalLink(WorkerLink())  # It keeps the checkpoint from one attempt to the next.
+        refusal = None if task.options.keep_results else needs_kept_state(task.name)
+        link = LocalLink(WorkerLink(), refusal)  # It keeps the checkpoint from one attempt to the next.
 
         outcome = StepOutcome(JobState.CANCELLED, job_id=new.id)
         while not job.is_cancelled:

@@ -14,7 +14,7 @@ from openmessaging.model.errors import OMSUnsupportException
 from openmessaging.model.jobs.types import ClaimStatus, JobHeartbeat
 from openmessaging.runtime.listener import Refusal
 from openmessaging.system.loops import runs_here
-from openmessaging.tasks.context import Operation, WorkerLink
+from openmessaging.tasks.context import Operation, WorkerLink, needs_kept_state
 from openmessaging.tasks.worker.execution import AwaitedJob, Execution
 
 if TYPE_CHECKING:
@@ -85,7 +85,7 @@ class ExecutionLink(WorkerLink):
         """Return the job's checkpoint, which is empty if it has none."""
         job = self._execution.job
         if job.keep is None:
-            raise Refusal(f"{job.task} cannot use checkpoints with keep_results=None. Remove that option")
+            raise needs_kept_state(job.task)
 
         async with self._checkpoint_lock:
             if self._checkpoint is None:
