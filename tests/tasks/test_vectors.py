@@ -4,6 +4,7 @@ import hashlib
 import json
 import math
 import re
+from copy import deepcopy
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from pathlib import Path
@@ -152,9 +153,9 @@ async def test_steps_and_notes(each_job_store, app):
             if each.data
         ]
         assert all(each.partition == partition_of_key(each.key.split("/")[0], 16) for each in test.messages(NOTES))
-    assert [each for each in masked(json.dumps(stored)) if each not in VECTORS["steps"]] == []
+    assert [each for each in masked(json.dumps(stored)) if each not in VECTORS["steps_with_after"]] == []
     spared_locks = 1 if each_job_store == "broker" else 0  # It checks a chosen id without a note.
-    assert len(stored) == len(VECTORS["steps"]) - spared_locks
+    assert len(stored) == len(VECTORS["steps_with_after"]) - spared_locks
 
 
 async def test_records(app):
@@ -170,10 +171,21 @@ async def test_records(app):
         job = await task.aenqueue(7)
         await test.settle()
         await test.advance(11)
-        for record, vector in zip(test.messages(STATES), VECTORS["records"], strict=True):
+        for record, vector in zip(test.messages(STATES), VECTORS["records_with_delay"], strict=True):
             assert (record.key, record.partition) == (job.id, partition_of_key(job.id, 16))
             assert masked(record.properties["job"]) == vector["record"]
             assert re.sub("(?s)^Traceback.*", "TRACEBACK", record.data.decode()) == vector["body"]
+
+
+@pytest.mark.parametrize(
+    ("older", "newer", "part", "field"),
+    [("steps", "steps_with_after", "body", "after"), ("records", "records_with_delay", "record", "delay_ms")],
+)
+def test_the_newer_vectors_only_add_a_field(older, newer, part, field):
+    vectors = deepcopy(VECTORS[newer])
+    for vector in vectors:
+        vector[part].pop(field, None)
+    assert vectors == VECTORS[older]
 
 
 @each_of("histories")

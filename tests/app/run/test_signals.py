@@ -94,6 +94,7 @@ async def test_run_ends_with_what_is_at_work(number: int, tmp_path: Path, caplog
     assert done == [1]
     assert signal.getsignal(number) is before
     assert [record.getMessage().partition(" on ")[0] for record in caplog.records] == [
+        "listener work: queue jobs; group default",
         "shop runs",
         "shop stops; running listeners have 30 s",
         "shop has stopped",
