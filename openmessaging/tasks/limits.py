@@ -96,7 +96,7 @@ def stored_limit(limit: Limit) -> TaskLimit:
 
 
 def check_key(task: str, parameters: Parameters, key: object) -> None:
-    """Raise OMSRuntimeException 1418 unless a key is None, one of the task's parameters, or a plain function."""
+    """Check that a key is None, a parameter name or a sync function. Raises OMSRuntimeException 1418 otherwise."""
     is_function = callable(key) and not inspect.iscoroutinefunction(key)
     if key is None or is_function or key in parameters.names:
         return

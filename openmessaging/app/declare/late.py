@@ -39,7 +39,7 @@ def declare_queue(app: Declared, name: str, partitions: int, settings: dict[str,
 
 
 def declare_schedule(app: Declared, name: str, schedule: ScheduleDefinition) -> None:
-    """Declare a schedule, and store it if no start of the app may follow."""
+    """Declare a schedule. If the app is already in use, store it now instead of at the next start."""
     is_run_time = _is_running(app) or _is_in_view()
     may_be_run_time = app._is_connected() and not _is_importing()
     if is_run_time or may_be_run_time:
@@ -71,7 +71,7 @@ def _is_importing() -> bool:
 
 
 def _is_in_view() -> bool:
-    """Return whether a web request has led here, other than by importing a module."""
+    """Return whether the caller is handling a web request. Code that runs during an import does not count."""
     for frame in _callers():
         if _is_import(frame):
             return False

@@ -123,7 +123,7 @@ class _Delivery:
 
 @contextmanager
 def _outside_async_to_sync() -> Iterator[None]:
-    """Hide an `async_to_sync` further up the stack, whose executor refuses the ORM's calls from its own thread."""
+    """Let a task use the async ORM of Django even if it was enqueued from inside `async_to_sync`."""
     if "asgiref.sync" not in sys.modules:
         yield
         return

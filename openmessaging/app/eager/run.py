@@ -1,4 +1,4 @@
-"""`EagerRun`: the jobs of one `enqueue`, run one after the other by the workflow rules of a worker."""
+"""Runs the jobs of one `enqueue` call in eager mode, one at a time, including chains and groups."""
 
 from __future__ import annotations
 
@@ -191,7 +191,7 @@ class EagerRun:
 
 
 def _asks_for_retry(failure: BaseException | None) -> bool:
-    """Whether a task or a rule wants another attempt. To repeat any other exception would only hide a bug."""
+    """Return whether a retry was requested explicitly. Eager mode retries nothing else, since that would hide bugs."""
     return isinstance(failure, Retry) and not isinstance(failure, ArgumentMismatch)
 
 

@@ -208,7 +208,7 @@ class AppResources(Connection):
                 await self._warn_of_held_groups()
 
     async def _send_added_schedules(self) -> None:
-        """Look out for schedules that are added at run time. An app that declares one already sends them all."""
+        """Start the scheduler when a schedule is added at run time, unless a declared one has started it already."""
         if self._is_test or self._app.schedules or not self._app.tasks.by_name:
             return
 

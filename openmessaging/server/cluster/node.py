@@ -174,7 +174,7 @@ class ClusterNode(Node):
             return sorted(node for node, progress in replica.core.progress.items() if progress.outdated)
 
     def _nodes_without_limits(self) -> list[str]:
-        """Return the followers that have answered as a release before 0.5.0."""
+        """Return the followers that are known to run a release before 0.5.0, which cannot store task limits."""
         replica = self.leadership.replica
         with replica.lock:
             return sorted(node for node, progress in replica.core.progress.items() if progress.revision == 0)

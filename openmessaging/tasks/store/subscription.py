@@ -29,7 +29,7 @@ logger = logging.getLogger("openmessaging.app")
 _MAX_BYTES = 8 << 20
 """The most bytes that one claim asks for."""
 _ANSWER_WITHIN = 0.5
-"""Seconds after which a server's client gives up a fetch, so that an empty result no longer says anything."""
+"""An empty fetch that takes longer than these seconds may have timed out, so the queue may still have jobs."""
 
 
 class QueueSubscription:
