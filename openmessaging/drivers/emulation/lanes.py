@@ -202,32 +202,44 @@ class PrioritySubscription(LayerSubscription):
             if len(self.lanes) == 1 and self._main.fetching is None and not self._main.found:
                 found = await self.inner.fetch(max_messages, max_bytes, left)
             else:
-                found = await self._first(max_messages, max_bytes, left)
+                found = await self._fetch_by_priority(max_messages, max_bytes, left)
             if found or self._closed or self._loop.time() >= deadline:
                 return found
 
-    async def _first(self, max_messages: int, max_bytes: int, wait: float) -> list[Delivery]:
+    async def _fetch_by_priority(self, max_messages: int, max_bytes: int, wait: float) -> list[Delivery]:
+        """Poll the lanes in order of priority. If all are empty, wait for the first one that receives messages."""
         order = self._rota.order(self.lanes)
         lanes = [self.lanes[priority] for priority in order]
+
         for lane in lanes:
             found = await self._take(lane, max_messages)
             if not found and lane.priority in self.lanes and not self._closed:
                 lane.start(max_messages, max_bytes, None)
                 if lane.probing and lane.fetching is not None:
-                    if not (await asyncio.wait([lane.fetching], timeout=LOOK_EVERY))[0]:
-                        return []
+                    finished, _ = await asyncio.wait([lane.fetching], timeout=LOOK_EVERY)
+                    if not finished:
+                        return []  # This lane may have messages, so the next ones must not overtake it.
                     found = await self._take(lane, max_messages)
+
             if found:
                 self._rota.served(order, lane.priority)
                 return found
+
         if not wait or self._closed:
             return []
-        lanes = [lane for lane in lanes if lane.priority in self.lanes]
+
+        remaining = [lane for lane in lanes if lane.priority in self.lanes]
+        return await self._wait_for_any(remaining, max_messages, max_bytes, wait)
+
+    async def _wait_for_any(self, lanes: list[Lane], max_messages: int, max_bytes: int, wait: float) -> list[Delivery]:
+        """Fetch from all lanes at once, and return the messages of the first lane in the list that has any."""
         for lane in lanes:
             lane.start(max_messages, max_bytes, wait)
+
         if not any(lane.found for lane in lanes):
             fetches = [lane.fetching for lane in lanes if lane.fetching is not None]
             await asyncio.wait(fetches, timeout=wait, return_when=asyncio.FIRST_COMPLETED)
+
         for lane in lanes:
             if found := await self._take(lane, max_messages):
                 return found

@@ -122,23 +122,38 @@ class TransactionLayer(Layer):
 
     async def commit(self, batches: Sequence[OutgoingBatch], settlements: Sequence[Settlement]) -> list[Placement]:
         """Store batches and acknowledge messages, all or none. Raises as `Driver.commit` and `Commits.run`."""
-        if not settlements and any(each.unique for each in batches) and len({b.destination for b in batches}) == 1:
-            return await self.inner.commit(batches, ())  # the system's own deduplication
+        if not settlements and _is_unique_send(batches):
+            return await self.inner.commit(batches, ())  # The system deduplicates such a send itself.
         if any(isinstance(each.subscription, HeldJob) for each in settlements):  # A job table bypasses this layer.
             return await self.inner.commit(batches, settlements)
+
         await self._check_producers(batches)
         batches = [msgspec.structs.replace(each, unique=None) for each in batches]
         held = self._held(settlements)
         if not held and sum(each.batch.count for each in batches) <= 1:
             return await self.inner.send(batches) if batches else []
+
         await self._check_queues({each.destination for each in batches})
         parts = [await self._parts(each) for each in batches]
-        batches = [each for some in parts for each in some]
+        placements = await self._commit_with_receipts([each for some in parts for each in some], held)
+
+        # A batch that was split has the placement of its first part.
+        first_parts = accumulate(map(len, parts), initial=0)
+        return [placements[first] for first in first_parts if first < len(placements)]
+
+    async def _commit_with_receipts(
+        self, batches: Sequence[OutgoingBatch], held: dict[TransactionalSubscription, list[_Held]]
+    ) -> list[Placement]:
+        """Commit the batches together with a receipt for each held message, and then acknowledge those messages.
+
+        If a message already has a receipt, an earlier transaction has handled it, and nothing is sent.
+        """
         repeated: list[tuple[TransactionalSubscription, _Held]] = []
 
         def decide(view: View, commit_id: str) -> Sequence[OutgoingBatch]:
             for subscription, messages in held.items():
                 subscription.require_held(messages)
+
             receipts = [(owner, each, each.receipt(view)) for owner, messages in held.items() for each in messages]
             repeated[:] = [(owner, each) for owner, each, receipt in receipts if receipt is not None]
             for _, each, receipt in receipts:
@@ -156,9 +171,10 @@ class TransactionLayer(Layer):
                 f"{len(repeated)} of the messages were acknowledged by an earlier transaction, so this one is dropped"
             )
             raise bad_argument(text, next_step="Handle the others when they come again", field="receipt")
+
         for subscription, messages in held.items():
             subscription.acknowledge(messages)
-        return [placements[first] for first in accumulate(map(len, parts), initial=0) if first < len(placements)]
+        return placements
 
     async def _parts(self, batch: OutgoingBatch) -> list[OutgoingBatch]:
         """Split a batch for an exchange, which may take some of its messages and refuse others."""
@@ -436,6 +452,11 @@ class TransactionalSubscription(LayerSubscription):
             if self._confirming is not None:
                 self._confirming.cancel()
             await self.inner.close()
+
+
+def _is_unique_send(batches: Sequence[OutgoingBatch]) -> bool:
+    """Whether the batches all go to one queue, and one of them asks to be deduplicated."""
+    return any(each.unique for each in batches) and len({each.destination for each in batches}) == 1
 
 
 def _by_lease(messages: Sequence[_Held]) -> Iterator[tuple[int, list[int]]]:

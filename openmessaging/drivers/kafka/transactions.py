@@ -151,18 +151,20 @@ class Transactor:
         return self._serve(requests[:middle]) + self._serve(requests[middle:])
 
     def _transact(self, requests: Sequence[_Request]) -> list[list[Placement]]:
-        """Raises _Aborted, or OMSRuntimeException if no transaction can begin or its outcome is unknown."""
-        settled: Settled = {}
-        for request in requests:
-            for group, trackers in request.settled.items():
-                for tracker, offsets in trackers.items():
-                    settled.setdefault(group, {}).setdefault(tracker, []).extend(offsets)
+        """Run the requests in one Kafka transaction, and return the placements of each request.
+
+        Raises `_Aborted` if the transaction had no effect. Raises `OMSRuntimeException` if no transaction can begin, or
+        if its outcome is unknown.
+        """
+        settled = _merge_settled(requests)
         producer = self._opened([topic for request in requests for topic, _, _ in request.batches])
+
         with contextlib.ExitStack() as held:
             for group in settled:
                 held.enter_context(group.committing())
             identities = {group: group.identity for group in settled}
             commits = {each: _snapshot(each, also) for group in settled.values() for each, also in group.items()}
+
             failure: KafkaError | None
             try:
                 producer.begin_transaction()
@@ -179,14 +181,12 @@ class Transactor:
                 failure = cause.args[0]
             else:
                 failure = self._end(producer, settled)
+
             if failure is not None:
                 raise self._abort(producer, failure)
+
             self.unmarked = _first_offsets(requests, pending)
-            for trackers in settled.values():
-                for tracker, offsets in trackers.items():
-                    version = tracker.settle(offsets)
-                    unchanged = version == commits[tracker].version + 1
-                    tracker.stored = version if unchanged else commits[tracker].version
+            _record_committed(settled, commits)
         return placements
 
     def _send_offsets(self, producer: Producer, positions: list[TopicPartition], identity: Any) -> None:
@@ -352,6 +352,25 @@ def fenced(name: str) -> OMSRuntimeException:
 def _log_stalled() -> None:
     text = "a transaction has waited %g s for Kafka, and holds up lists, results and the ends of jobs. %s"
     logger.warning(text, _STALLED_AFTER, IF_NO_TRANSACTIONS)
+
+
+def _merge_settled(requests: Sequence[_Request]) -> Settled:
+    """Combine the offsets that the requests settle, by group and partition."""
+    settled: Settled = {}
+    for request in requests:
+        for group, trackers in request.settled.items():
+            for tracker, offsets in trackers.items():
+                settled.setdefault(group, {}).setdefault(tracker, []).extend(offsets)
+    return settled
+
+
+def _record_committed(settled: Settled, commits: Mapping[OffsetTracker, Commit]) -> None:
+    """Settle the offsets of a committed transaction in their trackers, and record which version Kafka has stored."""
+    for trackers in settled.values():
+        for tracker, offsets in trackers.items():
+            version = tracker.settle(offsets)
+            nothing_else_changed = version == commits[tracker].version + 1
+            tracker.stored = version if nothing_else_changed else commits[tracker].version
 
 
 def _snapshot(tracker: OffsetTracker, offsets: list[int]) -> Commit:

@@ -231,6 +231,7 @@ class Sender:
         timeout = _REPLICATED_TIMEOUT if stream.replicas > 1 else REPLY_TIMEOUT
         unanswered = False
         attempts: Attempts | None = None
+
         while True:
             try:
                 await self._connection.ready(deadline)
@@ -238,8 +239,11 @@ class Sender:
                     return await self._store_atomic(messages, timeout, acks)
                 return await self._store_each(messages, timeout, acks)
             except ApiError as refusal:
-                if atomic_tries and refusal.code in _NOT_ATOMIC | _AGAIN:
-                    atomic_tries = atomic_tries - 1 if refusal.code in _AGAIN else 0
+                if atomic_tries and refusal.code in _AGAIN:
+                    atomic_tries -= 1
+                    continue
+                if atomic_tries and refusal.code in _NOT_ATOMIC:
+                    atomic_tries = 0
                     continue
                 if refusal.code not in PASSING or self._loop.time() >= deadline:
                     self._streams.forget(stream.queue)
@@ -248,10 +252,7 @@ class Sender:
                 if stream.unseen is None or not unanswered:
                     await self._look_again(stream)
                 if self._loop.time() >= deadline:
-                    step = "Check that most nodes that hold its stream run"
-                    raise error(
-                        Code.SERVICE_NOT_AVAILABLE, f"{stream.queue} takes no messages", next_step=step
-                    ) from None
+                    raise _not_accepting(stream.queue) from None
             except ConnectionLost as cause:
                 unanswered = True
                 if self._loop.time() >= deadline:
@@ -261,10 +262,10 @@ class Sender:
                     raise _in_doubt(stream.queue) from failure
                 self._streams.forget(stream.queue)
                 if stream.unseen is not None and failure.code == Code.FORBIDDEN:
-                    raise error(
-                        Code.FORBIDDEN, f"{failure.reason}, and {stream.unseen}", next_step=failure.next_step
-                    ) from None
+                    reason = f"{failure.reason}, and {stream.unseen}"
+                    raise error(Code.FORBIDDEN, reason, next_step=failure.next_step) from None
                 raise
+
             attempts = attempts or Attempts(deadline - self._loop.time(), longest=PAUSE)
             await attempts.pause()
 
@@ -350,6 +351,11 @@ def _timed(stream: Stream, partition: int, subject: str, record: Record, headers
     headers["Nats-Schedule"] = at_time(due)
     headers["Nats-Schedule-Target"] = subject
     return f"{stream.native}.delayed.{partition}.{NAMES.group(own['messageId'])}"
+
+
+def _not_accepting(queue: str) -> OMSRuntimeException:
+    step = "Check that a majority of the nodes that hold its stream are running"
+    return error(Code.SERVICE_NOT_AVAILABLE, f"{queue} takes no messages", next_step=step)
 
 
 def _in_doubt(queue: str) -> OMSRuntimeException:

@@ -114,40 +114,53 @@ def settings_of(config: dict[str, Any]) -> dict[str, Any]:
 
 
 def _applied(before: dict[str, Any], settings: Mapping[str, Any], version: Version) -> dict[str, Any]:
-    """A configuration with settings on top."""
+    """Return a copy of a stream's configuration with a queue's settings applied to it."""
     metadata = dict(before.get("metadata") or {})
     config = before | {"metadata": metadata}
     for name, value in settings.items():
-        if name == "retention" and value in ("keep", "consumed"):
-            metadata[RETENTION] = value
-        elif name == "retention_age":
-            config["max_age"] = 0 if value is None else _nanoseconds(name, value)
-        elif name == "retention_bytes":
-            config["max_bytes"] = -1 if value is None else round(_number(name, value))
-        elif name == "tombstone_age":
-            metadata[TOMBSTONE_AGE] = str(_number(name, value))
-        elif name == "deduplication_window":
-            _set(metadata, DEDUPLICATES, value is not None)
-            window = WINDOW_NS if value is None else _nanoseconds(name, value)
-            config["duplicate_window"] = max(window, _MIN_WINDOW_NS)
-        elif name == "compact":
-            _set_compact(config, bool(value))
-        elif name != "nats" and not (name in ("filter", "expired_queue") and not value):
-            failure = unsupported(f"the setting {name} = {shown(value)}", next_step=_step_for(name))
-            failure.field = name
-            raise failure
+        _apply_setting(config, name, value)
+
     own = _native(settings.get("nats"), version)
-    if PARTITIONS in metadata and (fields := sorted(_OWN_SUBJECTS.intersection(own))):
-        reason = f"nats: the subjects of {config['name']} are its partitions, so it takes no `{fields[0]}`"
+    subject_fields = sorted(_OWN_SUBJECTS.intersection(own))
+    if PARTITIONS in metadata and subject_fields:
+        reason = f"nats: the subjects of {config['name']} are its partitions, so it takes no `{subject_fields[0]}`"
         raise bad_argument(reason, next_step="Create a new queue with that setting", field="nats")
+
     metadata |= own.pop("metadata", {})
     _set(metadata, DEDUPLICATES, DEDUPLICATES in metadata or "duplicate_window" in own)
     config |= own
+
     if config["retention"] != "limits" and (settings.get("retention") == "keep" or COMPACT in metadata):
         reason = f"a stream with `{config['retention']}` retention deletes what is acknowledged, so it keeps nothing"
         raise bad_argument(reason, next_step='Leave out retention="keep" and `compact`', field="retention")
+
     _fit_window(config, before.get("max_age", 0))
     return config
+
+
+def _apply_setting(config: dict[str, Any], name: str, value: Any) -> None:
+    """Write one portable setting into a stream's configuration. The caller applies the setting `nats`."""
+    metadata = config["metadata"]
+    is_unset_emulation = name in ("filter", "expired_queue") and not value
+
+    if name == "retention" and value in ("keep", "consumed"):
+        metadata[RETENTION] = value
+    elif name == "retention_age":
+        config["max_age"] = 0 if value is None else _nanoseconds(name, value)
+    elif name == "retention_bytes":
+        config["max_bytes"] = -1 if value is None else round(_number(name, value))
+    elif name == "tombstone_age":
+        metadata[TOMBSTONE_AGE] = str(_number(name, value))
+    elif name == "deduplication_window":
+        _set(metadata, DEDUPLICATES, value is not None)
+        window = WINDOW_NS if value is None else _nanoseconds(name, value)
+        config["duplicate_window"] = max(window, _MIN_WINDOW_NS)
+    elif name == "compact":
+        _set_compact(config, bool(value))
+    elif name != "nats" and not is_unset_emulation:
+        failure = unsupported(f"the setting {name} = {shown(value)}", next_step=_step_for(name))
+        failure.field = name
+        raise failure
 
 
 def _step_for(name: str) -> str:

@@ -65,36 +65,47 @@ def tls_for(host: str, name: str, options: Mapping[str, str], attributes: Mappin
 
     Raises OMSRuntimeException 1418 for options that cannot be met.
     """
-    files = [str(attributes.get(ours) or options[theirs] or _in_home(file)) for ours, theirs, file in _FILES]
+    files = _tls_files(options, attributes)
     mode = _mode(options, files[0])
-    has_files = options["sslrootcert"] or options["sslcert"]
-    has_versions = options["ssl_min_protocol_version"] or options["ssl_max_protocol_version"]
 
     if host.startswith("/"):
         if options["channel_binding"] == "require":
-            raise _refusal("channel_binding=require needs TLS, which a Unix socket has not", "Leave it out")
+            raise _refusal("channel_binding=require needs TLS, which a Unix socket does not have", "Leave it out")
         return Tls(lambda: "disable")
 
     if wants_tls(attributes) and mode == "disable":
         raise _refusal("sslmode=disable contradicts the TLS attributes", "Leave out one of them")
 
-    if isinstance(given := attributes.get("TLS"), ssl.SSLContext):
+    given = attributes.get("TLS")
+    if isinstance(given, ssl.SSLContext):
         _check_context(given, mode, options["ssl_min_protocol_version"])
         return Tls(lambda: given)
 
     if wants_tls(attributes) and not mode.startswith("verify"):
         mode = _MODES[verification_of(attributes)]
 
-    warns_if_absent = not mode and has_password and is_trusted_by_default(host, attributes)
+    has_files = bool(options["sslrootcert"] or options["sslcert"])
+    has_versions = bool(options["ssl_min_protocol_version"] or options["ssl_max_protocol_version"])
+    warns_if_absent = False
     if not mode:
+        warns_if_absent = has_password and is_trusted_by_default(host, attributes)
         # Certificates in the home directory show that TLS is expected, also in a private network.
         is_exposed = has_password and not allows_cleartext(host, attributes, strict=any(files))
         mode = "require" if is_exposed or has_files else "prefer"
 
     is_optional = mode in _OPTIONAL
-    if mode == "disable" or (is_optional and not has_files and not has_versions):
+    needs_context = not is_optional or has_files or has_versions
+    if mode == "disable" or not needs_context:
         return Tls(lambda: mode, warns_if_absent=warns_if_absent)
     return Tls(ReloadingContext(files, partial(_context, name, mode, files, options)), is_optional, warns_if_absent)
+
+
+def _tls_files(options: Mapping[str, str], attributes: Mapping[str, Any]) -> list[str]:
+    """Return the paths of the authority, certificate, key and revocation list. A missing one is an empty string.
+
+    Each comes from the TLS attributes, else from libpq's options, else from `~/.postgresql`.
+    """
+    return [str(attributes.get(ours) or options[theirs] or _in_home(file)) for ours, theirs, file in _FILES]
 
 
 def _check_context(given: ssl.SSLContext, mode: str, oldest: str) -> None:

@@ -56,27 +56,41 @@ def from_message(message: Any, offset: int | None) -> Record:
     else:
         if key is not None and not key.isprintable():
             key = key_of_bytes(key.encode())
+
     try:
         fields = message.properties()
     except UnicodeDecodeError:  # the client gives all or none
         fields = {"pulsar_properties_unreadable": "true"}
-    headers: dict[str, Any] = {"storeTimestamp": message.publish_timestamp(), "offset": offset}
-    if offset is None:
-        del headers["offset"]
-    if len(fields) == 3 and _ID in fields and _HOST in fields and (born := fields.get(_BORN, "")).isdecimal():
-        headers["messageId"], headers["bornTimestamp"], headers["bornHost"] = fields[_ID], int(born), fields[_HOST]
-        return Record(message.data(), key, None, headers)
+
+    headers: dict[str, Any] = {"storeTimestamp": message.publish_timestamp()}
+    if offset is not None:
+        headers["offset"] = offset
+
+    # The common case: a message of this library, without properties or optional headers.
+    if len(fields) == 3 and _ID in fields and _HOST in fields:
+        born = fields.get(_BORN, "")
+        if born.isdecimal():
+            headers["messageId"] = fields[_ID]
+            headers["bornTimestamp"] = int(born)
+            headers["bornHost"] = fields[_HOST]
+            return Record(message.data(), key, None, headers)
+
     if key is not None and fields.pop(_KEY, None) == "base64":
         with suppress(ValueError):
             key = key_of_bytes(base64.b64decode(key, validate=True))
-    if "REAL_TOPIC" in fields and (origin := _origin(fields["REAL_TOPIC"], message.topic_name())):
-        fields.setdefault(f"{dead_letter.PREFIX}queue", origin)
+
+    if "REAL_TOPIC" in fields:  # Pulsar's own clients set it on a dead letter.
+        origin = _origin(fields["REAL_TOPIC"], message.topic_name())
+        if origin:
+            fields.setdefault(f"{dead_letter.PREFIX}queue", origin)
+
     record = from_fields(message.data(), key, fields.items())
-    if _ID not in fields:
+    if _ID not in fields:  # Another client wrote it.
         if written := message.event_timestamp():
             headers["bornTimestamp"] = written
         if own := _native_fields(message):
             record.properties = {**(record.properties or {}), **own}
+
     record.headers = {**headers, **(record.headers or {})}
     return record
 

@@ -205,20 +205,20 @@ async def plan(connection: Connection, path: str, found: Mapping[str, str], conf
     A topic that another client created is changed only through `pulsar={...}`. Raises 1418 if another setting differs
     on such a topic, 1403 if the account may not make the change, and as `checked`.
     """
-    given, before = checked(config), await describe(connection, path, found)
-    native, marked = given.get("pulsar", {}), is_ours(found)
+    given = checked(config)
+    before = await describe(connection, path, found)
+    native = given.get("pulsar", {})
+    marked = is_ours(found)
     foreign = not marked and not await is_released(connection, path)
     if foreign:
-        met = {**msgspec.structs.asdict(QueueConfig()), **before}
-        given = {name: value for name, value in given.items() if name == "pulsar" or met[name] != value}
-    whole = {**before, **given, "pulsar": {**before.get("pulsar", {}), **native}}
-    if given.get("retention") == "keep" and "retention_age" not in given:
-        whole.pop("retention_age", None)
+        given = _not_yet_met(given, before)
+
+    whole = _merged(before, given)
     wanted = _policies(given, whole)
     if marked and wanted.get("retention") == _retention(before):
         del wanted["retention"]
-    marks = {PARTITIONER: native["partitioner"]} if "partitioner" in native else {}
-    marks = {} if marks.items() <= found.items() else marks
+    marks = _missing_marks(native, found)
+
     try:
         differing = {name: value for name, value in wanted.items() if not await _has(connection, path, name, value)}
     except OMSRuntimeException as failure:
@@ -229,17 +229,48 @@ async def plan(connection: Connection, path: str, found: Mapping[str, str], conf
         if wanted.items() <= of_new(before).items() and not marks:
             return Change()
         reason = f"{path} has the settings {before}, which the account may not change"
-        raise error(
-            Code.FORBIDDEN, reason, next_step="Have an admin of the tenant do it, or declare them as they are"
-        ) from None
+        step = "Have an admin of the tenant do it, or declare them as they are"
+        raise error(Code.FORBIDDEN, reason, next_step=step) from None
+
     if not (differing or marks):
         return Change()
-    if foreign and (implied := {name: value for name, value in differing.items() if name not in native}):
+
+    warning = None if marked else f"{path}, which others may use, gets a new {', '.join([*differing, *marks])}"
+    if foreign:
+        _check_explicit(path, given, differing)
+        return Change(differing, marks, warning)
+    return Change(differing, properties(whole, None), warning)
+
+
+def _not_yet_met(given: Mapping[str, Any], before: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the given settings without the portable ones that a topic already has, or has by default."""
+    met = {**msgspec.structs.asdict(QueueConfig()), **before}
+    return {name: value for name, value in given.items() if name == "pulsar" or met[name] != value}
+
+
+def _merged(before: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:
+    """Return all the settings that a topic has once the given ones are applied."""
+    whole = {**before, **given, "pulsar": {**before.get("pulsar", {}), **given.get("pulsar", {})}}
+    if given.get("retention") == "keep" and "retention_age" not in given:
+        whole.pop("retention_age", None)
+    return whole
+
+
+def _missing_marks(native: Mapping[str, Any], found: Mapping[str, str]) -> dict[str, str]:
+    """Return the topic property that names the given partitioner, unless the topic already has it."""
+    if "partitioner" not in native:
+        return {}
+    marks = {PARTITIONER: native["partitioner"]}
+    return {} if marks.items() <= found.items() else marks
+
+
+def _check_explicit(path: str, given: Mapping[str, Any], differing: Mapping[str, Any]) -> None:
+    """Refuse to change a policy of another client's topic, unless `pulsar={...}` names that policy."""
+    implied = {name: value for name, value in differing.items() if name not in given.get("pulsar", {})}
+    if implied:
         step = f"Declare the queue without them, or change the topic on purpose: pulsar={implied}"
         reason = f"{path} was made by another client, and lacks these settings: {', '.join(given)}"
         raise bad_argument(reason, next_step=step, field=next(iter(given)))
-    warning = None if marked else f"{path}, which others may use, gets a new {', '.join([*differing, *marks])}"
-    return Change(differing, marks if foreign else properties(whole, None), warning)
 
 
 async def _has(connection: Connection, path: str, name: str, value: Any) -> bool:

@@ -38,6 +38,7 @@ from openmessaging.model.errors import (
 from openmessaging.model.spi import GroupConfig, GroupInfo, QueueInfo
 
 _FROM_POLICIES = ("dead-letter-exchange", "delivery-limit", "expires")
+_DECLARE_AS_IT_IS = "Declare it as it is, or use another name"
 
 
 class Options(msgspec.Struct, frozen=True):
@@ -132,35 +133,33 @@ class RabbitmqAdmin(PartialDriver):
 
     async def _check_update(self, layout: Layout, plan: Plan, config: dict[str, Any]) -> None:
         """Raise OMSRuntimeException 1418 unless an existing queue has its settings, or can be given them."""
-        step = "Declare it as it is, or use another name"
         if plan.exchange or not layout.queues:
-            is_other_type = layout.exchange not in (plan.exchange or layout.exchange, probes.UNKNOWN)
-            if layout.queues or plan.stream or is_other_type:
-                exists = "a queue" if layout.queues else f"a {layout.exchange} exchange"
-                raise bad_argument(f"{layout.name} exists as {exists}", next_step=step, field="rabbitmq")
+            _check_same_exchange(layout, plan)
             return
+
         keeps = await self._keeps(layout)
-        if not layout.is_whole and (plan.bindings or (plan.stream and not keeps)):
+        needs_additions = plan.bindings or (plan.stream and not keeps)
+        if needs_additions and not layout.is_whole:
             reason = f"{layout.name} is a plain queue of RabbitMQ, which can get neither bindings nor a stream"
-            raise bad_argument(reason, next_step=step, field="queue")
-        own = {name: value for name, value in (config.get("rabbitmq") or {}).items() if name.startswith("x-")}
-        wanted = {layout.queues[0]: own}
-        if keeps:
-            stream = plan_of(layout.partitions, config, streams=True).stream or {}
-            limits = {name: stream[name] for name in ("x-max-age", "x-max-length-bytes") if name in stream}
-            wanted[layout.queues[0] + (STREAM if layout.is_whole else "")] = limits
-        elif plan.stream is None:
-            own |= {name: value for name, value in plan.arguments.items() if name != "x-queue-type"}
-        for native, arguments in wanted.items():
-            with suppress(OMSSecurityException):
-                if arguments and (facts := await probes.facts(self._link, native)).configurable:
-                    has = {**facts.arguments, "x-queue-type": facts.kind}
-                    for name in (name for name, value in arguments.items() if has.get(name) != value):
-                        reason = f"{native} has {name}={has.get(name)}, not {arguments[name]}"
-                        step = (
-                            "RabbitMQ cannot change arguments. Leave it out, and set a policy (rabbitmqctl set_policy)"
-                        )
-                        raise bad_argument(reason, next_step=step, field="rabbitmq")
+            raise bad_argument(reason, next_step=_DECLARE_AS_IT_IS, field="queue")
+
+        for native, arguments in _wanted_arguments(layout, plan, config, keeps).items():
+            if arguments:
+                with suppress(OMSSecurityException):
+                    await self._check_arguments(native, arguments)
+
+    async def _check_arguments(self, native: str, arguments: dict[str, Any]) -> None:
+        """Raise `Code.BAD_PARAMETER` if a native queue is known to have other values for these arguments."""
+        facts = await probes.facts(self._link, native)
+        if not facts.configurable:
+            return
+
+        has = {**facts.arguments, "x-queue-type": facts.kind}
+        for name, value in arguments.items():
+            if has.get(name) != value:
+                reason = f"{native} has {name}={has.get(name)}, not {value}"
+                step = "RabbitMQ cannot change arguments. Leave it out, and set a policy (rabbitmqctl set_policy)"
+                raise bad_argument(reason, next_step=step, field="rabbitmq")
 
     async def delete_queue(self, name: str) -> None:
         """Delete a queue. Without the management API, the native queues of all groups but the first stay."""
@@ -272,3 +271,26 @@ class RabbitmqAdmin(PartialDriver):
         """Delete a group."""
         if not await self._groups.delete(await self._afresh(queue), group):
             raise no_group(queue, group)
+
+
+def _check_same_exchange(layout: Layout, plan: Plan) -> None:
+    """Raise `Code.BAD_PARAMETER` unless the name belongs to an exchange without a queue, as the plan describes it."""
+    is_other_type = layout.exchange not in (plan.exchange or layout.exchange, probes.UNKNOWN)
+    if layout.queues or plan.stream or is_other_type:
+        exists = "a queue" if layout.queues else f"a {layout.exchange} exchange"
+        raise bad_argument(f"{layout.name} exists as {exists}", next_step=_DECLARE_AS_IT_IS, field="rabbitmq")
+
+
+def _wanted_arguments(layout: Layout, plan: Plan, config: dict[str, Any], keeps: bool) -> dict[str, dict[str, Any]]:
+    """Return the arguments that a queue's settings ask for, by native queue. `keeps` says whether it has a stream."""
+    own = {name: value for name, value in (config.get("rabbitmq") or {}).items() if name.startswith("x-")}
+    wanted = {layout.queues[0]: own}
+
+    if keeps:
+        stream = plan_of(layout.partitions, config, streams=True).stream or {}
+        limits = {name: stream[name] for name in ("x-max-age", "x-max-length-bytes") if name in stream}
+        wanted[layout.queues[0] + (STREAM if layout.is_whole else "")] = limits
+    elif plan.stream is None:
+        own |= {name: value for name, value in plan.arguments.items() if name != "x-queue-type"}
+
+    return wanted

@@ -153,43 +153,87 @@ class RabbitmqChecks(RabbitmqAdmin):
         return is_foreign and await probes.has_exchange(self._link, "celery.pidbox")
 
     async def _group_problems(self, use: Use, group: str, layout: Layout, readers: dict[str, set[str]]) -> Problems:
-        queues = None if use.config.broadcast else await self._groups.find(layout, group)
-        if queues is None and layout.queues and not use.config.broadcast and not await self._groups.is_claimed(layout):
-            queues = layout.queues
-            if not layout.is_whole:
-                readers.setdefault(queues[0], set()).add(group)
-        elif queues is not None and queues == layout.queues:
-            readers.setdefault(queues[0], set()).add(group)
+        """Report what keeps a group from receiving, or weakens its guarantees."""
+        queues = await self._queues_of_group(use, group, layout, readers)
         if queues is None:
-            own = (await self._groups.own_queues(layout, group))[0]
-            if (refused := no_new_group(layout, group)) is not None:
-                yield _problem(refused)
-            elif lacking := await self._to_create(own, f"the group {group}"):
+            if lacking := await self._new_group_problem(group, layout):
                 yield lacking
             return
-        facts = await self._facts(queues[0])
+
+        native = queues[0]
+        facts = await self._facts(native)
         if facts.kind == "stream":
-            yield _problem(no_groups_on_stream(queues[0]))
+            yield _problem(no_groups_on_stream(native))
             return
-        for problem in self._weaker(queues[0], facts):
+
+        for problem in self._weaker(native, facts):
             yield problem
-        if use.config.order == "key" and (lacking := await self._order_problem(queues[0], group)):
+        if lacking := await self._order_problem(use, native, group):
             yield lacking
-        most, limit = use.config.backoff.max_delivery, facts.delivery_limit
+        if lacking := await self._attempts_problem(native, facts, group, use.config.backoff.max_delivery):
+            yield lacking
+        if lacking := await self._dead_letter_problem(use.queue, facts, group):
+            yield lacking
+
+    async def _queues_of_group(
+        self, use: Use, group: str, layout: Layout, readers: dict[str, set[str]]
+    ) -> list[str] | None:
+        """Return the existing native queues that a group would read, or None if it needs new ones.
+
+        `readers` collects the groups of each native queue that several groups might end up sharing.
+        """
+        if use.config.broadcast:
+            return None
+
+        queues = await self._groups.find(layout, group)
+        if queues is not None:
+            if queues == layout.queues:
+                readers.setdefault(queues[0], set()).add(group)
+            return queues
+
+        if not layout.queues or await self._groups.is_claimed(layout):
+            return None
+
+        # The first group takes the main queue.
+        if not layout.is_whole:
+            readers.setdefault(layout.queues[0], set()).add(group)
+        return layout.queues
+
+    async def _new_group_problem(self, group: str, layout: Layout) -> Problem | None:
+        """Return the reason why a group cannot get native queues of its own, if there is one."""
+        own = await self._groups.own_queues(layout, group)
+        refused = no_new_group(layout, group)
+        if refused is not None:
+            return _problem(refused)
+        return await self._to_create(own[0], f"the group {group}")
+
+    async def _attempts_problem(self, native: str, facts: probes.Facts, group: str, most: int) -> Problem | None:
+        """Return a warning if a native queue's delivery limit gives a group fewer than `most` attempts."""
+        limit = facts.delivery_limit
         if limit is not None and limit + 1 < most:
-            reason = f"the delivery limit of {queues[0]} gives the group {group} {limit + 1} attempts, not {most}"
-            yield Problem(reason, f"Raise the limit, or set max_delivery={limit + 1}", fatal=False)
+            reason = f"the delivery limit of {native} gives the group {group} {limit + 1} attempts, not {most}"
+            return Problem(reason, f"Raise the limit, or set max_delivery={limit + 1}", fatal=False)
+
         has_default = limit is None and facts.kind == "quorum" and self._link.version >= (4, 0)
         if has_default and most > _DEFAULT_LIMIT and not await probes.may_write(self._link, ""):
-            yield self._lacks("write", "amq.default", f"retry more than {_DEFAULT_LIMIT} times", fatal=False)
-        if not self._rejects(facts):
-            name = dead_letter.queue_of(use.queue, group)
-            letters, native = await self._topology.find(name), NAMES.spellings(name)[-1]
-            step = ", or give the queue a dead-letter exchange and set the attribute dead_letter_exchange"
-            if letters is None and probes.fits(native) and not await probes.may_configure(self._link, native):
-                yield self._lacks("configure", native, f"create the dead-letter queue of {group}", False, step)
-            elif letters is not None and not await self._may_send(letters):
-                yield self._lacks("write", _target(letters), f"store the dead letters of {group}", False, step)
+            return self._lacks("write", "amq.default", f"retry more than {_DEFAULT_LIMIT} times", fatal=False)
+        return None
+
+    async def _dead_letter_problem(self, queue: str, facts: probes.Facts, group: str) -> Problem | None:
+        """Return the missing permission for storing a group's dead letters, if there is one."""
+        if self._rejects(facts):
+            return None
+
+        name = dead_letter.queue_of(queue, group)
+        letters = await self._topology.find(name)
+        native = NAMES.spellings(name)[-1]
+        step = ", or give the queue a dead-letter exchange and set the attribute dead_letter_exchange"
+
+        if letters is None and probes.fits(native) and not await probes.may_configure(self._link, native):
+            return self._lacks("configure", native, f"create the dead-letter queue of {group}", False, step)
+        if letters is not None and not await self._may_send(letters):
+            return self._lacks("write", _target(letters), f"store the dead letters of {group}", False, step)
+        return None
 
     async def _to_create(self, native: str, what: str) -> Problem | None:
         """The first missing permission for creating a native queue and using it, if any."""
@@ -203,8 +247,11 @@ class RabbitmqChecks(RabbitmqAdmin):
         unbound = await probes.refusal(self._link, lambda channel: channel.exchange_unbind(native, native, "oms-probe"))
         return self._lacks("read", native, f"use {what}") if isinstance(unbound, ChannelAccessRefused) else None
 
-    async def _order_problem(self, native: str, group: str) -> Problem | None:
+    async def _order_problem(self, use: Use, native: str, group: str) -> Problem | None:
         """The missing permission for keeping the order of keys in a native queue, if any."""
+        if use.config.order != "key":
+            return None
+
         lock = native + KEY_ORDER + LOCK
         if await probes.may_configure(self._link, lock):
             return None

@@ -42,6 +42,7 @@ def of(catalog: Catalog, features: Features, uses: Sequence[Use], wait_replicas:
 
 
 async def _of_use(catalog: Catalog, use: Use, declared: bool) -> Problems:
+    """Check one use of a queue: its settings, its existence, and the account's permissions."""
     needed = use.sends or use.group is not None or use.settings is not None
     try:
         queue = await catalog.find(use.queue)
@@ -50,27 +51,46 @@ async def _of_use(catalog: Catalog, use: Use, declared: bool) -> Problems:
             raise
         yield _problem(use, failure, needed)
         return
-    if use.settings is not None:
-        try:
-            settings = catalog.accepted(use.settings, use.partitions, queue)
-        except OMSRuntimeException as failure:
-            yield _problem(
-                use,
-                failure,
-                isinstance(failure, OMSUnsupportException) or failure.code in (Code.FORBIDDEN, Code.BAD_PARAMETER),
-            )
-        else:
-            if queue is not None and queue.retention is None and (setting := trimming(settings)):
-                text = f"{use.queue} has no settings of this library yet, and {setting} will delete its entries"
-                yield Problem(text, "Leave it out if other programs read the stream", fatal=False)
+
+    if problem := _settings_problem(catalog, use, queue):
+        yield problem
+
     if queue is None and not declared and catalog.default_partitions is None:
         yield Problem(f"there is no queue {use.queue}", "Create it, or turn auto_create on", use.group is not None)
+
+    async for problem in _of_permissions(catalog, use, queue):
+        yield problem
+
+
+def _settings_problem(catalog: Catalog, use: Use, queue: Queue | None) -> Problem | None:
+    """Report declared settings that are refused, or that would start to trim another program's stream."""
+    if use.settings is None:
+        return None
+
+    try:
+        settings = catalog.accepted(use.settings, use.partitions, queue)
+    except OMSRuntimeException as failure:
+        fatal = isinstance(failure, OMSUnsupportException) or failure.code in (Code.FORBIDDEN, Code.BAD_PARAMETER)
+        return _problem(use, failure, fatal)
+
+    if queue is None or queue.retention is not None:
+        return None
+
+    if setting := trimming(settings):
+        text = f"{use.queue} has no settings of this library yet, and {setting} will delete its entries"
+        return Problem(text, "Leave it out if other programs read the stream", fatal=False)
+    return None
+
+
+async def _of_permissions(catalog: Catalog, use: Use, queue: Queue | None) -> Problems:
+    """Report the commands that the account may not run on a queue's stream, or on its dead-letter queue."""
     stream = catalog.spellings(use.queue)[-1].native if queue is None else queue.streams[0]
     commands: list[Command] = [harmless_add(stream)] if use.sends else []
     if use.group is not None:
         commands += await _receiving(catalog, queue, stream, use.group)
     if refused := await _refused(catalog.connection, commands):
         yield Problem(f"the account may not run {refused} on {stream}, for {use.queue}", RIGHTS)
+
     if use.group is not None:
         buried = catalog.spellings(dead_letter.queue_of(use.queue, use.group))[-1].native
         if await _refused(catalog.connection, [harmless_add(buried)]):

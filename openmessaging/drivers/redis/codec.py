@@ -60,27 +60,38 @@ def to_field_map(record: Record) -> list[Argument]:
     except (ValueError, RecursionError):
         values = {}
     if not values or any(name.startswith(PREFIX) for name in values):
-        text = (
-            f"a queue of field maps takes a JSON object with at least one value, and no name that begins with {PREFIX}"
-        )
-        raise error(
-            Code.MESSAGE_ATTRIBUTES_TOO_LARGE,
-            text,
-            next_step='Send a dict or a dataclass, or set redis={"fields": False}',
-            field="data",
-        )
+        raise _not_a_field_map()
+
     properties = dict(record.properties or {})
-    if properties.pop(FIELD_MAP, None):  # it was read from a field map, whose fields became properties too
-        for name in values.keys() & properties.keys():
-            if type(value := properties.pop(name)) is bytes and members[name] == msgspec.json.encode(value):
-                values[name] = value
+    if properties.pop(FIELD_MAP, None):
+        _restore_binary_fields(values, members, properties)
+
     entry: list[Argument] = [0, *(each for pair in values.items() for each in pair)]
     if record.message_key is not None:
         entry += (_MAP_KEY, bytes_of_key(record.message_key))
+
     headers = {name: value for name, value in (record.headers or {}).items() if name not in _ORIGIN_HEADERS}
     for name, value in to_fields(Record(b"", None, properties, headers)):
         entry += (name if name.startswith(PREFIX) else _PROPERTY + name, value)
     return _counted(entry)
+
+
+def _restore_binary_fields(values: dict[str, Any], members: dict[str, bytes], properties: dict[str, Any]) -> None:
+    """Undo what reading a field map did to a record, before the record is written as a field map again.
+
+    Reading copied each field to a property, and put binary values into the JSON body as Base64. This removes those
+    `properties`, and puts the original bytes into `values` wherever the JSON in `members` is unchanged.
+    """
+    for name in values.keys() & properties.keys():
+        value = properties.pop(name)
+        if type(value) is bytes and members[name] == msgspec.json.encode(value):
+            values[name] = value
+
+
+def _not_a_field_map() -> OMSRuntimeException:
+    text = f"a queue of field maps takes a JSON object with at least one value, and no name that begins with {PREFIX}"
+    step = 'Send a dict or a dataclass, or set redis={"fields": False}'
+    return error(Code.MESSAGE_ATTRIBUTES_TOO_LARGE, text, next_step=step, field="data")
 
 
 def to_redriven(record: Record) -> list[Argument]:
@@ -114,27 +125,44 @@ def from_entry(entry: bytes, flat: Sequence[bytes], field_maps: bool = False) ->
     headers: dict[str, Any] = {"storeTimestamp": stored_ms}
     if offset is not None:
         headers["offset"] = offset
-    if len(flat) == 4 and flat[2] == b"oms" and flat[0] == b"body" and (birth := _parse_origin(flat[3])) is not None:
-        headers["messageId"], headers["bornTimestamp"], headers["bornHost"] = birth
-        return Record(flat[1], None, None, headers)  # the common case
-    body, key = None, None
+
+    # The common case: a message of this library, without a key or properties.
+    if len(flat) == 4 and flat[2] == b"oms" and flat[0] == b"body":
+        origin = _parse_origin(flat[3])
+        if origin is not None:
+            headers["messageId"], headers["bornTimestamp"], headers["bornHost"] = origin
+            return Record(flat[1], None, None, headers)
+
+    body = key = None
     others: list[tuple[str, bytes]] = []
     for name, value in zip(flat[::2], flat[1::2], strict=True):
         if name == b"body":
             body = value
-        elif name == b"oms" and (birth := _parse_origin(value)) is not None:
-            headers.update(zip(_ORIGIN_HEADERS, birth, strict=True))
-        elif name in (b"key", b"oms-messageKey") and (found := _as_key(value)):
-            key = found
-        else:
-            others.append((name.decode(errors="backslashreplace"), value))
-    if (body is None or field_maps) and "messageId" not in headers and b"oms-messageId" not in flat[::2]:
+            continue
+
+        # A field with one of our names but a malformed value belongs to another client, and stays a property.
+        if name == b"oms":
+            origin = _parse_origin(value)
+            if origin is not None:
+                headers.update(zip(_ORIGIN_HEADERS, origin, strict=True))
+                continue
+        elif name in (b"key", b"oms-messageKey"):
+            found = _as_key(value)
+            if found:
+                key = found
+                continue
+
+        others.append((name.decode(errors="backslashreplace"), value))
+
+    may_be_field_map = body is None or field_maps
+    if may_be_field_map and "messageId" not in headers and b"oms-messageId" not in flat[::2]:
         record = from_fields(_as_object(flat), key, others)
         record.properties = {**(record.properties or {}), FIELD_MAP: True}
     elif others:
         record = from_fields(body or b"", key, others)
     else:
         return Record(body or b"", key, None, headers)
+
     record.headers = {**headers, **(record.headers or {})}
     return record
 

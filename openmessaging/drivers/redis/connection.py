@@ -206,6 +206,7 @@ class Connection:
         """Send the unanswered commands and record their replies. Return the first reply that calls for a retry, such as
         MOVED or NOSCRIPT."""
         node, replicas = line.open or await self._open(line, address)
+
         left = call.left
         commands = call.commands if len(left) == len(call.commands) else [call.commands[at] for at in left]
         if call.asking:
@@ -213,6 +214,8 @@ class Connection:
         loading, call.loading = call.loading, []
         questions = replicas.questions() if call.confirmed else []
         answers = await node.ask(*loading, *commands, *questions, wait=call.wait)
+
+        # Take out the replies to the commands that were added above, so that only those of the call remain.
         if questions:
             replicas.note_role(answers.pop())
         if loading:
@@ -221,7 +224,10 @@ class Connection:
         if call.asking:
             checked(commands[::2], answers[::2])
             answers = answers[1::2]
-        detour, ran, again = None, False, []
+
+        detour = None
+        ran = False
+        again = []
         for place, at in enumerate(left):
             answer = call.answers[at] = answers[place]
             if not isinstance(answer, ResponseError):
@@ -231,13 +237,15 @@ class Connection:
                 again.append(at)
                 if isinstance(answer, NoScriptError):
                     call.loading.append(("SCRIPT", "LOAD", _TEXTS[call.commands[at][1]]))
+
         if ran and call.confirmed:
             try:
                 call.durability = await replicas.confirm()
             except ConnectionLost as lost:
                 lost.sent = True
                 raise
-        call.left = again  # not earlier: a write that the replicas have not confirmed is repeated
+
+        call.left = again  # This comes last, so that a write which the replicas have not confirmed is repeated.
         return detour
 
     async def _open(self, line: _Line, address: Address) -> tuple[Node, Replicas]:

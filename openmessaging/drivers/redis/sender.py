@@ -193,10 +193,15 @@ class Sender:
         arguments = 0
         for part in step.parts:
             outgoing = part.outgoing
-            name, partition = outgoing.destination, outgoing.partition
-            queue, unique = await self._catalog.provide(name), outgoing.unique
-            if unique is not None and unique.key is not None and queue.options.deduplication_window is None:
-                queue = await self._catalog.provide(name, 0.0)  # another client may have set one
+            name = outgoing.destination
+            unique = outgoing.unique
+            has_unique_key = unique is not None and unique.key is not None
+
+            queue = await self._catalog.provide(name)
+            if has_unique_key and queue.options.deduplication_window is None:
+                queue = await self._catalog.provide(name, 0.0)  # Another client may have set a window meanwhile.
+
+            partition = outgoing.partition
             partitions = len(queue.streams)
             if partition is None and part.follows is not None:
                 partition = part.follows.partition % partitions
@@ -205,20 +210,27 @@ class Sender:
             elif part.queue is not None and len(part.queue.streams) != partitions:
                 raise translate_error(CHANGED, name)  # its keys were partitioned by the old partition count
             check_partition(name, partition, partitions)
-            part.queue, part.partition, part.arguments = queue, partition, []
-            if queue.options.compact and any(record.message_key is None for record in part.records):
+
+            part.queue = queue
+            part.partition = partition
+            part.arguments = []
+
+            options = queue.options
+            if options.compact and any(record.message_key is None for record in part.records):
                 text = f"{name} is compacted, so every message needs a key"
                 raise bad_argument(text, next_step="Send it with key=…", field="messageKey")
-            encode = to_field_map if queue.options.fields else to_entry
-            with_properties = encode if queue.options.fields or queue.options.compact else to_redriven
+
+            encode = to_field_map if options.fields else to_entry
+            encode_with_properties = encode if options.fields or options.compact else to_redriven
             for record in part.records:
-                part.arguments += with_properties(record) if record.properties else encode(record)
+                part.arguments += encode_with_properties(record) if record.properties else encode(record)
             arguments += len(part.arguments)
-            if unique is not None:
-                if unique.key is not None:
-                    _check_key(outgoing, queue)
-                if unique.producer is not None:
-                    part.producer = await self.producers.enlist(unique.producer, unique.epoch, name)
+
+            if has_unique_key:
+                _check_key(outgoing, queue)
+            if unique is not None and unique.producer is not None:
+                part.producer = await self.producers.enlist(unique.producer, unique.epoch, name)
+
         if arguments > CALL_ARGUMENTS:
             total = sum(len(part.records) for part in step.parts)
             text = f"{total:,} messages are more than Redis takes in one step"

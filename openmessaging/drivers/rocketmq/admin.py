@@ -51,29 +51,45 @@ def settings_of(config: Mapping[str, Any], kept: float) -> TopicSettings:
     Raises OMSUnsupportException for those that RocketMQ lacks, OMSRuntimeException 1418 for invalid ones.
     """
     for name, value in config.items():
-        if value is None or value is False or name in ("rocketmq", "retention"):
-            continue
-        if name == "retention_age" and (value <= kept or not kept):  # messages may be deleted then, and need not be
-            continue
-        step = 'Leave it out; or try emulate="all", with which the client provides what it can'
-        if name.startswith("retention"):
-            step = f"Brokers keep all messages for {how_long(kept)}: change their setting fileReservedTime"
-        elif name == "compact":
-            step = f"Use another system for tables: brokers keep also the newest message of a key for {how_long(kept)}"
-        raise unsupported(f"{name}={value!r}", next_step=step)
+        _check_supported(name, value, kept)
+
     given = config.get("rocketmq") or {}
     if not isinstance(given, Mapping):
         raise _invalid(f"{shown(given)} is not a dict")
+
     attributes = {str(name): str(value) for name, value in given.items() if name != "brokers"}
     for name, text in attributes.items():
-        if not (name and text) or {",", "="} & {*name, *text}:
+        has_separator = {",", "="} & {*name, *text}
+        if not name or not text or has_separator:
             raise _invalid(f"{shown(name)} cannot be {shown(text)}")
-    brokers = given.get("brokers") or ()
+
+    kind = attributes.pop(TYPE, "").upper()
+    return TopicSettings(kind, attributes, _broker_names(given.get("brokers") or ()))
+
+
+def _check_supported(name: str, value: Any, kept: float) -> None:
+    """Raise `OMSUnsupportException` for a portable setting that RocketMQ cannot honour."""
+    if value is None or value is False or name in ("rocketmq", "retention"):
+        return
+    if name == "retention_age" and (value <= kept or not kept):  # Messages may be deleted then, but need not be.
+        return
+
+    if name.startswith("retention"):
+        step = f"Brokers keep all messages for {how_long(kept)}: change their setting fileReservedTime"
+    elif name == "compact":
+        step = f"Use another system for tables: brokers keep also the newest message of a key for {how_long(kept)}"
+    else:
+        step = 'Leave it out; or try emulate="all", with which the client provides what it can'
+    raise unsupported(f"{name}={value!r}", next_step=step)
+
+
+def _broker_names(brokers: Any) -> list[str]:
+    """Read the setting `brokers`, which is a list of names or a string of names with commas between them."""
     if isinstance(brokers, str):
         brokers = brokers.split(",")
     if not isinstance(brokers, list | tuple):
         raise _invalid(f"brokers: {shown(brokers)} is not a list of names")
-    return TopicSettings(attributes.pop(TYPE, "").upper(), attributes, [str(name).strip() for name in brokers])
+    return [str(name).strip() for name in brokers]
 
 
 def check_type(topic: Topic, settings: TopicSettings) -> None:

@@ -130,35 +130,55 @@ class Checks(msgspec.Struct):
             yield Problem(reason, step, fatal=False)
 
     async def _receiving(self, use: Use, group: str, topic: Topic | None) -> Problems:
-        config, types = use.config, self.proxy.types
-        native, name = await native_group(self.groups, group), await self.topics.native(use.queue)
+        """Check a consumer's permissions, its own settings, and the settings that its group has on the brokers."""
+        config = use.config
+        native = await native_group(self.groups, group)
+        name = await self.topics.native(use.queue)
+
+        types = self.proxy.types
         request = self.proxy.calls.AckMessageRequest(group=types.Resource(name=native), topic=types.Resource(name=name))
         if not config.broadcast and not await self._is_allowed("AckMessage", request):
             reason = f"the account may not receive from {use.queue} in the group {group}"
             yield Problem(reason, f"Grant Sub on Topic:{name} and on Group:{native}")
-        if config.backoff.delay(config.backoff.max_delivery - 1, 0.5) > LONGEST_LEASE and config.order != "key":
+
+        last_delay = config.backoff.delay(config.backoff.max_delivery - 1, 0.5)
+        if last_delay > LONGEST_LEASE and config.order != "key":
             reason = f"retries of the group {group} wait for {LONGEST_LEASE / 3600:g} hours at most"
             yield Problem(reason, "Lower the maximum of its back-off", fatal=False)
+
         if config.order == "key" and topic is not None:
             try:
                 check_order(use.queue, topic)
             except OMSRuntimeException as failure:
                 yield refusal(failure)
+
         if self.groups is None and config.start != "earliest":
             reason = f"start={config.start!r} of the group {group} has no effect without a name server"
             yield Problem(reason, "Give the attribute name_server", fatal=False)
-        if self.groups is None or not (existing := await self.groups.look_up(native)).visible:
+
+        async for problem in self._existing_group(use, group, native):
+            yield problem
+
+    async def _existing_group(self, use: Use, group: str, native: str) -> Problems:
+        """Compare the settings that the brokers have for a group with those that its consumer asks for."""
+        config = use.config
+        existing = None if self.groups is None else await self.groups.look_up(native)
+        if existing is None or not existing.visible:
             yield NotChecked.of("the order and attempts of groups (their settings cannot be read)", _TO_SEE)
             return
+
         settings = existing.settings.values()
         if any(not each.get("consumeEnable", True) for each in settings):
             yield Problem(f"the group {group} is disabled", f"Run mqadmin updateSubGroup -g {native} -s true")
+
         attempts = min((each[RETRIES] + 1 for each in settings), default=config.backoff.max_delivery)
         if attempts < config.backoff.max_delivery:
             reason = f"the group {group} allows {attempts} attempts, and then moves messages to {DLQ}{native}"
             step = f"Lower max_delivery, or run mqadmin updateSubGroup -g {native} -r {config.backoff.max_delivery + 1}"
             yield Problem(reason, step, fatal=False)
-        if config.order == "key" and settings and not existing.is_blank and not any(s[ORDERLY] for s in settings):
+
+        is_configured = settings and not existing.is_blank
+        if config.order == "key" and is_configured and not any(each[ORDERLY] for each in settings):
             raise not_ordered(native)
 
     async def _dead_letters(self, use: Use, group: str) -> Problems:

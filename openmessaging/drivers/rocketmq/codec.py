@@ -71,28 +71,40 @@ def to_native(types: Any, topic: str, record: Record, group: str = "", repeat_ke
         body_encoding=types.Encoding.IDENTITY,
     )
     system.born_timestamp.FromMilliseconds(born_ms)
+
+    # Brokers index a message by its keys. The property `rocketmq_keys` gives them, or else the message key does.
     fields = to_fields(record)
-    key, own_keys = record.message_key, record.properties.get(KEYS) if record.properties else None
+    key = record.message_key
+    own_keys = record.properties.get(KEYS) if record.properties else None
     keys = own_keys if isinstance(own_keys, str) else key
     if keys and len(keys.encode(errors="replace")) <= _KEY_BYTES:
         system.keys.extend(part for part in keys.split() if part.isprintable())
-    if key is not None and (repeat_key or own_keys is not None or " ".join(system.keys) != key):
-        fields.append((KEY, key))
+
+    if key is not None:
+        needs_key_property = repeat_key or own_keys is not None or " ".join(system.keys) != key
+        if needs_key_property:
+            fields.append((KEY, key))
+
     if group:
         system.message_type = types.MessageType.FIFO
         system.message_group = group
     if headers.get("delayTime"):
         system.message_type = types.MessageType.DELAY
         system.delivery_timestamp.FromMilliseconds(due_ms(born_ms, headers))
+
     system.tag = next((text for name, text in fields if name == TAG and is_tag(text)), "")
     fields = [(name, text) for name, text in fields if name != TAG or not system.tag]
+
+    # The other fields become properties. If they do not all fit, they follow the body instead.
     written = dict(_written(name, text) for name, text in fields)
-    body, room = record.data, _LONGEST - len(system.tag.encode())
+    body = record.data
+    room = _LONGEST - len(system.tag.encode())
     if len(written) > _MOST or sum(len(name) + len(text.encode()) for name, text in written.items()) > room:
         written = {REST: str(len(body))}
         body += msgspec.json.encode(fields)
     elif not body:
         written[EMPTY] = "true"
+
     native = types.Message(topic=types.Resource(name=topic), user_properties=written, body=body or b"\0")
     native.system_properties.CopyFrom(system)
     return native

@@ -10,6 +10,7 @@ may contain only one term that can fail, and it comes last.
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 from openmessaging.drivers.rocketmq.codec import REST, TAG, is_tag
@@ -62,25 +63,43 @@ def _widened(node: tree.Node) -> _Text | None:
     """An expression that matches a superset of the condition; None matches everything."""
     match node:
         case tree.And(terms=terms):
-            texts = [text for each in terms if (text := _widened(each)) is not None]
-            return _joined(" AND ", texts) if texts else None
+            return _widened_and(terms)
         case tree.Or(terms=terms):
-            found = [_widened(each) for each in terms]
-            texts = sorted((each for each in found if each is not None), key=lambda each: each.fails)
-            return (
-                _joined(" OR ", texts) if len(texts) == len(found) and sum(each.fails for each in texts) < 2 else None
-            )
+            return _widened_or(terms)
         case tree.Compare(operator=operator, left=tree.Property(name=name), right=tree.Literal(value=value)):
             return _comparison(name, operator, value)
         case tree.Compare(operator=operator, left=tree.Literal(value=value), right=tree.Property(name=name)):
             return _comparison(name, _MIRRORED.get(operator, operator), value)
         case tree.In(operand=tree.Property(name=name), items=items):
-            equal = [_comparison(name, "=", each.value) if isinstance(each, tree.Literal) else None for each in items]
-            texts = [each for each in equal if each is not None and not each.fails]
-            return _joined(" OR ", texts) if len(texts) == len(items) else None
+            return _widened_in(name, items)
         case tree.IsNull(operand=tree.Property(name=name)) if _is_word(name):
             return _Text(f"{name} IS NULL", False)
     return None
+
+
+def _widened_and(terms: Sequence[tree.Node]) -> _Text | None:
+    """Translate an AND. Leaving out a term that cannot be translated only makes it match more."""
+    texts = [text for text in map(_widened, terms) if text is not None]
+    return _joined(" AND ", texts) if texts else None
+
+
+def _widened_or(terms: Sequence[tree.Node]) -> _Text | None:
+    """Translate an OR. It needs all of its terms, and at most one of them may fail, which then comes last."""
+    texts = [text for text in map(_widened, terms) if text is not None]
+    if len(texts) < len(terms) or sum(text.fails for text in texts) > 1:
+        return None
+    return _joined(" OR ", sorted(texts, key=lambda text: text.fails))
+
+
+def _widened_in(name: str, items: Sequence[tree.Node]) -> _Text | None:
+    """Translate an IN to an OR of equalities, none of which may fail."""
+    texts = []
+    for item in items:
+        text = _comparison(name, "=", item.value) if isinstance(item, tree.Literal) else None
+        if text is None or text.fails:
+            return None
+        texts.append(text)
+    return _joined(" OR ", texts)
 
 
 def _comparison(name: str, operator: str, value: tree.Constant) -> _Text | None:
