@@ -1,7 +1,8 @@
 """The embedded driver for asyncio.
 
-Sends are batched by `sender.py` and receives wait in `until`. The operations listed in `openmessaging.wire.operations`
-are forwarded to the blocking driver, in a thread if they can block.
+It wraps the blocking driver of `threads.py` so that the event loop does not have to wait. Sends are batched by
+`sender.py`, and receives wait for messages in `until`. The other operations, which `openmessaging.wire.operations`
+lists, are forwarded to the blocking driver, in a thread if they can block.
 """
 
 from __future__ import annotations
@@ -58,6 +59,8 @@ class EmbeddedDriver(DriverDefaults):
         self._senders: dict[asyncio.AbstractEventLoop, Sender] = {}
         self._search: ResendSearch | None = None
         self._searching = threading.Lock()
+
+        # These need no event loop, so the blocking driver's attributes and methods serve as they are.
         self.capabilities = blocking.capabilities
         self.max_body_bytes = blocking.max_body_bytes
         self.deliver_direct = blocking.deliver_direct
@@ -80,13 +83,17 @@ class EmbeddedDriver(DriverDefaults):
         def __getattr__(self, name: str) -> Callable[..., Any]: ...
 
     def _sender(self) -> Sender:
+        """Return the sender of the running event loop, and create it on first use."""
         loop = asyncio.get_running_loop()
         sender = self._senders.get(loop)
-        if sender is None:
-            for old in list(self._senders):
-                if old.is_closed():
-                    self._senders.pop(old, None)
-            sender = self._senders[loop] = Sender(self.runner, self._blocking.transactor, loop)
+        if sender is not None:
+            return sender
+
+        for other_loop in list(self._senders):
+            if other_loop.is_closed():
+                self._senders.pop(other_loop, None)
+
+        sender = self._senders[loop] = Sender(self.runner, self._blocking.transactor, loop)
         return sender
 
     async def check_uses(self, uses: Sequence[Use]) -> list[Problem]:  # noqa: ARG002 - all are allowed
@@ -113,11 +120,12 @@ class EmbeddedDriver(DriverDefaults):
     def _answer_after_indexing(
         self, batch: OutgoingBatch, done: Done, placement: Placement | None, failure: BaseException | None
     ) -> None:
+        """Hold back the answer to a large batch of jobs until the job index has caught up, to slow its sender down."""
         indexing = detach("job-indexing", in_thread(pacing.catch_up, self.runner, (batch,)))
         indexing.add_done_callback(lambda _: done(placement, failure))
 
     def ask(self, batch: OutgoingBatch, done: Done) -> None:
-        """Send a request. Raises OMSRuntimeException 1503 if no service serves its queue."""
+        """Send a request. Raises `ErrorKind.NO_SERVICE` if no service serves its queue."""
         placement = None if self._sender().has_queued else self._blocking.pass_on(batch)
         if placement is not None:
             done(placement, None)
@@ -138,8 +146,9 @@ class EmbeddedDriver(DriverDefaults):
 
     async def find_sent(self, batch: OutgoingBatch, since_ms: int) -> Placement | None:
         """Find a retried batch among those stored at or after `since_ms`."""
-        if self._sender().has_queued:  # it may be queued for the end of this iteration
+        if self._sender().has_queued:  # The first attempt may still be queued for the end of this iteration.
             await asyncio.sleep(0)
+
         search = self._search
         if search is None:
             search = self._search = ResendSearch(self.runner)
@@ -166,23 +175,26 @@ class EmbeddedDriver(DriverDefaults):
     def written(self) -> Awaitable[object] | None:
         """Return None if all changes so far would survive a process crash, else an awaitable that waits for that.
 
-        In a cluster that takes a replicated commit, and the call or the awaitable raises OMSRuntimeException 1503 or
-        1504 if this node loses the leadership.
+        In a cluster, this takes a replicated commit. If this node loses the leadership, the call or the awaitable
+        raises `Code.SERVICE_NOT_AVAILABLE` or `Code.FLUSH_TO_DISK_TIMED_OUT`.
         """
         loop = asyncio.get_running_loop()
         done: asyncio.Future[None] = loop.create_future()
-        return None if self.runner.write_through(partial(call_in, loop, self._end_write, done)) else done
+        is_written = self.runner.write_through(partial(call_in, loop, self._end_write, done))
+        return None if is_written else done
 
     def _end_write(self, done: asyncio.Future[None], failure: OMSRuntimeException | None) -> None:
+        """Resolve the future that `written` returned."""
         if done.cancelled():
             return
+
         if failure is not None and self.runner.replicated:
             done.set_exception(failure)
-        else:  # a single node goes on delivering from memory
+        else:  # A single node goes on delivering from memory after a failed write.
             done.set_result(None)
 
     def partition_count(self, destination: str) -> int:
-        """Number of partitions, creating the queue on first use."""
+        """Return the number of a queue's partitions. The queue is created on first use."""
         return self._blocking.partition_count(destination)
 
     async def subscribe(self, spec: SubscriptionSpec) -> EmbeddedSubscription:
@@ -207,10 +219,14 @@ class EmbeddedDriver(DriverDefaults):
     async def read_page(
         self, destination: str, partition: int, offset: int, max_messages: int, wait: float = 0.0, history: str = ""
     ) -> Page:
-        """Read from an offset. The check is repeated after the read, during which the queue may be replaced."""
+        """Read from an offset, after checking that `history` still matches the partition.
+
+        The check is repeated after the read, because the queue may be replaced while the read waits.
+        """
         page, is_at_end = self._blocking.page(destination, partition, offset, history, [])
         if max_messages < 1 or (is_at_end and wait <= 0):
             return page
+
         deliveries = await self.read(destination, partition, offset, max_messages, wait)
         return self._blocking.page(destination, partition, offset, page.history, deliveries)[0]
 
@@ -224,15 +240,18 @@ def _forwarder(name: str, blocks: bool) -> Callable[..., Awaitable[Any]]:
 
     @wraps(getattr(Driver, name))
     async def forward(self: EmbeddedDriver, *arguments: Any, **named: Any) -> Any:
-        if named:  # the store's methods may name their parameters differently
+        if named:  # The store's methods may name their parameters differently, so all are passed by position.
             arguments = signature(forward).bind(self, *arguments, **named).args[1:]
+
         method = getattr(self._blocking, name)
-        # In a cluster a read blocks too, until a majority confirms it.
-        return await in_thread(method, *arguments) if blocks or self.runner.replicated else method(*arguments)
+        if blocks or self.runner.replicated:  # In a cluster a read blocks too, until a majority confirms it.
+            return await in_thread(method, *arguments)
+        return method(*arguments)
 
     return forward
 
 
+# Give `EmbeddedDriver` a forwarding method for each operation that it does not implement itself.
 for _name, _operation in OPERATIONS.items():
     if iscoroutinefunction(getattr(Driver, _name, None)) and not hasattr(EmbeddedDriver, _name):
         setattr(EmbeddedDriver, _name, _forwarder(_name, _operation.blocks))
@@ -248,6 +267,8 @@ class EmbeddedSubscription(SubscriptionDefaults):
         self.runner = runner
         self.group = blocking.group
         self.in_flight_tracker = blocking.in_flight_tracker
+
+        # These do not wait for the disk, so the event loop calls them directly.
         self.poll = blocking.poll
         self.forget = blocking.forget
         self.ack = blocking.ack
@@ -302,13 +323,14 @@ async def until(
 ) -> list[Delivery]:
     """Call `take` until it returns messages, for up to `wait` seconds.
 
-    `take` registers the wake-up callback it is given. It returns None if it has more to scan, and is called again after
-    yielding to the event loop.
+    If there are no messages, `take` registers the wake-up callback that it is given, and `forget` removes that callback
+    again. `take` returns None if it has more to scan. It is then called again after yielding to the event loop.
     """
     if wait <= 0:
         while (found := take(None)) is None:  # noqa: ASYNC110 - each call makes progress; this is not polling
             await asyncio.sleep(0)
         return found
+
     loop = asyncio.get_running_loop()
     deadline = loop.time() + wait
     while True:
@@ -317,12 +339,16 @@ async def until(
         found = take(wake)
         if found:
             return found
-        if found is None and loop.time() < deadline:
+
+        has_more_to_scan = found is None
+        if has_more_to_scan and loop.time() < deadline:
             await asyncio.sleep(0)
             continue
+
         timer = loop.call_at(deadline, settle, arrived, False, None)
         try:
-            if not await arrived:
+            was_woken = await arrived
+            if not was_woken:
                 forget(wake)
                 return []
         except BaseException:
@@ -333,7 +359,8 @@ async def until(
 
 
 def _wake(loop: asyncio.AbstractEventLoop, arrived: asyncio.Future[bool]) -> None:
+    """Wake a waiting `until`. This may be called from any thread."""
     if runs_here(loop):
-        settle(arrived, True, None)  # no need to wake the loop: the waiter resumes in its next iteration
+        settle(arrived, True, None)  # The loop is already awake, and resumes the waiter in its next iteration.
     else:
         call_in(loop, settle, arrived, True, None)

@@ -1,4 +1,8 @@
-"""The blocking embedded driver: direct calls into the store, without an event loop or thread switches."""
+"""The embedded driver for threads.
+
+Each method calls straight into the store in the caller's thread, without an event loop or a thread switch. The asyncio
+driver in `aio.py` wraps this one.
+"""
 
 from __future__ import annotations
 
@@ -54,6 +58,7 @@ class _Send(TimedCall):
         return self.within(-1, batches)
 
     def within(self, timeout: float, batches: Sequence[OutgoingBatch]) -> list[Placement]:
+        """Store the batches. A sender that adds jobs faster than they are indexed then waits for the index."""
         placements = self._runner.send(batches, timeout)
         if pacing.outruns_index(self._runner, batches):
             pacing.catch_up(self._runner, batches)
@@ -71,15 +76,15 @@ class BlockingEmbeddedDriver(Admin, BackupAdmin, DriverDefaults):
     def __init__(self, store: Store, release: Callable[[], None]) -> None:
         super().__init__(store.runner)
         self.transactor = Transactor(store.runner)
-        self.mailboxes = mailboxes = store.mailboxes
-        self.close_mailbox = mailboxes.close
-        self.post = mailboxes.post
+        self.mailboxes = store.mailboxes
+        self.close_mailbox = store.mailboxes.close
+        self.post = store.mailboxes.post
         self.deliver_direct = store.direct_requests.give
         self.pass_on = store.direct_requests.pass_on
         self.in_flight_tracker = store.in_flight_tracker
         self.signer = store.maintenance.signer
         self.send = _Send(store.runner)
-        """Store all batches or none; returns when they are as durable as the store's flush mode says."""
+        """Store all batches or none, and return when they are as durable as the store's flush mode says."""
         self._release: Callable[[], None] | None = release
 
     def commit(self, batches: Sequence[OutgoingBatch], settlements: Sequence[Settlement]) -> list[Placement]:
@@ -103,17 +108,18 @@ class BlockingEmbeddedDriver(Admin, BackupAdmin, DriverDefaults):
         return self.transactor.checks(producer, max_messages)
 
     def list_transactions(self) -> list[InDoubt]:
-        """All prepared messages without a decision."""
+        """Return all prepared messages that are neither committed nor rolled back."""
         return self.transactor.in_doubt()
 
     def settled(self, settlements: Sequence[Settlement]) -> list[Settled]:
-        """Convert settlements to the broker's form. Raises 1418 for one from another store."""
+        """Convert settlements to the broker's form. Raises `ErrorKind.BAD_ARGUMENT` for one from another store."""
         found: list[Settled] = []
         for settlement in settlements:
             subscription = settlement.subscription
             if getattr(subscription, "runner", None) is not self.runner:
                 step = "Acknowledge it with its consumer, after the transaction"
                 raise bad_receipt("a message that was received elsewhere", next_step=step)
+
             group: Group = subscription.group  # type: ignore[attr-defined] # both embedded subscriptions have it
             found.append(Settled(group.id, settlement.lease_id, settlement.offsets, settlement.passage))
         return found
@@ -127,11 +133,11 @@ class BlockingEmbeddedDriver(Admin, BackupAdmin, DriverDefaults):
             placements.extend(runner.stage_send_locked((batch,)))
             return True
 
-        def release(error: OMSRuntimeException | None) -> None:
+        def on_committed(error: OMSRuntimeException | None) -> None:
             done(placements[0] if error is None else None, error)
 
         try:
-            runner.submit_soon(stage, release, inline=False)
+            runner.submit_soon(stage, on_committed, inline=False)
         except OMSRuntimeException as refusal:
             runner.confirm_leadership(refusal)
             raise
@@ -153,22 +159,23 @@ class BlockingEmbeddedDriver(Admin, BackupAdmin, DriverDefaults):
         return self.mailboxes.has(address)
 
     def ask(self, batch: OutgoingBatch, done: Done) -> None:
-        """Send a request. Raises OMSRuntimeException 1503 if no service serves its queue."""
+        """Send a request. Raises `ErrorKind.NO_SERVICE` if no service serves its queue."""
         if not self.mailboxes.services(batch.destination):
             raise no_responders(batch.destination)
         self.submit(batch, done)
 
     def partition_count(self, destination: str) -> int:
-        """Number of partitions, creating the queue on first use."""
+        """Return the number of a queue's partitions. The queue is created on first use."""
         return self.ensure_queue(destination)
 
     def subscribe(self, spec: SubscriptionSpec) -> BlockingSubscription:
-        """Join or create a consumer group."""
+        """Join or create a consumer group. In a cluster, only a confirmed leader may accept or refuse the member."""
         try:
             group = self.join(spec)
         except OMSRuntimeException as refusal:
             self.runner.confirm_leadership(refusal)
             raise
+
         self.runner.confirm_leadership()
         return BlockingSubscription(self, group, spec)
 
@@ -186,15 +193,19 @@ class BlockingEmbeddedDriver(Admin, BackupAdmin, DriverDefaults):
     def read_page(
         self, destination: str, partition: int, offset: int, max_messages: int, wait: float = 0.0, history: str = ""
     ) -> Page:
-        """Read from an offset. The check is repeated after the read, during which the queue may be replaced."""
+        """Read from an offset, after checking that `history` still matches the partition.
+
+        The check is repeated after the read, because the queue may be replaced while the read waits.
+        """
         page, is_at_end = self.page(destination, partition, offset, history, [])
         if max_messages < 1 or (is_at_end and wait <= 0):
             return page
+
         deliveries = self.read(destination, partition, offset, max_messages, wait)
         return self.page(destination, partition, offset, page.history, deliveries)[0]
 
     def close(self) -> None:
-        """Release the store; its last user closes it. Idempotent."""
+        """Release the store, which its last user closes. A second call does nothing."""
         release, self._release = self._release, None
         if release is not None:
             release()
@@ -215,7 +226,7 @@ class BlockingSubscription(SubscriptionDefaults):
         """Records which messages the consumer has started to process."""
 
     def fetch(self, max_messages: int, max_bytes: int, wait: float) -> list[Delivery]:
-        """Return messages as soon as there are any; empty after `wait` seconds."""
+        """Return messages as soon as there are any, or an empty list after `wait` seconds."""
         return until(self.runner, wait, partial(self.poll, max_messages, max_bytes), self.forget)
 
     def poll(self, max_messages: int, max_bytes: int, wake: Wake | None) -> list[Delivery] | None:
@@ -251,16 +262,20 @@ class BlockingSubscription(SubscriptionDefaults):
     def _fail(
         self, lease_id: int, offsets: Sequence[int] | None, decide: Callable[[Engine, int, Sequence[int] | None], Entry]
     ) -> None:
-        """Fail messages, using several log entries if the dead letters do not fit into one."""
+        """Fail the given offsets of a lease, or all of them for None.
+
+        The dead letters may not fit into one log entry, so `decide` is called again for those that remain.
+        """
         runner = self.runner
         while offsets is None or offsets:
             left = offsets
             entry = runner.update_lease(lambda engine, now_ms, left=left: decide(engine, now_ms, left))  # type: ignore[misc]
-            done = ended_ranges(entry, lease_id)
-            if done is None or lease_id not in runner.engine.leases:
+
+            ended = ended_ranges(entry, lease_id)
+            if ended is None or lease_id not in runner.engine.leases:
                 return
             if offsets is not None:
-                offsets = [offset for offset in offsets if not any(start <= offset < end for start, end in done)]
+                offsets = [offset for offset in offsets if not any(start <= offset < end for start, end in ended)]
 
     def release(self, lease_id: int, offsets: Sequence[int] | None) -> None:
         """Release unprocessed messages."""
@@ -270,9 +285,13 @@ class BlockingSubscription(SubscriptionDefaults):
     def abandon(self, lease_id: int, first: int, behind: int, reason: str) -> None:
         """End the lease of a dead consumer; see `openmessaging.endpoint.spi.Subscription.abandon`."""
         leases = self.runner.engine.leases
-        if (lease := leases.get(lease_id)) is None:
+        lease = leases.get(lease_id)
+        if lease is None:
             return
-        if counted := counted_offsets(lease, first, behind):
+
+        # Messages that the consumer may have started count as a failed attempt. The others are only released.
+        counted = counted_offsets(lease, first, behind)
+        if counted:
             self.nack(lease_id, counted, 0.0, reason)
         if lease_id in leases:
             self.release(lease_id, None)
@@ -290,8 +309,8 @@ class BlockingSubscription(SubscriptionDefaults):
         refused: list[Refused] = []
 
         def decide(engine: Engine, now_ms: int) -> Entry:
-            entry, stay = engine.decide_move(now_ms, group_id, lease_id, offsets, target, max_redrives, allowed)
-            refused.extend(stay)
+            entry, not_moved = engine.decide_move(now_ms, group_id, lease_id, offsets, target, max_redrives, allowed)
+            refused.extend(not_moved)
             return entry
 
         self.runner.change(decide)
@@ -313,7 +332,7 @@ class BlockingSubscription(SubscriptionDefaults):
         """Leave the group, deleting it if it is a broadcast group."""
         if self._broadcast:
             self._broadcast = False
-            with contextlib.suppress(OMSDestinationException):  # already deleted with its queue
+            with contextlib.suppress(OMSDestinationException):  # It was already deleted with its queue.
                 self._driver.delete_group(self.group.queue.name, self.group.name)
 
 
@@ -322,12 +341,14 @@ def until(
 ) -> list[Delivery]:
     """Call `take` until it returns messages, for up to `wait` seconds.
 
-    `take` registers the wake-up callback it is given, and returns None if it has more to scan.
+    If there are no messages, `take` registers the wake-up callback that it is given, and `forget` removes that callback
+    again. `take` returns None if it has more to scan.
     """
     if wait <= 0:
         while (found := take(None)) is None:
             pass
         return found
+
     clock = runner.clock.monotonic
     deadline = clock() + wait
     while True:
@@ -335,13 +356,17 @@ def until(
         found = take(arrived.set)
         if found:
             return found
-        if found is None and clock() < deadline:
+
+        has_more_to_scan = found is None
+        if has_more_to_scan and clock() < deadline:
             continue
+
         try:
-            if arrived.wait(max(0.0, deadline - clock())):
-                continue
+            was_woken = arrived.wait(max(0.0, deadline - clock()))
         except BaseException:
             forget(arrived.set)
             raise
-        forget(arrived.set)
-        return []
+
+        if not was_woken:
+            forget(arrived.set)
+            return []

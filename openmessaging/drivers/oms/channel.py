@@ -1,8 +1,11 @@
 """A logical connection to a server, with automatic reconnects and retries.
 
-After a reconnect, subscriptions and mailboxes are reopened first. Sends are retried in order with the time of their
-first attempt, so that the server can detect duplicates. Idempotent calls are retried; others fail with 1410, because
-they may have taken effect.
+A `Channel` uses one `Connection`, called its link, at a time. When the link breaks, the channel connects again and
+recovers in this order:
+
+1. Subscriptions and mailboxes are reopened.
+2. Unanswered sends are repeated in order, with the time of their first attempt, so that the server detects duplicates.
+3. Idempotent calls are repeated. Other calls fail with `Code.REQUEST_TIMEOUT`, because they may have taken effect.
 """
 
 from __future__ import annotations
@@ -38,7 +41,8 @@ DENIED_PAUSE = 1.0
 OUTAGE_LIMIT = 30.0
 """Seconds without a connection after which consumers get an error."""
 CONNECT_SHARE = 0.9
-"""Fraction of the operation timeout to wait for a connection, so that callers get the cause and not a bare timeout."""
+"""The fraction of the operation timeout for which a call waits for a connection. It is below 1, so that the caller
+learns why there is no connection, instead of getting a bare timeout."""
 _CLOCK_MARGIN_MS = 1_000
 """How far the estimate of the server's clock may be ahead."""
 _encode = msgspec.msgpack.Encoder().encode
@@ -68,7 +72,7 @@ class PendingSend(msgspec.Struct, eq=False):
     settlements: Callable[[], list[LeaseOf]] | None = None
     """Returns the acknowledgements to commit with it, using the current connection's subscription ids."""
     since_ms: int = 0
-    """0 until it is first sent; then the earliest time it can have been stored (server clock)."""
+    """The earliest time at which it can have been stored, on the server's clock. It is 0 until the first attempt."""
     asks: bool = False
     """Whether it is an RPC request, stored only if a service serves the queue."""
 
@@ -92,15 +96,20 @@ class Channel:
         self._connect_timeout = CONNECT_SHARE * timeout
         self._max_pause = max_pause
         self._loop = asyncio.get_running_loop()
+
         self.link: Connection | None = None
-        """None while there is no connection that is ready for use."""
+        """The connection that is ready for use, or None while there is none."""
         self.draining: Connection | None = None
         """A connection to a server that is shutting down. It accepts settlements until it closes."""
         self._opening: Connection | None = None
+        """The new connection, while subscriptions and mailboxes are being reopened on it."""
+
         self._sending: dict[int, PendingSend] = {}
+        """The sends that the server has not answered, by their numbers and in the order in which they were made."""
         self._number = 0
-        self._resumed: dict[Resumable, None] = {}
+        self._resumables: dict[Resumable, None] = {}
         self._mailboxes: dict[str, tuple[Callable[[RpcMessage], object], RequestSink | None]] = {}
+
         self._ready = asyncio.Event()
         self._connecting: asyncio.Task[None] | None = None
         self._closed = False
@@ -120,16 +129,41 @@ class Channel:
     # ---- connecting --------------------------------------------------------------------------------------------------
 
     async def open(self) -> None:
-        """Connect once. Raises what the last attempt raised, an OSError or an OMSRuntimeException."""
-        link = await self._connect(lambda: Connection(self._lost, self._on_rpc, self._leave, secondary=self._secondary))
+        """Connect once, reopen subscriptions and mailboxes, and repeat the unanswered sends.
+
+        Raises the `OSError` or `OMSRuntimeException` of the last host that was tried.
+        """
+        link = await self._connect(self._new_connection)
+        await self._reopen_on(link)
+
+        self.link = link
+        self.within_outage_limit = True
+        try:
+            for number, sending in list(self._sending.items()):
+                self._write(link, number, sending)
+            for resumable in list(self._resumables):
+                resumable.wake()
+        except Exception:  # The next attempt starts afresh, so that sends keep their order.
+            self.link = None
+            link.abort()
+            raise
+
+        self._ready.set()
+
+    def _new_connection(self) -> Connection:
+        return Connection(self._on_connection_lost, self._on_rpc, self._on_server_leaving, secondary=self._secondary)
+
+    async def _reopen_on(self, link: Connection) -> None:
+        """Reopen the subscriptions and mailboxes on a new connection. Any that the server denies are dropped."""
         self._opening = link
         try:
-            for each in list(self._resumed):
+            for resumable in list(self._resumables):
                 try:
-                    await each.resume()
+                    await resumable.resume()
                 except OMSSecurityException as failure:
-                    self.forget(each)
-                    each.deny(failure)
+                    self.forget(resumable)
+                    resumable.deny(failure)
+
             if link.close_reason is not None:
                 raise ConnectionResetError(f"the connection ended at once: {link.close_reason}")
         except BaseException:
@@ -137,43 +171,36 @@ class Channel:
             raise
         finally:
             self._opening = None
-        self.link = link
-        self.within_outage_limit = True
-        try:
-            for number, sending in list(self._sending.items()):
-                self._write(link, number, sending)
-            for resumed in list(self._resumed):
-                resumed.wake()
-        except Exception:  # The next attempt starts afresh, so that sends keep their order.
-            self.link = None
-            link.abort()
-            raise
-        self._ready.set()
 
-    def _lost(self, link: Connection, reason: BaseException) -> None:
+    def _on_connection_lost(self, link: Connection, reason: BaseException) -> None:
         if link is self.draining:
             self.draining = None
         if link is self.link:
             logger.info("connection lost: %s", reason)
             self._start_reconnect()
 
-    def _leave(self, link: Connection) -> None:
+    def _on_server_leaving(self, link: Connection) -> None:
+        """Look for another server, because this one has announced that it is shutting down."""
         if link is self.link:
             self.draining = link
             self._start_reconnect()
 
     def _start_reconnect(self) -> None:
         """Start reconnecting. The old link may still answer its pending requests."""
-        if not self._closed:
-            self.link = None
-            self._ready.clear()
-            self._connecting = supervise("oms-reconnect", self._reconnect)
-            if self._sending:
-                self._loop.call_later(self._connect_timeout, self._give_up, list(self._sending))
+        if self._closed:
+            return
+
+        self.link = None
+        self._ready.clear()
+        self._connecting = supervise("oms-reconnect", self._reconnect)
+        if self._sending:
+            self._loop.call_later(self._connect_timeout, self._fail_waiting_sends, list(self._sending))
 
     async def _reconnect(self) -> None:
+        """Try to connect, with growing pauses, until it works, the server rejects the login, or the channel closes."""
         attempts = Attempts(first=0.02, longest=self._max_pause, draw=self._random.random)
-        since = self._loop.time()
+        outage_began = self._loop.time()
+
         while not self._closed:
             try:
                 await self.open()
@@ -185,69 +212,83 @@ class Channel:
                 logger.debug("not connected yet: %s", cause)
                 self._problem = cause
                 if isinstance(cause, OMSRuntimeException) and cause.kind == ErrorKind.NOT_LEADER:
-                    attempts.reset()  # the leader search has already waited, and an election may end at any time
-                self.within_outage_limit = self._loop.time() - since <= OUTAGE_LIMIT
+                    attempts.reset()  # The leader search has already waited, and an election may end at any time.
+                self.within_outage_limit = self._loop.time() - outage_began <= OUTAGE_LIMIT
             else:
                 return
+
             await attempts.pause()
 
     def _deny(self, cause: OMSSecurityException) -> None:
         """Fail all waiting calls at once, since retrying would not help."""
-        self._denied, self._denied_at = cause, self._loop.time()
+        self._denied = cause
+        self._denied_at = self._loop.time()
         self._ready.set()
-        for resumed in list(self._resumed):
-            resumed.wake()
+        for resumable in list(self._resumables):
+            resumable.wake()
+
         sending, self._sending = self._sending, {}
         for each in sending.values():
-            tried = error(Code.REQUEST_TIMEOUT, f"{cause.reason}; it may have been stored", next_step=cause.next_step)
-            each.done(None, tried if each.since_ms else cause)
+            if each.since_ms:  # It was written to an earlier connection.
+                reason = f"{cause.reason}; it may have been stored"
+                each.done(None, error(Code.REQUEST_TIMEOUT, reason, next_step=cause.next_step))
+            else:
+                each.done(None, cause)
 
     def _check_denied(self) -> None:
         """Raise the cached authentication failure, or reconnect if it has expired."""
-        if self._denied is None or (self._connecting is not None and not self._connecting.done()):
+        if self._denied is None:
+            return
+        if self._connecting is not None and not self._connecting.done():
             return
         if self._loop.time() - self._denied_at < DENIED_PAUSE:
             raise self._denied.located("not connected")
+
         self._denied = None
         self._start_reconnect()
 
-    def _give_up(self, numbers: Sequence[int]) -> None:
+    def _fail_waiting_sends(self, numbers: Sequence[int]) -> None:
         """Fail sends that timed out waiting for a connection."""
         if self.link is not None:
             return
+
         for number in numbers:
             sending = self._sending.pop(number, None)
             if sending is not None:
-                sending.done(None, self._unconnected(self._connect_timeout, in_doubt=bool(sending.since_ms)))
+                sending.done(None, self._no_connection_error(self._connect_timeout, in_doubt=bool(sending.since_ms)))
 
-    def _unconnected(self, timeout: float, *, in_doubt: bool = False) -> OMSRuntimeException:
-        text = f"no connection for {timeout:g} s: {str(self._problem or '') or 'the server does not answer'}"
+    def _no_connection_error(self, timeout: float, *, in_doubt: bool = False) -> OMSRuntimeException:
+        """Build the error for a wait that ended without a connection. `in_doubt` is for a send that was written."""
+        cause = str(self._problem or "") or "the server does not answer"
+        text = f"no connection for {timeout:g} s: {cause}"
         step = "Check that the server is running; the client keeps reconnecting"
         if in_doubt:
             return error(Code.REQUEST_TIMEOUT, f"{text}; it may have been stored", next_step=step)
         return error(Code.SERVICE_NOT_AVAILABLE, text, next_step=step)
 
     async def ready(self, timeout: float | None = None) -> Connection:
-        """Wait for a connection. Raises OMSRuntimeException 1503 after `timeout` seconds."""
+        """Wait for a connection. Raises `Code.SERVICE_NOT_AVAILABLE` after `timeout` seconds."""
         timeout = self._connect_timeout if timeout is None else timeout
         while self.link is None:
             if self._closed:
                 raise closed()
             self._check_denied()
+
             try:
                 async with asyncio.timeout(timeout):
                     await self._ready.wait()
             except TimeoutError:
-                raise self._unconnected(timeout) from None
+                raise self._no_connection_error(timeout) from None
+
         return self.link
 
     def resume(self, each: Resumable) -> None:
         """Register a subscription or mailbox to reopen after each reconnect."""
-        self._resumed[each] = None
+        self._resumables[each] = None
 
     def forget(self, each: Resumable) -> None:
         """Undo `resume`."""
-        self._resumed.pop(each, None)
+        self._resumables.pop(each, None)
 
     # ---- sending -----------------------------------------------------------------------------------------------------
 
@@ -255,6 +296,7 @@ class Channel:
         """Send in order, retrying across reconnects. Returns an id for `cancel_send`."""
         self._number += 1
         number = self._number
+
         if self._closed:
             sending.done(None, closed())
             return number
@@ -263,44 +305,54 @@ class Channel:
         except OMSSecurityException as failure:
             sending.done(None, failure)
             return number
+
         self._sending[number] = sending
         if self.link is not None:
             self._write(self.link, number, sending)
         else:
-            self._loop.call_later(self._connect_timeout, self._give_up, (number,))
+            self._loop.call_later(self._connect_timeout, self._fail_waiting_sends, (number,))
         return number
 
     def submit(self, outgoing: OutgoingBatch, done: Done, asks: bool = False) -> None:
         """Start sending one batch. A small one is written before it is tracked, so that the server starts sooner."""
         link = self.link
-        if link is None or (body := small_send(outgoing, asks)) is None or len(body) > link.max_send_bytes:
-            self.send(PendingSend((outgoing,), partial(_first, done), asks=asks))
+        body = None if link is None else small_send(outgoing, asks)
+        if link is None or body is None or len(body) > link.max_send_bytes:
+            self.send(PendingSend((outgoing,), partial(_report_first_placement, done), asks=asks))
             return
+
         number = self._number = self._number + 1
-        link.ask_now(Kind.SEND, partial(self._placed, number), body)
+        link.ask_now(Kind.SEND, partial(self._on_send_response, number), body)
+
         since_ms = link.server_ms() - _CLOCK_MARGIN_MS
-        self._sending[number] = PendingSend((outgoing,), partial(_first, done), None, since_ms, asks)
+        self._sending[number] = PendingSend((outgoing,), partial(_report_first_placement, done), None, since_ms, asks)
 
     def cancel_send(self, number: int) -> None:
         """Stop waiting for a send, and drop it if it has not been written yet."""
         self._sending.pop(number, None)
 
     def _write(self, link: Connection, number: int, sending: PendingSend) -> None:
+        """Write a send to a connection, and record the earliest time at which it can have been stored."""
         settlements = sending.settlements() if sending.settlements is not None else None
         pieces = send_pieces(sending.batches, settlements, sending.since_ms, sending.asks)
-        size, limit = sum(map(len, pieces)), link.max_send_bytes
-        if size > limit:
+
+        size = sum(map(len, pieces))
+        if size > link.max_send_bytes:
             del self._sending[number]
-            sending.done(None, too_long(size, limit))
+            sending.done(None, too_long(size, link.max_send_bytes))
             return
-        (link.ask_now if len(pieces) == 1 else link.ask)(Kind.SEND, partial(self._placed, number), *pieces)
+
+        ask = link.ask_now if len(pieces) == 1 else link.ask
+        ask(Kind.SEND, partial(self._on_send_response, number), *pieces)
+
         since_ms = link.server_ms() - _CLOCK_MARGIN_MS
-        if not sending.since_ms or since_ms < sending.since_ms:  # this node's clock may be behind the last one's
+        if not sending.since_ms or since_ms < sending.since_ms:  # This node's clock may be behind the last one's.
             sending.since_ms = since_ms
 
-    def _placed(self, number: int, placed: Stored | None, failure: BaseException | None) -> None:
+    def _on_send_response(self, number: int, placed: Stored | None, failure: BaseException | None) -> None:
         if isinstance(failure, ConnectionError):
-            return  # retried on the next connection
+            return  # The send stays pending, and is repeated on the next connection.
+
         sending = self._sending.pop(number, None)
         if sending is not None:
             sending.done(placed.placements if placed is not None else None, failure)
@@ -312,11 +364,14 @@ class Channel:
         self._callbacks.append(callback)
 
     def _end_iteration(self) -> None:
+        """Run the callbacks of `soon`, and write all the frames that they produce together."""
         callbacks, self._callbacks = self._callbacks, []
         link = self.link
         if link is not None:
             link.batching = True
+
         call_all(self._loop, callbacks)
+
         if link is not None:
             link.batching = False
             link.flush()
@@ -326,32 +381,36 @@ class Channel:
     async def call(self, name: str, *arguments: Any) -> Any:
         """Call an operation on the server.
 
-        Raises the operation's errors, 1410 if the connection broke and the outcome is unknown, 1503 without a
-        connection.
+        Raises the operation's own errors, `Code.REQUEST_TIMEOUT` if the connection broke and the outcome is unknown,
+        and `Code.SERVICE_NOT_AVAILABLE` if there is no connection.
         """
-        again = False
+        is_retry = False
         while True:
             link = await self.ready()
             if self._callbacks:
                 self._send_settlements()
+
             try:
                 return operation(name).read_result(await self._call_on(link, name, arguments))
             except ConnectionError as cause:
                 if not OPERATIONS[name].repeatable:
                     raise in_doubt(name) from cause
-                again = True
+                is_retry = True
             except OMSRuntimeException as refusal:
+                # On a retry, a refusal such as "already exists" means that the first attempt succeeded.
                 code, field = OPERATIONS[name].done_before or (None, None)
-                if not again or refusal.code != code or field not in (None, refusal.field):
-                    raise
-                return None  # the first attempt succeeded
+                was_done_before = refusal.code == code and field in (None, refusal.field)
+                if is_retry and was_done_before:
+                    return None
+                raise
 
     async def call_anew(self, name: str, arguments: Callable[[Connection], Sequence[Any]]) -> Any:
-        """As `call`, for an operation on jobs. It is always repeated, with arguments that are made for each try."""
+        """Call an operation on jobs. It is repeated after every broken connection, with new `arguments` each time."""
         while True:
             link = self.link or await self.ready()
             if self._callbacks:
                 self._send_settlements()
+
             try:
                 result = await self._call_on(link, name, arguments(link))
             except ConnectionError:
@@ -360,8 +419,8 @@ class Channel:
 
     def _send_settlements(self) -> None:
         """Send the buffered settlements, since a call must see those that were made before it."""
-        for resumed in list(self._resumed):
-            resumed.wake()
+        for resumable in list(self._resumables):
+            resumable.wake()
 
     def notify(self, name: str, *arguments: Any) -> Awaitable[Any]:
         """Start a `call` at once; awaiting the result is optional.
@@ -371,6 +430,7 @@ class Channel:
         link = self.link or self.draining
         if link is None:
             return self._loop.create_task(self.call(name, *arguments))
+
         future: asyncio.Future[Any] = self._loop.create_future()
 
         def on_result(result: Result | None, failure: BaseException | None) -> None:
@@ -384,8 +444,10 @@ class Channel:
         return future
 
     async def call_session(self, name: str, *arguments: Any) -> Any:
-        """Call an operation on a subscription or mailbox of this connection, and return the untyped result. Raises as
-        `call`, and ConnectionError if the connection breaks."""
+        """Call an operation on a subscription or mailbox of this connection, and return the untyped result.
+
+        Raises the same errors as `call`, but `ConnectionError` if the connection breaks.
+        """
         return msgspec.msgpack.decode(await self._call_on(await self.ready(), name, arguments))
 
     async def call_session_retrying(self, name: str, *arguments: Any) -> Any:
@@ -420,6 +482,7 @@ class Channel:
         self._mailboxes.pop(address, None)
 
     def _on_rpc(self, frame: ReplyFrame | RequestFrame) -> None:
+        """Pass a direct request to its mailbox's sink, or a reply to its mailbox's callback."""
         take, sink = self._mailboxes.get(frame.address, (None, None))
         if isinstance(frame, RequestFrame):
             worker = None if sink is None else sink.offer(sure=True)
@@ -429,27 +492,32 @@ class Channel:
             take(frame.message)
 
     async def close(self) -> None:
-        """Disconnect. Pending requests fail with 1503."""
+        """Disconnect. Pending requests fail with `ErrorKind.CLOSED`."""
         self._closed = True
         if self._connecting is not None:
             self._connecting.cancel()
             with contextlib.suppress(asyncio.CancelledError):
                 await self._connecting
-        links, self.link = (self.link, self.draining), None
+
+        links = (self.link, self.draining)
+        self.link = None
         for link in links:
             if link is not None:
                 link.close()
+
         sending, self._sending = self._sending, {}
         for each in sending.values():
             each.done(None, closed_error("the access point was closed", next_step="Connect again"))
         self._ready.set()
 
 
-def _first(done: Done, placements: list[Placement] | None, failure: BaseException | None) -> None:
+def _report_first_placement(done: Done, placements: list[Placement] | None, failure: BaseException | None) -> None:
+    """Adapt the result of a send with one batch to the callback of `submit`."""
     done(placements[0] if placements else None, failure)
 
 
 def _copy_result(future: asyncio.Future[Any], task: asyncio.Task[Any]) -> None:
+    """Give `future` the outcome of a finished task."""
     if task.cancelled():
         future.cancel()
     else:

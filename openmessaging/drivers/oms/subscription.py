@@ -1,8 +1,11 @@
-"""A subscription over the network.
+"""A subscription to a consumer group on a server, over a `Channel`.
 
-Settlements are sent in one frame per event-loop iteration, without waiting. Unconfirmed ones are resent after a
-reconnect. A late settlement means a redelivery, so it is logged and the next `flush` raises. If a resent settlement is
-refused while its lease is still valid, the first attempt succeeded; otherwise it is treated as late.
+A settlement (an ack, nack, reject or release) or a lease extension is queued as a `Step`. The steps of one event-loop
+iteration are sent in one frame, and the caller does not wait for the response. Steps that the server has not confirmed
+are sent again after a reconnect.
+
+A settlement is late if its lease has expired. Its messages are then delivered again, so it is logged and the next
+`flush` raises. If a resent settlement is refused while its lease is still valid, the first attempt succeeded.
 """
 
 from __future__ import annotations
@@ -20,6 +23,7 @@ from queue import Empty, SimpleQueue
 import msgspec
 
 from openmessaging.drivers.oms.channel import Channel, in_doubt
+from openmessaging.drivers.oms.connection import Connection
 from openmessaging.drivers.oms.in_flight import InFlightTracker
 from openmessaging.model.driver.replay import Delivery, Refused
 from openmessaging.model.errors import Code, OMSRuntimeException, OMSSecurityException, error
@@ -57,8 +61,11 @@ class OmsSubscription(SubscriptionDefaults):
         self._loop = asyncio.get_running_loop()
         self.number = 0
         """The subscription id on the current connection."""
+
         self._steps: list[Step] = []
+        """The steps that are waiting to be sent."""
         self._unconfirmed: dict[int, list[Step]] = {}
+        """The steps that were sent and not yet confirmed, by the number of their frame."""
         self._deadlines: dict[int, int] = {}
         """The leases that may still be held, with their confirmed deadlines in ms on the server's clock."""
         self._forgotten_up_to = 0
@@ -70,7 +77,9 @@ class OmsSubscription(SubscriptionDefaults):
         """Late settlements for each `flush` in progress."""
         self._resent: set[int] = set()
         """The `id()` of each resent step, which may already have been applied."""
-        self._last = 0
+        self._last_frame = 0
+        """The number of the last SETTLE frame."""
+
         self._fetches: dict[asyncio.Future[Delivered | None], float] = {}
         """Running fetches, with the loop time at which each gives up."""
         self._unanswered: set[asyncio.Future[Delivered | None]] = set()
@@ -78,15 +87,19 @@ class OmsSubscription(SubscriptionDefaults):
         self._changed = asyncio.Event()
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = inf
+
         self._denied: OMSSecurityException | None = None
         self._extender: LeaseExtender | None = None
-        self._renewal: asyncio.TimerHandle | None = None  # runs while an extension is unconfirmed
-        self._partitions: set[int] = set()  # of the deliveries since `_revoke`
+        self._renewal: asyncio.TimerHandle | None = None
+        """The timer that calls `_revoke` unless the server answers an extension first."""
+        self._partitions: set[int] = set()
+        """The partitions of the deliveries since the last `_revoke`."""
         self._release_waiting: Callable[[frozenset[int]], None] = lambda _: None
+
         self.in_flight_tracker = self._tracker = InFlightTracker(channel, self._send_steps)
         self.reported = self._tracker.reported
         """Records which messages the consumer has started to process."""
-        self.probe = partial(channel.ready, RECONNECT_WAIT)  # heartbeats end the connection to a silent server
+        self.probe = partial(channel.ready, RECONNECT_WAIT)  # Heartbeats end the connection to a silent server.
         self._after_rejoin: Callable[[], Awaitable[object]] | None = None
         self._has_rejoined = False
 
@@ -110,15 +123,16 @@ class OmsSubscription(SubscriptionDefaults):
         self._report_lost = callback
 
     def on_rejoin(self, callback: Callable[[], Awaitable[object]] | None) -> None:
-        """Have `callback` succeed between a reconnect, which may have created the group again, and the next fetch."""
+        """Run `callback` after each reconnect, which may have created the group again. Fetches wait for its success."""
         self._after_rejoin = callback
 
-    def _lost(self, lease_ids: frozenset[int]) -> None:
+    def _notify_lost(self, lease_ids: frozenset[int]) -> None:
         """Report lost leases, from any thread. The callback runs by itself, so that it cannot break a reconnect."""
         self._loop.call_soon_threadsafe(self._report_lost, lease_ids)
 
     def _revoke(self) -> None:
-        for future in self._fetches:  # what they bring would overtake the released messages
+        """Have the consumer release its prefetched messages, because their leases cannot be relied on."""
+        for future in self._fetches:  # Their messages would overtake the released ones.
             settle(future, None, None)
         self._release_waiting(frozenset(self._partitions))
         self._partitions.clear()
@@ -131,7 +145,8 @@ class OmsSubscription(SubscriptionDefaults):
 
     async def resume(self) -> None:
         """Rejoin the group on a new connection, resume the leases, and queue unconfirmed settlements again."""
-        for future in self._fetches:  # what the old connection still brings is not named below, and so is released
+        # Leases that the old connection still delivers are not resumed below, so they are released.
+        for future in self._fetches:
             settle(future, None, ConnectionResetError("the connection was replaced"))
 
         number = await self._channel.call_on_opening("subscribe", self._spec)
@@ -139,11 +154,13 @@ class OmsSubscription(SubscriptionDefaults):
 
         self.number = number
         self._has_rejoined = True
-        self._unanswered.clear()  # a server that is shutting down answers none
-        again, self._unconfirmed = self._unconfirmed, {}
-        sent = [step for steps in again.values() for step in steps]
-        self._resent.update(map(id, sent))
-        self._steps = sent + self._steps
+        self._unanswered.clear()  # A server that is shutting down answers no fetch.
+
+        unconfirmed, self._unconfirmed = self._unconfirmed, {}
+        resent = [step for steps in unconfirmed.values() for step in steps]
+        self._resent.update(map(id, resent))
+        self._steps = resent + self._steps
+
         self._drop_ended(ended)
 
     async def _resume_leases(self, number: int) -> frozenset[int]:
@@ -155,22 +172,24 @@ class OmsSubscription(SubscriptionDefaults):
         except OMSRuntimeException as failure:
             if failure.field != "operation":
                 raise
-            return frozenset()  # servers up to 0.4 lack the operation
+            return frozenset()  # Servers up to 0.4 lack the operation.
         return frozenset(ended)
 
     def _drop_ended(self, ended: frozenset[int]) -> None:
         """Forget leases that ended during a reconnect, and report those that were not being settled as a whole."""
         settlements = [step for step in self._steps if step.verb != Verb.EXTEND]
-        for lease_id in ended - {step.lease_id for step in settlements}:  # `_failed` needs the others' deadlines
+
+        # A lease with a pending settlement keeps its deadline, which `_on_step_refused` needs.
+        for lease_id in ended - {step.lease_id for step in settlements}:
             self._deadlines.pop(lease_id, None)
 
         lost = ended - {step.lease_id for step in settlements if step.offsets is None}
         if lost:
             self._revoke()
-            self._lost(lost)
+            self._notify_lost(lost)
 
     async def fetch(self, max_messages: int, max_bytes: int, wait: float) -> list[Delivery]:
-        """Return messages as soon as there are any; empty after `wait` seconds."""
+        """Return messages as soon as there are any, or an empty list after `wait` seconds."""
         deadline = self._loop.time() + wait
         while True:
             try:
@@ -178,50 +197,63 @@ class OmsSubscription(SubscriptionDefaults):
             except OMSSecurityException:
                 raise
             except OMSRuntimeException:
-                if self._channel.within_outage_limit:
+                if self._channel.within_outage_limit:  # A short outage looks like an empty queue to the consumer.
                     return []
                 raise
+
             self._check_denied()
             if self._has_rejoined:
                 await self._finish_rejoining()
                 continue
-            if self._unanswered and any(each.done() for each in self._unanswered):
-                # An abandoned fetch may still bring messages. Until they are released, this one would get later ones.
+
+            # An abandoned fetch may still bring messages. Until they are released, this one would get later ones.
+            has_abandoned_fetch = self._unanswered and any(each.done() for each in self._unanswered)
+            if has_abandoned_fetch:
                 if not await self._wait_for_change(deadline + GRACE):
                     return []
                 continue
+
             left = max(0.0, deadline - self._loop.time())
             body = Fetch(self.number, max_messages, max_bytes, int(left * 1000)).encoded()
             future: asyncio.Future[Delivered | None] = self._loop.create_future()
-            self._send_steps()  # first, since they may free a key or return earlier messages
-            number = link.ask(Kind.FETCH, partial(self._fetched, future), body)
+            self._send_steps()  # They go first, since they may free a key or return earlier messages.
+            request_id = link.ask(Kind.FETCH, partial(self._on_fetch_response, future), body)
+
             self._unanswered.add(future)
-            self._fetches[future] = limit = self._loop.time() + left + GRACE
-            if limit < self._timer_at:
+            self._fetches[future] = gives_up_at = self._loop.time() + left + GRACE
+            if gives_up_at < self._timer_at:
                 self._expire_fetches()
+
             try:
                 found = await future
-                if found is None:  # timed out; a late response is released
-                    link.send_frame(Kind.CANCEL, number)
+                if found is None:  # The fetch timed out. If a response still comes, its messages are released.
+                    link.send_frame(Kind.CANCEL, request_id)
                     return []
                 self._tracker.urgency = found.begun
-                return self._leased(found.deliveries)
+                return self._record_leases(found.deliveries)
             except asyncio.CancelledError:
-                if future.cancelled():
-                    link.send_frame(Kind.CANCEL, number)
-                elif future.exception() is None and (found := future.result()) is not None:  # it just arrived
-                    self._release_all(found)
+                self._abandon_fetch(link, request_id, future)
                 raise
             except ConnectionError:
                 continue
             except OMSRuntimeException as failure:
                 if failure.code != Code.MESSAGE_BODY_TOO_LARGE or max_messages == 1:
                     raise
-                max_messages = max(max_messages // 8, 1)  # first-release servers may exceed the limit
+                max_messages = max(max_messages // 8, 1)  # Servers of the first release may exceed the size limit.
             finally:
                 del self._fetches[future]
 
+    def _abandon_fetch(self, link: Connection, request_id: int, future: asyncio.Future[Delivered | None]) -> None:
+        """Clean up after a cancelled fetch: cancel its request, or release the messages that have just arrived."""
+        if future.cancelled():
+            link.send_frame(Kind.CANCEL, request_id)
+        elif future.exception() is None:
+            found = future.result()
+            if found is not None:
+                self._release_all(found)
+
     async def _finish_rejoining(self) -> None:
+        """Run the callback of `on_rejoin`. If the connection is replaced meanwhile, it has to run again."""
         link = self._channel.link
         if self._after_rejoin is not None:
             await self._after_rejoin()
@@ -239,19 +271,22 @@ class OmsSubscription(SubscriptionDefaults):
         """End overdue fetches, and set the timer for the next one. A timer per fetch would slow every delivery."""
         if self._timer is not None:
             self._timer.cancel()
+
         now = self._loop.time()
         for future, limit in self._fetches.items():
             if limit <= now:
                 settle(future, None, None)
+
         self._timer_at = min([limit for limit in self._fetches.values() if limit > now], default=inf)
         self._timer = None if self._timer_at == inf else self._loop.call_at(self._timer_at, self._expire_fetches)
 
-    def _leased(self, deliveries: list[Delivery]) -> list[Delivery]:
+    def _record_leases(self, deliveries: list[Delivery]) -> list[Delivery]:
         """Record lease deadlines. A lease without one counts as expired."""
         deadlines = self._deadlines
         for each in deliveries:
             deadlines[each.lease_id] = each.deadline_ms
             self._partitions.add(each.partition)
+
         if len(deadlines) > PRUNE_LEASES_ABOVE:
             self._prune_leases()
         return deliveries
@@ -264,12 +299,14 @@ class OmsSubscription(SubscriptionDefaults):
             self._forgotten_up_to = max(self._forgotten_up_to, lease_id)
 
     def _server_ms(self) -> int:
+        """Return the estimated time on the server's clock, or 0 without a connection."""
         link = self._channel.link or self._channel.draining
         return link.server_ms() if link is not None else 0
 
-    def _fetched(
+    def _on_fetch_response(
         self, future: asyncio.Future[Delivered | None], body: Delivered | None, failure: BaseException | None
     ) -> None:
+        """Hand a response to its fetch. If that fetch has already ended, release the messages."""
         self._unanswered.discard(future)
         self._changed.set()
         if future.done() and body is not None:
@@ -280,7 +317,7 @@ class OmsSubscription(SubscriptionDefaults):
         """Release messages that arrived after their fetch ended."""
         for delivery in body.deliveries:
             self.release(delivery.lease_id, None)
-        self._send_steps()  # before the next fetch
+        self._send_steps()  # The release must reach the server before the next fetch.
 
     # ---- settling ----------------------------------------------------------------------------------------------------
 
@@ -289,7 +326,7 @@ class OmsSubscription(SubscriptionDefaults):
         self._step(Step(Verb.ACK, lease_id, listed(offsets)))
 
     def nack(self, lease_id: int, offsets: Sequence[int] | None, delay: float | None, reason: str) -> None:
-        """Mark messages as failed. Raises OMSRuntimeException 1418 for a delay that the server would refuse."""
+        """Mark messages as failed. Raises `ErrorKind.BAD_ARGUMENT` for a delay that the server would refuse."""
         check_nack_delay(delay)
         self._step(Step(Verb.NACK, lease_id, listed(offsets), delay, reason))
 
@@ -309,15 +346,16 @@ class OmsSubscription(SubscriptionDefaults):
         if self._loop.is_running() and not runs_here(self._loop):
             if self._extender is None:
                 self._extender = LeaseExtender(self._channel, self._spec)
-                self._extender.report_lost = self._lost
+                self._extender.report_lost = self._notify_lost
             self._extender.extend(lease_id, invisible_time)
         else:
             self._step(Step(Verb.EXTEND, lease_id, None, invisible_time))
-            # A lease is renewed with two thirds left, so this rings before another consumer can get its messages.
+            # A lease is renewed with two thirds left, so this fires before another consumer can get its messages.
             self._renewal = self._renewal or self._loop.call_later(self._spec.config.invisible_time / 3, self._revoke)
         return self._server_ms() + int(invisible_time * 1000)
 
     def _step(self, step: Step) -> None:
+        """Queue a step, to be sent at the end of this event-loop iteration."""
         if not self._steps:
             self._channel.soon(self._send_steps)
         elif self._merge(step):
@@ -327,60 +365,84 @@ class OmsSubscription(SubscriptionDefaults):
     def _merge(self, step: Step) -> bool:
         """Merge consecutive acknowledgements of one lease; return whether `step` was merged."""
         last = self._steps[-1]
-        if id(last) in self._resent:  # a resent step may already have been applied; this one has not
+        if id(last) in self._resent:  # A resent step may already have been applied, while this one has not.
             return False
-        if step.verb != Verb.ACK or last.verb != Verb.ACK or last.lease_id != step.lease_id or last.offsets is None:
+
+        both_ack_one_lease = step.verb == Verb.ACK and last.verb == Verb.ACK and last.lease_id == step.lease_id
+        if not both_ack_one_lease or last.offsets is None:
             return False
-        if step.offsets is None:  # the rest of the lease, so no offset needs to be sent
+
+        if step.offsets is None:  # It acknowledges the rest of the lease, so no offset needs to be sent.
             last.offsets = None
         else:
             last.offsets += step.offsets
         return True
 
     def _send_steps(self) -> None:
+        """Send the queued steps in one SETTLE frame. Without a connection, they wait for the next one."""
         link = self._channel.link or self._channel.draining
         if link is None or not self._steps:
-            return  # sent on the next connection
-        steps, self._steps = self._steps, []
-        self._last += 1
-        self._unconfirmed[self._last] = steps
-        settled = partial(self._settled, self._last, link.server_ms())
-        link.ask(Kind.SETTLE, settled, Settle(self.number, steps).encoded())
-
-    def _settled(self, number: int, sent_ms: int, body: Settled | None, failure: BaseException | None) -> None:
-        if isinstance(failure, ConnectionError):
             return
+
+        steps, self._steps = self._steps, []
+        self._last_frame += 1
+        self._unconfirmed[self._last_frame] = steps
+
+        on_response = partial(self._on_settle_response, self._last_frame, link.server_ms())
+        link.ask(Kind.SETTLE, on_response, Settle(self.number, steps).encoded())
+
+    def _on_settle_response(
+        self, number: int, sent_ms: int, body: Settled | None, failure: BaseException | None
+    ) -> None:
+        """Handle the response to a SETTLE frame: report the refused steps, and update the leases' deadlines."""
+        if isinstance(failure, ConnectionError):
+            return  # The steps stay unconfirmed, and are sent again on the next connection.
+
         steps = self._unconfirmed.pop(number, None)
         if steps is None:
             return
         if isinstance(failure, OMSRuntimeException):
-            self._failed(steps[0], failure)
+            self._on_step_refused(steps[0], failure)
+
         refused = dict(body.failures) if body is not None else {}
-        for place, step in enumerate(steps):
-            if step.verb == Verb.EXTEND and self._renewal is not None:
+        for index, step in enumerate(steps):
+            is_extension = step.verb == Verb.EXTEND
+            if is_extension and self._renewal is not None:
                 self._renewal.cancel()
                 self._renewal = None
-            if place in refused:
-                self._failed(step, refused[place].error())
-            elif step.verb == Verb.EXTEND and step.seconds is not None:
+
+            if index in refused:
+                self._on_step_refused(step, refused[index].error())
+            elif is_extension and step.seconds is not None:
                 self._deadlines[step.lease_id] = sent_ms + int(step.seconds * 1000)
-            if step.offsets is None and step.verb != Verb.EXTEND:
+
+            if step.offsets is None and not is_extension:  # The step settled the whole lease.
                 self._deadlines.pop(step.lease_id, None)
+
         self._resent.difference_update(map(id, steps))
 
-    def _failed(self, step: Step, failure: OMSRuntimeException) -> None:
+    def _on_step_refused(self, step: Step, failure: OMSRuntimeException) -> None:
+        """Tell the consumer about a lost lease, and record a late settlement for `flush`."""
         if step.verb == Verb.RELEASE:
-            return  # the messages are visible again anyway
-        if failure.field == RETURNED or (step.verb == Verb.EXTEND and failure.field == "receipt"):
-            self._lost(frozenset({step.lease_id}))
-        expired = step.verb == Verb.EXTEND and self._server_ms() > self._deadlines.get(step.lease_id, inf)
-        if (expired or failure.field == RETURNED) and self._partitions:
+            return  # The messages are visible again anyway.
+
+        is_extension = step.verb == Verb.EXTEND
+        was_returned = failure.field == RETURNED
+        extends_ended_lease = is_extension and failure.field == "receipt"
+        if was_returned or extends_ended_lease:
+            self._notify_lost(frozenset({step.lease_id}))
+
+        has_expired = is_extension and self._server_ms() > self._deadlines.get(step.lease_id, inf)
+        if (has_expired or was_returned) and self._partitions:
             self._revoke()
-        if step.verb == Verb.EXTEND and failure.field == "receipt":
-            return  # a commit may have just settled them; if the lease was lost, their settlement is refused too
-        alive = self._server_ms() + MARGIN_MS < self._deadlines.get(step.lease_id, 0)
-        if id(step) in self._resent and alive and failure.field != RETURNED:
-            return  # the lease has not expired, so the step was applied before the connection broke
+
+        if extends_ended_lease:
+            return  # A commit may have just settled the messages. If the lease was lost, their settlement fails too.
+
+        is_still_valid = self._server_ms() + MARGIN_MS < self._deadlines.get(step.lease_id, 0)
+        if id(step) in self._resent and is_still_valid and not was_returned:
+            return  # The lease has not expired, so the step was applied before the connection broke.
+
         logger.warning("lease %d of group %s: %s", step.lease_id, self._spec.group, failure)
         if step.verb in (Verb.ACK, Verb.REJECT):
             for late in self._flushing or (self._late,):
@@ -402,16 +464,20 @@ class OmsSubscription(SubscriptionDefaults):
     async def flush(self) -> None:
         """Wait until all settlements so far are durable. Revoked access is ignored if only releases are pending.
 
-        Raises OMSRuntimeException 1418, once, listing acknowledgements that arrived too late.
+        Raises `ErrorKind.LEASE_EXPIRED` if acknowledgements arrived too late. Each of them is reported only once.
         """
         late, self._late = self._late, []
         self._flushing.append(late)
+
         try:
             while True:
-                last = await self._send_when_connected()
-                with contextlib.suppress(ConnectionError):  # resend and flush again
+                last_frame = await self._send_when_connected()
+                with contextlib.suppress(ConnectionError):  # The steps are sent again, and so is the flush.
                     await self._channel.call_session("flush", self.number)
-                    if next(iter(self._unconfirmed), last + 1) > last:  # confirmations precede the response
+
+                    # The server confirms steps before it answers the flush, so none of these should be left.
+                    oldest_unconfirmed = next(iter(self._unconfirmed), last_frame + 1)
+                    if oldest_unconfirmed > last_frame:
                         break
         except OMSSecurityException:
             steps = [*self._steps, *(step for sent in self._unconfirmed.values() for step in sent)]
@@ -419,6 +485,7 @@ class OmsSubscription(SubscriptionDefaults):
                 raise
         finally:
             self._flushing = [each for each in self._flushing if each is not late]
+
         if late:
             raise too_late(self._spec, late)
 
@@ -432,7 +499,7 @@ class OmsSubscription(SubscriptionDefaults):
         await self._channel.ready()
         self._check_denied()
         self._send_steps()
-        return self._last
+        return self._last_frame
 
     async def close(self) -> None:
         """Leave the group. Open leases last until they expire."""
@@ -440,7 +507,7 @@ class OmsSubscription(SubscriptionDefaults):
         self._expire_fetches()
         self._channel.forget(self)
         if self._channel.link is not None:
-            with contextlib.suppress(ConnectionError):  # it ended with its connection
+            with contextlib.suppress(ConnectionError):  # The subscription has ended with its connection.
                 await self._channel.call_session("unsubscribe", self.number)
 
 
@@ -451,10 +518,11 @@ def listed(offsets: Sequence[int] | None) -> list[int] | None:
 
 def too_late(spec: SubscriptionSpec, steps: Sequence[Step]) -> OMSRuntimeException:
     """Build the error for settlements whose lease had expired."""
-    named = [
-        f"lease {step.lease_id}" + (f", offsets {', '.join(map(str, step.offsets))}" if step.offsets else "")
-        for step in steps[:MAX_LISTED]
-    ]
+    named = []
+    for late in steps[:MAX_LISTED]:
+        offsets = f", offsets {', '.join(map(str, late.offsets))}" if late.offsets else ""
+        named.append(f"lease {late.lease_id}{offsets}")
+
     more = f"; {len(steps) - MAX_LISTED} more" if len(steps) > MAX_LISTED else ""
     text = f"{spec.destination}, group {spec.group}: too late for {'; '.join(named)}{more}"
     step = "Expect these messages again; settle within the invisible time, or extend it"
@@ -469,7 +537,7 @@ class LeaseExtender:
         self._idle_timeout = idle_timeout
         self.report_lost: Callable[[frozenset[int]], None] = lambda _: None
         """Called in the extender's thread with the leases whose extension was refused."""
-        self._spec = msgspec.structs.replace(spec, broadcast=False, update=False)  # closing must keep the group
+        self._spec = msgspec.structs.replace(spec, broadcast=False, update=False)  # Closing must keep the group.
         self._pending: SimpleQueue[tuple[int, float]] = SimpleQueue()
         self._mutex = threading.Lock()
         self._thread: threading.Thread | None = None
@@ -483,6 +551,7 @@ class LeaseExtender:
                 self._thread.start()
 
     def _run(self) -> None:
+        """Send the queued extensions, and exit when none has come for the idle timeout."""
         while True:
             try:
                 asked = [self._pending.get(timeout=self._idle_timeout)]
@@ -492,22 +561,27 @@ class LeaseExtender:
                         self._thread = None
                         return
                 continue
+
             while not self._pending.empty():
                 asked.append(self._pending.get())
+
             try:
                 asyncio.run(self._extend(asked))
             except (OSError, OMSRuntimeException) as cause:
                 logger.warning("messages in flight may be redelivered, their leases cannot be extended: %s", cause)
 
     async def _extend(self, asked: list[tuple[int, float]]) -> None:
+        """Extend leases through a new connection, and wait until the server has confirmed that."""
         channel = self._channel.another()
         await channel.open()
         try:
             subscription = OmsSubscription(channel, self._spec)
             subscription.on_lost(self.report_lost)
             await subscription.open()
+
             for lease_id, seconds in asked:
                 subscription.extend(lease_id, seconds)
+
             await subscription.flush()
             await subscription.close()
         finally:
