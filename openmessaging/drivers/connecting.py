@@ -25,7 +25,17 @@ T = TypeVar("T")
 
 @contextmanager
 def requires(access_point: AccessPoint, library: str, extra: str, hint: str = "") -> Iterator[None]:
-    """Turn a failed import of a client library into OMSRuntimeException 10000, naming the extra to install."""
+    """Turn a failed import of a client library into an error that names the extra to install.
+
+    Args:
+        access_point: The access point that is being opened.
+        library: The client library's name, for the error message.
+        extra: The extra of this package that installs the library.
+        hint: Text to append to the `pip install` command. Default: none.
+
+    Raises:
+        OMSRuntimeException: An import in the block failed (`ErrorKind.CANNOT_CONNECT`).
+    """
     try:
         yield
     except ImportError as cause:
@@ -58,20 +68,33 @@ class Servers(msgspec.Struct):
 
     @classmethod
     def of(cls, access_point: AccessPoint, attributes: Mapping[str, Any]) -> Servers:
-        """Raises OMSRuntimeException 1418 for unreadable TLS files, or if the key would be sent in cleartext."""
+        """Read the addresses, the account and the TLS settings of an access point.
+
+        Raises:
+            OMSRuntimeException: A TLS file cannot be read, or the key would be sent in cleartext
+                (`ErrorKind.BAD_ARGUMENT`).
+        """
         tls = rotating_tls_of(attributes)
         check_cleartext([host for host, _ in access_point.hosts], tls, attributes)
         return cls(list(access_point.addresses), access_point.account_id or "", key_of(attributes), tls)
 
 
 def flag(attributes: Mapping[str, Any], name: str, default: bool) -> bool:
-    """Read a boolean attribute, which may be a word such as `off`. Raises OMSRuntimeException 1418."""
+    """Read a boolean attribute, which may also be a word such as `off`.
+
+    Raises:
+        OMSRuntimeException: The value is not a boolean (`ErrorKind.BAD_ARGUMENT`).
+    """
     given = attributes.get(name)
     return default if given is None else bool(convert(given, bool, name))
 
 
 def default_partitions(attributes: Mapping[str, Any]) -> int | None:
-    """The partition count of auto-created queues, or None without `auto_create`. Raises OMSRuntimeException 1418."""
+    """Return the number of partitions for queues that are created on first use, or None if `auto_create` is off.
+
+    Raises:
+        OMSRuntimeException: The attribute `partitions` or `auto_create` is invalid (`ErrorKind.BAD_ARGUMENT`).
+    """
     given, step = attributes.get("partitions") or 1, "Give a whole number, 1 or more"
     try:
         partitions = int(given)
@@ -83,7 +106,13 @@ def default_partitions(attributes: Mapping[str, Any]) -> int | None:
 
 
 async def reconnect(dial: Callable[[], Awaitable[T]], retriable: type[Exception], deadline: float) -> T:
-    """Retry `dial` with back-off until `deadline` (loop time), then raise its error. OMS errors are not retried."""
+    """Call `dial` until it succeeds, with growing pauses, and return its result.
+
+    Args:
+        dial: Connects once.
+        retriable: The exception class after which to try again. An `OMSRuntimeException` is never retried.
+        deadline: The event loop's time after which the last error is raised.
+    """
     attempts, is_first = Attempts(deadline - asyncio.get_running_loop().time()), True
     while True:
         try:

@@ -60,14 +60,15 @@ class Received(msgspec.Struct, eq=False):
     """A message as delivered by the external system."""
 
     record: Record
-    """Its headers carry `offset` and `storeTimestamp`, if known."""
+    """The message itself. Set its headers `offset` and `storeTimestamp` if the system reports them."""
     receipt: Any
     """The system's handle for settling the message."""
     attempt: int = 1
     """The number of deliveries to the group, including this one."""
     partition: int = 0
+    """The partition that the message came from."""
     until: float = 0.0
-    """Loop time at which the system redelivers the message, if it is still buffered here."""
+    """The event loop's time at which the system redelivers a buffered message. `ForeignSubscription` sets it."""
 
 
 class Prefetched(Received):
@@ -85,8 +86,10 @@ class Source(Protocol):
     """
 
     async def pull(self, maximum: int, wait: float) -> Sequence[Received]:
-        """Return messages as soon as one is available, or none after `wait` seconds. Never cancelled; `close` ends
-        it."""
+        """Return up to `maximum` messages as soon as one is available, or none after `wait` seconds.
+
+        A pull is never cancelled. `close` must end one that is waiting.
+        """
         ...
 
     async def acknowledge(self, messages: Sequence[Received]) -> None:
@@ -94,8 +97,13 @@ class Source(Protocol):
         ...
 
     async def nack(self, messages: Sequence[Received], delay: float, counted: bool) -> None:
-        """Nack messages for redelivery after `delay` seconds. `counted`: whether this attempt counts, if the system
-        offers the choice."""
+        """Have the system deliver messages again.
+
+        Args:
+            messages: The messages, as `pull` returned them.
+            delay: The seconds to wait before they are delivered again.
+            counted: Whether this delivery counts as an attempt, if the system offers the choice.
+        """
         ...
 
     async def extend(self, messages: Sequence[Received], seconds: float) -> None:
@@ -138,12 +146,25 @@ class _Settlement(msgspec.Struct, eq=False):
 
 
 class ForeignSubscription(SubscriptionDefaults):
-    """A `Subscription` on top of a `Source`.
+    """A `Subscription` that adds leases, batched settlement, back-off and dead letters to a `Source`.
 
-    `dead_letter` stores dead letters. `redelivers`: whether the system itself redelivers a message when its invisible
-    time ends; if not, this class nacks it. `reject` hands messages to the system's own dead-lettering instead.
+    ```python
+    async def subscribe(self, spec):
+        check_spec(spec)
+        return ForeignSubscription(MySource(spec), spec, partial(dead_letter, self.put), redelivers=True)
+    ```
 
-    Drivers written for releases up to 0.2 may pass `dead_letter` as `bury`, and their source's `nack` is `give_back`.
+    Args:
+        source: Receives and settles messages in the messaging system.
+        spec: The queue, the group and the group's settings.
+        dead_letter: Stores dead letters durably in a queue, which it creates if needed. Required.
+        redelivers: Whether the system itself delivers a message again when its invisible time ends. If it does not,
+            this class nacks the message. Required.
+        bury: The name of `dead_letter` in releases up to 0.2. Their name for `Source.nack`, `give_back`, works too.
+        reject: Hands messages to the system's own dead-lettering, in place of `dead_letter`. Default: None.
+
+    Raises:
+        TypeError: `dead_letter` or `redelivers` is missing.
     """
 
     def __init__(
@@ -196,8 +217,10 @@ class ForeignSubscription(SubscriptionDefaults):
         )
 
     async def fetch(self, max_messages: int, max_bytes: int, wait: float) -> list[Delivery]:
-        """Return messages as soon as there are any, or none after `wait` seconds. If the fetch is cancelled, its pull
-        continues and the next fetch gets the result."""
+        """Return messages as soon as there are any, or an empty list after `wait` seconds.
+
+        If the fetch is cancelled, its pull continues, and the next fetch gets the messages.
+        """
         if self._unstored.is_full and self._unstored.failure is not None:
             raise self._unstored.failure
         deadline = self._loop.time() + wait
@@ -289,11 +312,14 @@ class ForeignSubscription(SubscriptionDefaults):
         return deliveries
 
     def ack(self, lease_id: int, offsets: Sequence[int] | None) -> None:
-        """Acknowledge offsets of a lease."""
+        """Acknowledge the given offsets of a lease, or all of them for None. `flush` waits for the system."""
         self._enqueue(_Action.ACK, self._remove(lease_id, offsets))
 
     def nack(self, lease_id: int, offsets: Sequence[int] | None, delay: float | None, reason: str) -> None:
-        """Nack messages; those on their last delivery are dead-lettered."""
+        """Have messages delivered again after `delay` seconds, or after the group's back-off for None.
+
+        A message on its last attempt becomes a dead letter, with `reason`.
+        """
         if delay is not None and delay > FOREVER:  # it would overflow in the background, where nobody hears of it
             check_nack_delay(delay)
         backoff = self._spec.config.backoff
@@ -316,7 +342,7 @@ class ForeignSubscription(SubscriptionDefaults):
         self._enqueue(_Action.RELEASE, self._remove(lease_id, offsets))
 
     def extend(self, lease_id: int, invisible_time: float) -> int:
-        """Extend a lease to `invisible_time` seconds from now; returns its new deadline in ms."""
+        """Extend a lease to `invisible_time` seconds from now, and return its new deadline in milliseconds."""
         lease = self._active_lease(lease_id)
         lease.deadline = self._loop.time() + invisible_time
         self._enqueue(_Action.EXTEND, list(lease.left.values()), invisible_time)
@@ -325,9 +351,20 @@ class ForeignSubscription(SubscriptionDefaults):
 
     @contextmanager
     def committing(self, lease_id: int, offsets: Sequence[int] | None) -> Iterator[list[Received]]:
-        """Take messages out of a lease while `Driver.commit` acknowledges them; if the block raises, they return to it.
+        """Take messages out of a lease while `Driver.commit` acknowledges them.
 
-        Raises OMSRuntimeException 1418 if the lease has expired, or no longer contains one of the offsets.
+        If the block raises, the messages return to the lease.
+
+        Args:
+            lease_id: The lease that holds the messages.
+            offsets: Their offsets, or None for all messages of the lease.
+
+        Yields:
+            The messages, as the source returned them.
+
+        Raises:
+            OMSRuntimeException: The lease has expired or no longer holds one of the offsets
+                (`ErrorKind.LEASE_EXPIRED`), or a message went to another consumer (`ErrorKind.REBALANCED`).
         """
         lease = self._active_lease(lease_id)
         before = dict(lease.left)
@@ -354,7 +391,7 @@ class ForeignSubscription(SubscriptionDefaults):
             self._leases.pop(lease_id, None)
 
     async def move(self, *_: Any) -> Any:
-        """Unsupported: the runtime sends dead letters back and acknowledges them in two steps."""
+        """Raise `OMSUnsupportException`. On these systems, a redrive sends a dead letter and then acknowledges it."""
         raise unsupported("redrive", next_step="Use a system whose capabilities name it")
 
     def _active_lease(self, lease_id: int) -> _Lease:
@@ -367,8 +404,13 @@ class ForeignSubscription(SubscriptionDefaults):
         return lease
 
     def lose(self, gone: Callable[[Received], bool]) -> None:
-        """Drop the messages that match `gone`, which the system reassigned to another consumer. Settling one afterwards
-        raises error 1418."""
+        """Drop the messages that the system has given to another consumer, for example in a rebalance.
+
+        Settling such a message afterwards raises an `OMSRuntimeException`.
+
+        Args:
+            gone: Returns True for each message to drop.
+        """
         self._ready = deque(message for message in self._ready if not gone(message))
         self._unstored.drop(gone)
         for lease_id, lease in list(self._leases.items()):
@@ -470,7 +512,7 @@ class ForeignSubscription(SubscriptionDefaults):
         self._probed_at = self._next_lease
 
     def obstacle(self) -> str | None:
-        """Return the error text while dead letters cannot be stored; otherwise None."""
+        """Return the reason why dead letters cannot be stored at present, or None if they can."""
         failure = self._unstored.failure
         return None if failure is None else f"dead letters cannot be stored in {self.dead_letter_queue}: {failure}"
 
@@ -480,7 +522,7 @@ class ForeignSubscription(SubscriptionDefaults):
 
     @property
     def dead_letter_queue(self) -> str:
-        """Full name of the group's dead-letter queue."""
+        """The full name of the group's dead-letter queue."""
         return dead_letter.queue_of(self._spec.destination, self._spec.group)
 
     def _to_dead_letter(self, message: Received, reason: str) -> Record:
@@ -525,15 +567,21 @@ class ForeignSubscription(SubscriptionDefaults):
             self._enqueue(_Action.RELEASE, stale)
 
     async def flush(self) -> None:
-        """Return when every settlement made so far is durable; raises the first failure since the last call."""
+        """Wait until every settlement made so far is durable.
+
+        Raises:
+            OMSRuntimeException: The first error of a settlement since the last call.
+        """
         await self._settled()
         failure, self._failure = self._failure or self._unstored.failure, None
         if failure is not None:
             raise failure
 
     async def close(self) -> None:
-        """Release buffered messages and close the source. Leases run until they expire, or end now if the system does
-        not redeliver by itself."""
+        """Release the buffered messages, and close the source.
+
+        Open leases last until they expire. If the system does not redeliver by itself, they end now.
+        """
         if self._closed:
             return
         self._closed = True
@@ -594,8 +642,12 @@ class PushedSource:
         self._closed = False
 
     async def pull(self, maximum: int, wait: float) -> Sequence[Received]:
-        """Return messages as soon as one is available, dropping expired ones. Raises OMSDestinationException 1404 if
-        the queue was deleted, OMSRuntimeException 1503 if the broker stays unreachable."""
+        """Return messages as soon as one is available. Expired messages are dropped.
+
+        Raises:
+            OMSDestinationException: The queue was deleted (`ErrorKind.NOT_FOUND`).
+            OMSRuntimeException: The broker stays unreachable (`ErrorKind.UNAVAILABLE`).
+        """
         deadline = self._loop.time() + wait
         self._pulling.set()
         if self._idle_task is not None:

@@ -38,7 +38,10 @@ _numbers = count()
 
 
 def unpacked(outgoing: OutgoingBatch) -> list[Record]:
-    """Unpack a batch into self-contained records: each has the batch's shared fields in its own headers."""
+    """Unpack a batch into records that can be sent singly.
+
+    A batch stores the headers that its messages share only once. Each returned record has a copy of them.
+    """
     header, shared, records = outgoing.batch.decoded()
     if header.attributes & OWN_IDS:
         records = [with_own(header, shared, record, place) for place, record in enumerate(records)]
@@ -54,7 +57,14 @@ def unpacked(outgoing: OutgoingBatch) -> list[Record]:
 
 
 def packed(destination: str, records: list[Record], now_ms: int, **place: Any) -> Delivery:
-    """Pack self-contained records into a delivery. `place`: further fields of `Delivery`."""
+    """Pack records into one delivery. A record without a message id or a born time is given them.
+
+    Args:
+        destination: The queue's full name.
+        records: The records, each with all of its own headers.
+        now_ms: The present time in milliseconds.
+        **place: Further fields of `Delivery`. `partition`, `base_offset` and `store_ms` default to 0.
+    """
     facts = {"partition": 0, "base_offset": 0, "store_ms": 0, "first": 0, "last": len(records), **place}
     where = f"{destination} {facts['partition']}"
     attributes = OWN_IDS
@@ -85,7 +95,15 @@ def consecutive(offsets: Sequence[int], times: Sequence[int] | None = None) -> I
 def stored_deliveries(
     destination: str, partition: int, records: list[Record], offsets: Sequence[int], times: Sequence[int]
 ) -> list[Delivery]:
-    """Pack the records of a partition into deliveries, so that each record keeps its offset and store time."""
+    """Pack the records of a partition into deliveries, so that each record keeps its offset and store time.
+
+    Args:
+        destination: The queue's full name.
+        partition: The partition that the records were read from.
+        records: The records, in the order of their offsets.
+        offsets: The offset of each record.
+        times: The store time of each record, in milliseconds.
+    """
     deliveries = []
     for run in consecutive(offsets, times):
         place = {"partition": partition, "base_offset": offsets[run.start], "store_ms": times[run.start]}

@@ -42,10 +42,19 @@ LONG = 0.05
 
 
 class PartialDriver(DriverDefaults):
-    """Base class of drivers for other messaging systems. Bound to the event loop that opened it."""
+    """The base class of drivers for other messaging systems.
+
+    A subclass sets `capabilities` and `max_body_bytes`, and implements `put`, `partition_count`, `subscribe` and
+    `disconnect`. This class batches the sends. Any method of the driver interface that the subclass leaves out raises
+    `OMSUnsupportException`.
+
+    A driver belongs to the event loop in which it was created.
+    """
 
     capabilities: frozenset[Capability]
+    """The features that the system itself provides, without emulation."""
     max_body_bytes: int
+    """The size of the largest message body that the system accepts."""
     one_answer = False
     """Set this if one server response covers all queues; their batches then share one `put`."""
 
@@ -73,15 +82,30 @@ class PartialDriver(DriverDefaults):
         return partial(refuse, name)
 
     async def put(self, batches: Sequence[OutgoingBatch]) -> Sequence[Outcome]:
-        """Store batches independently and in order, and return the outcome of each."""
+        """Store batches in the messaging system, in order. A subclass must implement this.
+
+        The batches are independent: if one is refused, the others may still be stored.
+
+        Args:
+            batches: The batches to store. They all go to one queue, unless `one_answer` is set.
+
+        Returns:
+            For each batch, its `Placement` or the error that kept it from being stored.
+        """
         raise NotImplementedError
 
     async def disconnect(self) -> None:
-        """Close the connection to the system. Called after the last send."""
+        """Close the connection to the system. A subclass must implement this. It is called after the last send."""
         raise NotImplementedError
 
     async def send(self, batches: Sequence[OutgoingBatch]) -> list[Placement]:
-        """Store all batches; raises the error of the first that was not stored."""
+        """Store batches, and return their placements.
+
+        The send is not atomic. A driver with the capability `ATOMIC_BATCH` overrides this method.
+
+        Raises:
+            OMSRuntimeException: The error of the first batch that was not stored.
+        """
         arrived = [self._loop.create_future() for _ in batches]
         for batch, future in zip(batches, arrived, strict=True):
             self.submit(batch, partial(_set_outcome, future))
@@ -92,7 +116,12 @@ class PartialDriver(DriverDefaults):
         return cast("list[Placement]", outcomes)
 
     def submit(self, batch: OutgoingBatch, done: Done) -> None:
-        """Queue a batch for sending; `done` is called in this event loop."""
+        """Queue a batch for the next `put`, and return at once.
+
+        Args:
+            batch: The batch to send.
+            done: Called in this event loop with the placement and None, or with None and the error.
+        """
         batches, callbacks = self._submitted.setdefault("" if self.one_answer else batch.destination, ([], []))
         batches.append(batch)
         callbacks.append(done)
@@ -191,14 +220,17 @@ class PartialDriver(DriverDefaults):
 
 
 def closed() -> OMSRuntimeException:
-    """Build the error for a call on a closed driver."""
+    """Build the error for a call on a closed driver (`ErrorKind.CLOSED`)."""
     return error(
         Code.SERVICE_NOT_AVAILABLE, "the access point is closed", next_step="Connect again", kind=ErrorKind.CLOSED
     )
 
 
 def unexpected(failure: BaseException) -> OMSRuntimeException:
-    """Wrap any exception of a client library as OMSRuntimeException 1500. OMS errors are returned unchanged."""
+    """Wrap an exception of a client library in an `OMSRuntimeException` (`ErrorKind.INTERNAL`).
+
+    An exception that already is an `OMSRuntimeException` is returned unchanged.
+    """
     if isinstance(failure, OMSRuntimeException):
         return failure
     wrapped = error(
@@ -209,14 +241,37 @@ def unexpected(failure: BaseException) -> OMSRuntimeException:
 
 
 def check_partition(queue: str, partition: int, count: int) -> None:
-    """Raises OMSRuntimeException 1418 for a partition that a queue of `count` partitions does not have."""
+    """Check that a queue has a partition.
+
+    Args:
+        queue: The queue's name, for the error message.
+        partition: The partition's number, counted from 0.
+        count: The number of partitions that the queue has.
+
+    Raises:
+        OMSRuntimeException: The queue has no such partition (`ErrorKind.BAD_ARGUMENT`).
+    """
     if not 0 <= partition < count:
         step = f"It has {count}, numbered from 0"
         raise bad_argument(f"{queue} has no partition {partition}", next_step=step, field="partition")
 
 
 def check_spec(spec: SubscriptionSpec, **able: bool) -> None:
-    """Raise OMSUnsupportException if a consumer requests `order`, `filter` or `broadcast` and `able` lacks it."""
+    """Refuse a subscription that asks for a feature which the driver lacks.
+
+    ```python
+    async def subscribe(self, spec):
+        check_spec(spec, broadcast=True)  # Refuses order="key" and filters.
+        ...
+    ```
+
+    Args:
+        spec: The subscription that a consumer asks for.
+        **able: `order=True`, `filter=True` or `broadcast=True` for each feature that the driver has. Default: none.
+
+    Raises:
+        OMSUnsupportException: The consumer asks for a feature that `able` does not name (`ErrorKind.UNSUPPORTED`).
+    """
     asked = {
         "order": (Capability.KEY_ORDER, spec.config.order != "none"),
         "filter": (Capability.FILTER, bool(spec.config.filter)),
@@ -228,9 +283,11 @@ def check_spec(spec: SubscriptionSpec, **able: bool) -> None:
 
 
 def check_start(start: str) -> None:
-    """Validate `start` for a system that supports only `earliest` and `latest`.
+    """Check a group's start position, for a system that supports only `earliest` and `latest`.
 
-    Raises OMSUnsupportException for an offset or a time, OMSRuntimeException 1418 for anything else.
+    Raises:
+        OMSUnsupportException: The position is an offset or a time (`ErrorKind.UNSUPPORTED`).
+        OMSRuntimeException: The position is invalid (`ErrorKind.BAD_ARGUMENT`).
     """
     step = "Use `earliest` or `latest`"
     if start.startswith(("offset:", "ts:")):
@@ -242,7 +299,18 @@ def check_start(start: str) -> None:
 async def dead_letter(
     put: Callable[[Sequence[OutgoingBatch]], Awaitable[Sequence[Outcome]]], queue: str, records: list[Record]
 ) -> None:
-    """Store dead letters through a driver's `put`, without their delay and expiry. Raises the error it returns."""
+    """Store dead letters through a driver's `put`.
+
+    Give `functools.partial(dead_letter, self.put)` to `ForeignSubscription`.
+
+    Args:
+        put: The driver's `put` method.
+        queue: The full name of the dead-letter queue. The records go to its first partition.
+        records: The dead letters. Their delay and expiry headers are removed, so that they can be read at any time.
+
+    Raises:
+        OMSRuntimeException: The error that `put` returned.
+    """
     for record in records:
         headers = record.headers or {}
         record.headers = {name: value for name, value in headers.items() if name not in ("expireTime", "delayTime")}
@@ -260,10 +328,15 @@ async def put_singly(
     make: Callable[[OutgoingBatch, int], Awaitable[tuple[int, list[Native]]]],
     publish: Callable[[list[Native]], Awaitable[Sequence[OMSRuntimeException | None]]],
 ) -> list[Outcome]:
-    """Implement `put` for a system that confirms messages individually. A batch fails if any of its messages does.
+    """Implement `put` for a system that confirms each message separately. A batch fails if any of its messages does.
 
-    `make` takes a batch and the time in ms, and returns the partition and the native messages. `publish` sends messages
-    and returns an error or None for each.
+    Args:
+        batches: The batches that `put` was given.
+        make: Takes a batch and the time in milliseconds, and returns its partition and the system's own messages.
+        publish: Sends the system's own messages, and returns an error or None for each of them.
+
+    Returns:
+        For each batch, its `Placement` or its error.
     """
     now_ms = time.time_ns() // 1_000_000
     outcomes: list[Outcome] = []

@@ -19,7 +19,15 @@ Poll = Callable[[list[Any]], Awaitable[Sequence[float | None]]]
 
 
 class Poller:
-    """Wakes the watches of one driver. Without `poll`, each poll wakes them all."""
+    """Wakes a driver's idle consumers when their queues may have messages.
+
+    A driver creates one poller, and each consumer waits on a `Watch` of it. An idle client polls once a second, and
+    more often just after a message.
+
+    Args:
+        poll: Asks the system about all watches in one request. It takes their subjects, and returns for each the
+            seconds until it may have a message, or None. Default: no request is made, and each poll wakes every watch.
+    """
 
     def __init__(self, poll: Poll | None = None) -> None:
         self.is_notified = False
@@ -32,7 +40,15 @@ class Poller:
         self._answered_at = self._loop.time()
 
     def watch(self, queue: str, subject: Any = None) -> Watch:
-        """Begin to watch a queue. `subject` tells `poll` what is awaited, such as a group or an offset."""
+        """Begin to watch a queue.
+
+        Args:
+            queue: The queue's name, as `wake` will be given it.
+            subject: Tells `poll` what the watch waits for, such as a group or an offset. Default: None.
+
+        Returns:
+            The watch. Close it when the consumer ends.
+        """
         watch = Watch(self, queue, subject)
         self._watches.setdefault(queue, set()).add(watch)
         if self._task is None or self._task.done():
@@ -40,7 +56,7 @@ class Poller:
         return watch
 
     def wake(self, queue: str) -> None:
-        """Have the watches of a queue look again."""
+        """Wake the watches of a queue without waiting for the next poll, for example after a send to that queue."""
         for watch in self._watches.get(queue, ()):
             watch.wake()
 
@@ -48,7 +64,7 @@ class Poller:
             self._note_activity()
 
     async def probe(self) -> None:
-        """Implement `Source.probe`. It costs no request while the polls are answered."""
+        """Check that the system answers, for `Source.probe`. It makes no request while the polls are being answered."""
         if self._poll is not None and self._loop.time() - self._answered_at > 2 * INTERVAL:
             await self._poll([])
 
@@ -103,7 +119,15 @@ class Watch:
         self._timer: asyncio.TimerHandle | None = None
 
     async def until(self, look: Callable[[], Awaitable[list[T]]], wait: float) -> list[T]:
-        """Call `look` whenever there may be news, until it finds something or `wait` seconds have passed."""
+        """Call `look` whenever the queue may have new messages, until it finds some.
+
+        Args:
+            look: Asks the system for messages, without waiting for new ones.
+            wait: The longest time to wait, in seconds.
+
+        Returns:
+            What `look` found, or an empty list if the time has passed or the watch was closed.
+        """
         deadline = self._loop.time() + wait
         if wait < INTERVAL:  # it may end before the next poll
             self._woken.set()
@@ -123,13 +147,13 @@ class Watch:
         return []
 
     async def wait(self, timeout: float) -> bool:
-        """Return True as soon as there may be news since the last call, or False after `timeout` seconds."""
+        """Return True as soon as the queue may have changed since the last call, or False after `timeout` seconds."""
         has_news = await _is_set(self._woken, timeout)
         self._woken.clear()
         return has_news
 
     def wake(self, delay: float | None = 0.0) -> None:
-        """Look again after `delay` seconds. None does nothing, and a long delay is left to a later poll."""
+        """Wake the watch after `delay` seconds. None does nothing, and a long delay is left to a later poll."""
         if delay is None or delay > 2 * INTERVAL:
             return
         if delay <= 0:

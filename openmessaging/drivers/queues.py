@@ -17,9 +17,18 @@ _EMULATED = ("compact", "deduplication_window", "expired_queue", "filter")
 
 
 def checked_settings(config: Mapping[str, Any], supported: Collection[str]) -> dict[str, Any]:
-    """Validate a queue's settings, and return those that differ from their defaults.
+    """Validate a queue's settings.
 
-    Raises OMSRuntimeException 1418 for an invalid one, OMSUnsupportException for one that is not `supported`.
+    Args:
+        config: The settings, by the names of the fields of `QueueConfig`.
+        supported: The names of the settings that the driver applies.
+
+    Returns:
+        The settings that differ from their defaults.
+
+    Raises:
+        OMSRuntimeException: A setting is invalid (`ErrorKind.BAD_ARGUMENT`).
+        OMSUnsupportException: A setting differs from its default, and is not supported (`ErrorKind.UNSUPPORTED`).
     """
     try:
         given, plain = msgspec.convert(config, QueueConfig), QueueConfig()
@@ -38,9 +47,16 @@ def checked_settings(config: Mapping[str, Any], supported: Collection[str]) -> d
 
 
 def position_of(text: str) -> tuple[int, None] | tuple[None, int]:
-    """Parse the start of a group or the target of a seek into an offset or a time in ms. `latest` is `END`.
+    """Parse the start position of a group, or the target of a seek.
 
-    Raises OMSRuntimeException 1418 for an invalid position.
+    Args:
+        text: `earliest`, `latest`, `offset:<n>` or `ts:<ms>`.
+
+    Returns:
+        `(offset, None)`, or `(None, time)` with the time in milliseconds. `earliest` is offset 0 and `latest` is `END`.
+
+    Raises:
+        OMSRuntimeException: The position is invalid (`ErrorKind.BAD_ARGUMENT`).
     """
     if text in ("earliest", "latest"):
         return 0 if text == "earliest" else END, None
@@ -49,7 +65,7 @@ def position_of(text: str) -> tuple[int, None] | tuple[None, int]:
 
 
 def no_queue(queue: str) -> OMSRuntimeException:
-    """The error for a missing queue."""
+    """Build the error for a missing queue (`ErrorKind.NOT_FOUND`)."""
     return error(
         Code.DESTINATION_NOT_FOUND,
         f"there is no queue {queue}",
@@ -58,7 +74,7 @@ def no_queue(queue: str) -> OMSRuntimeException:
 
 
 def no_group(queue: str, group: str) -> OMSRuntimeException:
-    """The error for a missing group."""
+    """Build the error for a missing consumer group (`ErrorKind.NOT_FOUND`)."""
     return error(
         Code.DESTINATION_NOT_FOUND,
         f"{queue} has no group {group}",
@@ -67,5 +83,5 @@ def no_group(queue: str, group: str) -> OMSRuntimeException:
 
 
 def no_namespace(name: str) -> OMSRuntimeException:
-    """The error for a missing namespace."""
+    """Build the error for a missing namespace (`ErrorKind.NOT_FOUND`)."""
     return error(Code.NAMESPACE_NOT_FOUND, f"there is no namespace {name}", next_step="Create it first")

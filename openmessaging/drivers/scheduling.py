@@ -13,16 +13,23 @@ if TYPE_CHECKING:
 
 
 class SchedulingDriver(PartialDriver):
-    """A driver that provides SCHEDULE with the scheduler of `emulation/schedules.py`.
+    """A `PartialDriver` that keeps schedules in a queue, and sends their messages from the client.
 
-    The scheduler is loaded by the first call about a schedule, and starts with the first change of one or in a worker.
+    A subclass needs the capabilities `BROWSE` and `ADMIN`, and declares `SCHEDULE` itself. The scheduler is loaded by
+    the first call about a schedule. It starts when a schedule is first changed, or in a worker.
     """
 
     clients_send_schedules = True
     _scheduler: ScheduleLayer | None = None
 
     async def create_schedule(self, spec: ScheduleSpec, replace: bool) -> ScheduleInfo:
-        """Create a schedule, or with `replace` change the one of its name. Raises 1404, 1405, 1413, 1418."""
+        """Create a schedule. With `replace`, change the schedule of that name if there is one.
+
+        Raises:
+            OMSDestinationException: The queue or its namespace is missing (`ErrorKind.NOT_FOUND`).
+            OMSMessageFormatException: The message is too large (`ErrorKind.TOO_LARGE`).
+            OMSRuntimeException: The schedule is invalid (`ErrorKind.BAD_ARGUMENT`).
+        """
         return await self.scheduler().create_schedule(spec, replace)
 
     async def list_schedules(self) -> list[ScheduleInfo]:
@@ -30,15 +37,27 @@ class SchedulingDriver(PartialDriver):
         return await self.scheduler().list_schedules()
 
     async def read_schedule(self, name: str) -> ScheduleSpec:
-        """Return a schedule's definition, with its message. Raises 1404."""
+        """Return a schedule's definition, with its message.
+
+        Raises:
+            OMSDestinationException: There is no such schedule (`ErrorKind.NOT_FOUND`).
+        """
         return await self.scheduler().read_schedule(name)
 
     async def pause_schedule(self, name: str, paused: bool) -> ScheduleInfo:
-        """Pause a schedule, or resume it with the next occurrence from now. Raises 1404."""
+        """Pause a schedule, or resume it with the next occurrence from now.
+
+        Raises:
+            OMSDestinationException: There is no such schedule (`ErrorKind.NOT_FOUND`).
+        """
         return await self.scheduler().pause_schedule(name, paused)
 
     async def delete_schedule(self, name: str) -> None:
-        """Delete a schedule, but not the messages it has sent. Raises 1404."""
+        """Delete a schedule, but not the messages that it has sent.
+
+        Raises:
+            OMSDestinationException: There is no such schedule (`ErrorKind.NOT_FOUND`).
+        """
         await self.scheduler().delete_schedule(name)
 
     async def tail(self, queue: str, offset: int, max_messages: int, wait: float) -> list[Delivery]:

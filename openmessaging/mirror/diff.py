@@ -27,25 +27,28 @@ class Difference(msgspec.Struct):
     """The differences between a queue in the source and in the target."""
 
     queue: str
+    """The queue's full name in the source."""
     source: int
-    """Number of messages."""
+    """The number of messages in the source."""
     target: int
+    """The number of messages in the target."""
     missing: int = 0
-    """Messages only in the source."""
+    """The number of messages that only the source has."""
     extra: int = 0
-    """Messages only in the target."""
+    """The number of messages that only the target has."""
     repeated: int = 0
-    """Copies beyond the first one of a message, in the target."""
+    """The number of duplicates in the target, not counting the first copy of each message."""
     changed: int = 0
-    """Messages whose body, key, properties or headers are not the same."""
+    """The number of messages whose body, key, properties or headers differ."""
     reordered: int = 0
-    """Keys, and partitions of messages without a key, whose messages of one priority come in another order."""
+    """The number of keys whose messages of one priority are in a different order. Messages without a key are compared
+    by partition."""
     examples: dict[str, list[str]] = {}
-    """Example message ids and keys, by kind of difference."""
+    """Up to 10 message ids or keys for each of `missing`, `extra`, `changed` and `reordered`."""
 
     @property
     def is_none(self) -> bool:
-        """Whether they are the same."""
+        """Whether no difference was found."""
         return not (self.missing or self.extra or self.repeated or self.changed or self.reordered)
 
 
@@ -75,10 +78,26 @@ class _Contents:
 async def compare(
     source: AccessPoint, target: AccessPoint, queue: str, progress: Callable[[int], object] = lambda _: None
 ) -> Difference:
-    """Read a queue on both sides and compare. Takes about 300 bytes of memory per message.
+    """Read a queue in two systems, and report how the two copies differ.
 
-    Raises OMSDestinationException 1404 where a side has no such queue, OMSUnsupportException for a system that cannot
-    be read without consuming, OMSRuntimeException 1503 while a transaction holds messages back.
+    Messages are matched by their ids, and none is consumed. This takes about 300 bytes of memory for each message.
+
+    ```python
+    difference = await compare(source, target, "orders")
+    if not difference.is_none:
+        print(difference.missing, difference.examples)
+    ```
+
+    Args:
+        source: The open access point that has the original queue.
+        target: The open access point that has the copy.
+        queue: The queue's name on both sides.
+        progress: Called with the number of messages in each batch that is read. Default: nothing is called.
+
+    Raises:
+        OMSDestinationException: One side has no such queue (`ErrorKind.NOT_FOUND`).
+        OMSUnsupportException: One side cannot be read without consuming (`ErrorKind.UNSUPPORTED`).
+        OMSRuntimeException: An open transaction holds messages back (`ErrorKind.UNAVAILABLE`).
     """
     ours = await _contents(await source.get_driver(), source.full(queue), progress)
     theirs = await _contents(await target.get_driver(), target.full(queue), progress)

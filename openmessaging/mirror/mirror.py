@@ -64,15 +64,22 @@ Progress = Callable[[str, int], object]
 
 
 class Mirror:
-    """Copies queues from one access point to another.
+    """Copies queues from one access point to another, and keeps the messages' ids, keys, properties and order.
+
+    ```python
+    mirror = Mirror(source, target, name="move", state=Path("move.json"))
+    plan = await mirror.plan(["orders"])
+    copied = await mirror.run(plan, lambda queue, count: print(queue, count))
+    ```
 
     Args:
-        source: an open access point of any driver.
-        target: an open access point of any driver.
-        name: identifies the saved positions; a mirror with the same name resumes from them.
-        state: a file for positions, if the target cannot store them.
-        start: the position for queues new to this mirror: `earliest`, `latest`, `offset:<n>` or `ts:<ms>`.
-        follow: whether to keep copying new messages until cancelled.
+        source: The open access point to read from, with any driver.
+        target: The open access point to write to, with any driver.
+        name: Identifies the saved positions. A later mirror with the same name resumes from them.
+        state: The file in which positions are saved if the target cannot store them.
+        start: Where to begin in a queue that this mirror has not copied before: `earliest`, `latest`, `offset:<n>` or
+            `ts:<ms>`. Default: `earliest`.
+        follow: Whether to keep copying new messages until the mirror is cancelled. Default: False.
     """
 
     def __init__(
@@ -93,10 +100,18 @@ class Mirror:
         self._follow = follow
 
     async def plan(self, queues: Iterable[str] = ()) -> Plan:
-        """List the work and the features that the target cannot represent. Default: all queues of the namespace.
+        """Find out what would be copied, and what the target cannot represent. Nothing is copied yet.
 
-        Raises OMSDestinationException 1404 for a missing queue, and OMSUnsupportException if a system cannot describe
-        its queues, as with MQTT, which drops messages that have no subscriber.
+        Args:
+            queues: The names of the queues to copy. Default: all queues of the source's namespace.
+
+        Returns:
+            The plan to give to `run`.
+
+        Raises:
+            OMSDestinationException: The source lacks one of the queues (`ErrorKind.NOT_FOUND`).
+            OMSUnsupportException: One of the systems cannot describe its queues, as with MQTT
+                (`ErrorKind.UNSUPPORTED`).
         """
         source, target = await self._from.get_driver(), await self._to.get_driver()
         names = [self._from.full(queue) for queue in queues]
@@ -108,11 +123,20 @@ class Mirror:
         return Plan(steps, general_losses(source, target))
 
     async def run(self, plan: Plan, progress: Progress) -> int:
-        """Copy the queues and return the number of messages copied.
+        """Copy the queues of a plan. Queues that the target lacks are created.
 
-        Raises the systems' errors, OMSMessageFormatException 1413 for a body too large for the target, and
-        OMSRuntimeException 1418 if the saved positions do not match the source or the target. It raises 1501, after
-        copying the rest, if a directory or `oms serve` has deleted messages that were not copied.
+        Args:
+            plan: The result of `plan`.
+            progress: Called after each batch with the queue's full name and the number of messages in the batch.
+
+        Returns:
+            The number of messages that were copied.
+
+        Raises:
+            OMSMessageFormatException: A body is too large for the target (`ErrorKind.TOO_LARGE`).
+            OMSRuntimeException: The saved positions do not match the source or the target. Or the source, a directory
+                or `oms serve`, deleted messages before they were copied (`ErrorKind.STORAGE_FAILED`); the remaining
+                messages are copied first. The errors of both systems are passed on too.
         """
         source, target = await self._from.get_driver(), await self._to.get_driver()
         state, producers = State(self._state_path), _Producers(target, self.name, self._to.is_own)
@@ -267,50 +291,63 @@ class _Run:
         return []
 
     async def _copy_partition(self, info: QueueInfo, number: int, start: _Start, gaps: list[str] | None) -> None:
+        """Copy one partition from its start position: read a batch, write it, save the position, and repeat."""
         first, end = info.offsets[number]
         producer, position, since, is_new, reader, history = start
         if gaps is None:
             position = max(position, first)
-        base = base_of(info, number)
-        there: set[str] = set()
-        """Ids that the last run stored after its last checkpoint."""
 
-        async def store(left: list[Taken], position: int, count: int, history: str) -> None:
-            if left:
-                async with self._producers.locks[number] if producer else nullcontext():
-                    await self._writer.write(left, producer, history)
-            if producer is None or not self._producers.keep_metadata:
-                self._note(number, position, history)
-            self._positions[number] = position
-            self._progress(self._queue, count)
+        base = base_of(info, number)
+        wait = WAIT if self._follow else 0.0
+        holes_before = end if is_new else 0
+        already_stored: set[str] = set()
+        """Ids that the last run stored after its last checkpoint."""
 
         while self._follow or position < end:
             known_end = self._ends[number]
-            deliveries = await self._read(reader, position, WAIT if self._follow else 0.0)
+            deliveries = await self._read(reader, position, wait)
             if not deliveries:
-                # Pass what has no message, such as a transaction's marker, or its deletion would look like a loss.
+                # Skip offsets without a message, such as a transaction's marker. Their deletion would look like a loss.
                 if gaps is not None and position < known_end:
-                    gaps += await self._gap(number, position, [known_end], end if is_new else 0)
+                    gaps += await self._gap(number, position, [known_end], holes_before)
                     position = self._positions[number] = known_end
-                    await self._read(reader, position, 0.0)  # its history now covers them
+                    await self._read(reader, position, 0.0)  # This makes the reader's history cover those offsets.
                     self._note(number, position, reader.history, follows=history)
                 if self._follow:
                     continue
                 break
+
             messages = taken(deliveries, base)
             offsets = [each.offset or 0 for each in messages]
-            gap = [] if gaps is None else await self._gap(number, position, offsets, end if is_new else 0)
-            position, history = after(deliveries, messages), reader.history or _fingerprint(messages[-1])
-            if not self._follow:
-                position = min(position, end)  # what has arrived meanwhile is left for the next run
+            gap = [] if gaps is None else await self._gap(number, position, offsets, holes_before)
+
+            position = after(deliveries, messages)
+            history = reader.history or _fingerprint(messages[-1])
+            if not self._follow:  # Messages that have arrived meanwhile are left for the next run.
+                position = min(position, end)
                 messages = [each for each in messages if each.offset is None or each.offset < end]
+
             if since is not None:
-                there, since = await self._writer.stored_since(since), None
-            left = [each for each in messages if each.message_id not in there]
-            there.difference_update([each.message_id for each in messages])  # a redriven message repeats its id
-            await _finishing(store(left, position, len(messages), history))
+                already_stored = await self._writer.stored_since(since)
+                since = None
+            missing = _without_stored(messages, already_stored)
+
+            await _finishing(self._store(number, producer, missing, position, history, count=len(messages)))
             if gaps is not None:
                 gaps += gap
+
+    async def _store(
+        self, number: int, producer: ProducerEpoch | None, missing: list[Taken], position: int, history: str, count: int
+    ) -> None:
+        """Write the missing messages of a batch of `count`, and move the partition's position past that batch."""
+        if missing:
+            async with self._producers.locks[number] if producer else nullcontext():
+                await self._writer.write(missing, producer, history)
+
+        if producer is None or not self._producers.keep_metadata:
+            self._note(number, position, history)
+        self._positions[number] = position
+        self._progress(self._queue, count)
 
     async def _read(self, reader: Reader, position: int, wait: float) -> list[Delivery]:
         """Read from the source, retrying for `PATIENCE` seconds if it is unreachable."""
@@ -419,6 +456,13 @@ async def _finishing(work: Awaitable[None]) -> None:
         with suppress(TimeoutError, OMSRuntimeException):  # the next run finds out what was stored
             await asyncio.wait_for(task, FINISH)
         raise
+
+
+def _without_stored(messages: list[Taken], already_stored: set[str]) -> list[Taken]:
+    """Return the messages that the target lacks. A stored id counts once, since a redriven message repeats its id."""
+    missing = [each for each in messages if each.message_id not in already_stored]
+    already_stored.difference_update([each.message_id for each in messages])
+    return missing
 
 
 def _fingerprint(message: Taken) -> str:

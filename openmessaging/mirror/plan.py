@@ -14,21 +14,24 @@ class Step(msgspec.Struct):
     """The plan for one queue."""
 
     queue: str
-    """Full name, the same on both sides."""
+    """The queue's full name, which is the same on both sides."""
     source: QueueInfo
+    """The queue as the source describes it."""
     partitions: int
-    """Partitions in the target; the source's count if the queue is yet to be created."""
+    """The number of partitions in the target. For a queue that is yet to be created, it is the source's number."""
     is_there: bool
+    """Whether the target already has the queue."""
     losses: list[str]
-    """Features that the target cannot represent, a sentence each."""
+    """The features of this queue that the target cannot represent, with one sentence for each."""
 
 
 class Plan(msgspec.Struct):
     """The plan for all queues."""
 
     steps: list[Step]
+    """One step for each queue."""
     losses: list[str]
-    """Losses that apply to every queue."""
+    """The features that the target cannot represent for any queue, with one sentence for each."""
 
     @property
     def is_lossless(self) -> bool:

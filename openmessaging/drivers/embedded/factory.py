@@ -115,10 +115,11 @@ class EmbeddedFactory(FactoryDefaults):
         at_fork(before=self._before_fork, after_in_parent=self._in_parent, after_in_child=self._in_child)
 
     async def open(self, access_point: AccessPoint, attributes: dict[str, Any]) -> Driver:
-        """Open an asyncio driver.
+        """Open an asyncio driver. Errors from opening the store, as `open_store` describes them, are passed on.
 
-        Raises as `open_store`; OMSRuntimeException 1418 for options that are invalid or conflict with an open store,
-        1503 if another process owns it and does not answer.
+        Raises:
+            OMSRuntimeException: The options are invalid or conflict with an open store (`ErrorKind.BAD_ARGUMENT`), or
+                another process owns the store and does not answer (`Code.SERVICE_NOT_AVAILABLE`).
         """
         shared = await _in_thread(partial(self._enter, access_point, attributes), self._release)
         if shared.store is not None:
@@ -136,14 +137,22 @@ class EmbeddedFactory(FactoryDefaults):
             raise
 
     async def hold(self, access_point: AccessPoint, attributes: dict[str, Any]) -> EmbeddedDriver:
-        """Open an asyncio driver as the store's owner. Raises as `open`, and 1503 if another process owns it."""
+        """Open an asyncio driver as the store's owner.
+
+        Raises:
+            OMSRuntimeException: Another process owns the store (`Code.SERVICE_NOT_AVAILABLE`), or as for `open`.
+        """
         from openmessaging.drivers.embedded.aio import EmbeddedDriver
 
         opening = partial(self._open_as_owner, access_point, attributes)
         return EmbeddedDriver(await _in_thread(opening, lambda driver: driver.close()))
 
     def open_blocking(self, access_point: AccessPoint, attributes: dict[str, Any]) -> BlockingEmbeddedDriver | None:
-        """Open a blocking driver. Returns None if another process owns the store: use `open`. Raises as `open`."""
+        """Open a blocking driver, with the same errors as `open`.
+
+        Returns:
+            The driver, or None if another process owns the store. Use `open` in that case.
+        """
         if access_point.driver != "memory" and keeper_of(os.path.realpath(access_point.path or "")) is not None:
             return None  # without having it opened and closed first
         shared = self._enter(access_point, attributes)

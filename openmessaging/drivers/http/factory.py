@@ -42,11 +42,15 @@ class HttpFactory(FactoryDefaults):
     """Opens drivers over HTTP."""
 
     async def open(self, access_point: AccessPoint, attributes: dict[str, Any]) -> HttpDriver:
-        """Connect. `attributes`: see `openmessaging/transport/credentials.py`. Proxies are taken from HTTP_PROXY,
-        HTTPS_PROXY and NO_PROXY.
+        """Connect to a server over HTTP.
 
-        Raises OMSRuntimeException 10000 when no host can be reached, 1401 when the server does not know the account,
-        1418 for files of TLS that cannot be read, and for a key that would go to another machine in the clear.
+        `openmessaging/transport/credentials.py` describes the attributes. Proxies are taken from the environment
+        variables `HTTP_PROXY`, `HTTPS_PROXY` and `NO_PROXY`.
+
+        Raises:
+            OMSSecurityException: The server does not accept the account (`ErrorKind.UNAUTHORIZED`).
+            OMSRuntimeException: No host can be reached (`ErrorKind.CANNOT_CONNECT`). Or a TLS file cannot be read, or
+                the key would go to another machine in cleartext (`ErrorKind.BAD_ARGUMENT`).
         """
         dial = http_dial(access_point, attributes)
         try:

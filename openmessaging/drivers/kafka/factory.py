@@ -59,12 +59,21 @@ class KafkaFactory(FactoryDefaults):
     """Opens drivers on clusters."""
 
     async def open(self, access_point: AccessPoint, attributes: dict[str, Any]) -> KafkaDriver:
-        """Connect. Attributes: TLS (True, or files) and ACCOUNT_KEY as in `openmessaging/transport/credentials.py`;
-        `auto_create` (default True: create a topic on first use); `partitions` (1, for such topics); `replicas`;
-        `partitioners`; `transactions`, `idempotence` and `describe_configs` (found out by default); KAFKA_SETTINGS.
+        """Connect to a Kafka cluster.
 
-        Raises OMSRuntimeException 10000 when no broker answers or the extra `kafka` is not installed, 1401 when the
-        account is refused, 1418 for settings that the client does not know.
+        `docs/how-to/kafka.md` describes the attributes. The main ones are:
+
+        - `TLS` and `ACCOUNT_KEY`, as in `openmessaging/transport/credentials.py`. TLS takes True or files.
+        - `auto_create`: whether a topic is created on first use. Default: True.
+        - `partitions` and `replicas`: the numbers for such a topic. Default: 1 partition.
+        - `partitioners`: how keys are placed, by topic.
+        - `transactions`, `idempotence` and `describe_configs`: what the brokers offer. Default: detected.
+        - `KAFKA_SETTINGS`: further settings for the Kafka client.
+
+        Raises:
+            OMSSecurityException: The account is refused (`ErrorKind.UNAUTHORIZED`).
+            OMSRuntimeException: No broker answers, or the extra `kafka` is not installed (`ErrorKind.CANNOT_CONNECT`).
+                Or the client does not know one of the settings (`ErrorKind.BAD_ARGUMENT`).
         """
         with requires(access_point, "confluent-kafka", "kafka"):
             from openmessaging.drivers.kafka.discovery import Overrides

@@ -55,9 +55,14 @@ class NatsFactory(FactoryDefaults):
     """Opens drivers on NATS servers."""
 
     async def open(self, access_point: AccessPoint, attributes: dict[str, Any]) -> NatsDriver:
-        """Connect. Raises OMSRuntimeException 10000 when no host can be reached or JetStream is off there, 1401 when
-        the server does not know the user, 1403 when it may get no replies, 1418 for an attribute that cannot be
-        used."""
+        """Connect to a NATS server. `docs/how-to/nats.md` describes the attributes.
+
+        Raises:
+            OMSSecurityException: The server does not know the user (`ErrorKind.UNAUTHORIZED`), or the user may not
+                receive replies (`ErrorKind.FORBIDDEN`).
+            OMSRuntimeException: No host can be reached, or JetStream is off (`ErrorKind.CANNOT_CONNECT`). Or an
+                attribute is invalid (`ErrorKind.BAD_ARGUMENT`).
+        """
         with requires(access_point, "nats-py", "nats"):
             from nats.aio.client import Client
         auto_create, sync_always = flag(attributes, "auto_create", True), flag(attributes, "sync_always", False)

@@ -31,11 +31,13 @@ class OmsFactory(FactoryDefaults):
     """Opens drivers for the native protocol."""
 
     async def open(self, access_point: AccessPoint, attributes: dict[str, Any]) -> OmsDriver:
-        """Connect. `attributes`: see `openmessaging/transport/credentials.py`.
+        """Connect to a server or a cluster. `openmessaging/transport/credentials.py` describes the attributes.
 
-        Raises OMSRuntimeException 10000 when no host can be reached, 1401 when the server does not know the account,
-        1418 for files of TLS that cannot be read, and for a key that would go to another machine in the clear, 1503 if
-        a cluster has no leader within the operation timeout.
+        Raises:
+            OMSSecurityException: The server does not accept the account (`ErrorKind.UNAUTHORIZED`).
+            OMSRuntimeException: No host can be reached (`ErrorKind.CANNOT_CONNECT`), or a cluster has no leader within
+                the operation timeout (`ErrorKind.NOT_LEADER`). Or a TLS file cannot be read, or the key would go to
+                another machine in cleartext (`ErrorKind.BAD_ARGUMENT`).
         """
         return OmsDriver(await connect(access_point, attributes, tcp_dial(access_point, attributes)))
 

@@ -22,10 +22,12 @@ class PulsarFactory(FactoryDefaults):
     """Opens drivers on Pulsar clusters."""
 
     async def open(self, access_point: AccessPoint, attributes: dict[str, Any]) -> Driver:
-        """Connect. `docs/how-to/pulsar.md` lists the attributes.
+        """Connect to a Pulsar cluster. `docs/how-to/pulsar.md` describes the attributes.
 
-        Raises OMSRuntimeException 10000 if pulsar-client is missing or the cluster is unreachable, 1401 if the login
-        fails, 1418 for a wrong attribute.
+        Raises:
+            OMSSecurityException: The login fails (`ErrorKind.UNAUTHORIZED`).
+            OMSRuntimeException: The cluster cannot be reached, or pulsar-client is not installed
+                (`ErrorKind.CANNOT_CONNECT`). Or an attribute is invalid (`ErrorKind.BAD_ARGUMENT`).
         """
         with requires(access_point, "pulsar-client", "pulsar"):
             from openmessaging.drivers.pulsar.driver import open_driver

@@ -17,14 +17,23 @@ class RabbitmqFactory(FactoryDefaults):
     """Opens drivers on RabbitMQ."""
 
     async def open(self, access_point: AccessPoint, attributes: dict[str, Any]) -> Driver:
-        """Connect. Attributes: those of `openmessaging/transport/credentials.py`; `vhost` (default `/`); `auto_create`
-        (True: create a queue on first use); `partitions` (1, for auto-created queues); `management` (the URL of the
-        management API, for listing); `streams` (False; if True, all new queues keep their messages for browsing);
-        `priorities` (False; if True, a message's priority becomes RabbitMQ's); `dead_letter_exchange` (whether dead
-        letters are left to RabbitMQ; by default where a queue is known to have such an exchange).
+        """Connect to RabbitMQ.
 
-        Raises OMSRuntimeException 10000 when no host can be reached or the client is not installed, 1401 for an
-        account that RabbitMQ refuses, 1418 for wrong attributes.
+        The attributes are those of `openmessaging/transport/credentials.py`, and these:
+
+        - `vhost`: the virtual host. Default: `/`.
+        - `auto_create`: whether a queue is created on first use. Default: True.
+        - `partitions`: the number of partitions of such a queue. Default: 1.
+        - `management`: the URL of the management API, which is needed to list queues and groups.
+        - `streams`: whether all new queues keep their messages for browsing. Default: False.
+        - `priorities`: whether a message's priority becomes RabbitMQ's priority. Default: False.
+        - `dead_letter_exchange`: whether dead letters are left to RabbitMQ. Default: only where a queue is known to
+          have a dead-letter exchange.
+
+        Raises:
+            OMSSecurityException: RabbitMQ refuses the account (`ErrorKind.UNAUTHORIZED`).
+            OMSRuntimeException: No host can be reached, or the client library is not installed
+                (`ErrorKind.CANNOT_CONNECT`). Or an attribute is invalid (`ErrorKind.BAD_ARGUMENT`).
         """
         with requires(access_point, "aiormq", "rabbitmq"):
             from openmessaging.drivers.rabbitmq.admin import Options

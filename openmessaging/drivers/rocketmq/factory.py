@@ -51,8 +51,15 @@ class RocketmqFactory(FactoryDefaults):
     """Opens drivers on proxies."""
 
     async def open(self, access_point: AccessPoint, attributes: dict[str, Any]) -> RocketmqDriver:
-        """Connect. Raises OMSRuntimeException 10000 when no host answers, 1401 if the account is refused, 1418 for an
-        attribute that cannot be used; OMSUnsupportException after a fork that broke gRPC."""
+        """Connect to a RocketMQ proxy. `docs/how-to/rocketmq.md` describes the attributes.
+
+        Raises:
+            OMSSecurityException: The account is refused (`ErrorKind.UNAUTHORIZED`).
+            OMSUnsupportException: The process was forked after its parent had connected, which breaks gRPC
+                (`ErrorKind.UNSUPPORTED`).
+            OMSRuntimeException: No host answers (`ErrorKind.CANNOT_CONNECT`), or an attribute is invalid
+                (`ErrorKind.BAD_ARGUMENT`).
+        """
         check_not_forked()
         with requires(access_point, "rocketmq-python-client", "rocketmq"):
             import grpc.aio  # noqa: F401 - checks that it is installed
