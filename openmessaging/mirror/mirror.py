@@ -404,7 +404,7 @@ class _Run:
         return _Start(producer, reached, None if mark is None else mark.at_ms, False, reader, stored)
 
     async def _reader(self, number: int, position: int, history: str) -> Reader:
-        """A reader of a partition that has checked a saved history. Raises OMSRuntimeException 1418."""
+        """A reader of a partition that has checked a saved history. Raises `Code.BAD_PARAMETER`."""
         offset, is_fingerprint, _ = history.partition("#")
         reader = Reader(self._source, self._queue, number, "" if is_fingerprint else history)
         await reader.check(position)

@@ -61,7 +61,7 @@ def general_losses(source: Driver, target: Driver) -> list[str]:
 
 
 async def step_of(source: Driver, target: Driver, queue: str) -> Step:
-    """Plan one queue. Raises OMSDestinationException 1404 if the source lacks it."""
+    """Plan one queue. Raises `Code.DESTINATION_NOT_FOUND` if the source lacks it."""
     info = await source.describe_queue(queue)
     try:
         partitions = (await target.describe_queue(queue)).partitions

@@ -32,7 +32,7 @@ class Taken(msgspec.Struct, gc=False):
 
 
 def taken(deliveries: Iterable[Delivery], partition: int | None = None) -> list[Taken]:
-    """The messages of deliveries. Raises OMSRuntimeException 1501 for damage."""
+    """The messages of deliveries. Raises `Code.STORAGE_SERVICE_ERROR` for damage."""
     found: list[Taken] = []
     for delivery in deliveries:
         header, shared, records = contents(delivery)

@@ -93,7 +93,7 @@ class Writer:
         """Store messages; returns when they are durable. `producer`: numbers them, and keeps `history` with them. Tries
         again for `PATIENCE` seconds when the target cannot be reached.
 
-        Raises OMSMessageFormatException 1413 for a body that the target does not take, and what the driver raises.
+        Raises `Code.MESSAGE_BODY_TOO_LARGE` for a body that the target does not take, and what the driver raises.
         """
         begin, attempts = time.time(), Attempts(PATIENCE, first=0.2, longest=2.0)
         left = messages

@@ -26,7 +26,10 @@ class AmqpAdmin(PartialDriver):
         self._counts: dict[str, int] = {}
 
     async def _count(self, name: str) -> int:
-        """The partition count, auto-creating the queue if enabled. Raises 1404, 1405."""
+        """The partition count, auto-creating the queue if enabled.
+
+        Raises `Code.DESTINATION_NOT_FOUND` or `Code.NAMESPACE_NOT_FOUND`.
+        """
         found = self._counts.get(name) or await self._topology.count(name)
         if found is None:
             if self._partitions is None:
@@ -38,7 +41,7 @@ class AmqpAdmin(PartialDriver):
         return found
 
     async def _current_partitions(self, name: str) -> int:
-        """The partition count, bypassing the cache. Raises 1404."""
+        """The partition count, bypassing the cache. Raises `Code.DESTINATION_NOT_FOUND`."""
         self._counts.pop(name, None)
         found = await self._topology.count(name)
         if found is None:
@@ -53,13 +56,13 @@ class AmqpAdmin(PartialDriver):
     # ---- namespaces ------------------------------------------------------------------------------------------------
 
     async def create_namespace(self, name: str) -> None:
-        """Raises 1407 if it exists."""
+        """Raises `Code.NAMESPACE_ALREADY_EXISTS` if it exists."""
         if name in await self._topology.namespaces():
             raise error(Code.NAMESPACE_ALREADY_EXISTS, f"namespace {name} already exists", next_step="Use another name")
         await self._topology.create_namespace(name)
 
     async def delete_namespace(self, name: str) -> None:
-        """Raises 1405 when missing, 1400 when it has queues."""
+        """Raises `Code.NAMESPACE_NOT_FOUND` when missing, `Code.BAD_REQUEST` when it has queues."""
         if await self._topology.queues(name) or name == DEFAULT_NAMESPACE:
             reason = f"namespace {name} has queues, or is the default one"
             raise error(Code.BAD_REQUEST, reason, next_step="Delete its queues first")
@@ -72,7 +75,9 @@ class AmqpAdmin(PartialDriver):
     # ---- queues ----------------------------------------------------------------------------------------------------
 
     async def create_queue(self, name: str, partitions: int, config: dict[str, Any]) -> None:
-        """Raises 1405, 1406, 1418; OMSUnsupportException for non-default settings."""
+        """Raises `Code.NAMESPACE_NOT_FOUND`, `Code.DESTINATION_ALREADY_EXISTS` or `Code.BAD_PARAMETER`;
+        OMSUnsupportException for non-default settings.
+        """
         _check_settings(config)
         if not 1 <= partitions <= MAX_PARTITIONS:
             reason = f"partitions: {partitions} is not between 1 and {MAX_PARTITIONS}"
@@ -84,24 +89,27 @@ class AmqpAdmin(PartialDriver):
         self._counts[name] = partitions
 
     async def update_queue(self, name: str, config: dict[str, Any]) -> None:
-        """Raises 1404; OMSUnsupportException for non-default settings."""
+        """Raises `Code.DESTINATION_NOT_FOUND`; OMSUnsupportException for non-default settings."""
         await self._current_partitions(name)
         _check_settings(config)
 
     async def delete_queue(self, name: str) -> None:
-        """Delete a queue and its groups. Raises 1404."""
+        """Delete a queue and its groups. Raises `Code.DESTINATION_NOT_FOUND`."""
         await self._topology.delete(name, await self._current_partitions(name))
 
     async def purge_queue(self, name: str) -> int:
-        """Drop all messages that are not in flight and return their number. Raises 1404."""
+        """Drop all messages that are not in flight and return their number. Raises `Code.DESTINATION_NOT_FOUND`."""
         return await self._topology.purge(name, await self._current_partitions(name))
 
     async def list_queues(self, namespace: str) -> list[str]:
-        """List the queues' full names, sorted; queues of other programs are among them. Raises 1405."""
+        """List the queues' full names, sorted; queues of other programs are among them.
+
+        Raises `Code.NAMESPACE_NOT_FOUND`.
+        """
         return await self._topology.queues(namespace)
 
     async def describe_queue(self, name: str) -> QueueInfo:
-        """Describe a queue. `messages` is the largest backlog of any group. Raises 1404."""
+        """Describe a queue. `messages` is the largest backlog of any group. Raises `Code.DESTINATION_NOT_FOUND`."""
         count = await self._current_partitions(name)
         groups = await self._topology.groups(name, count)
         kept = [*groups.values(), await self._topology.messages(name, count)]
@@ -113,7 +121,7 @@ class AmqpAdmin(PartialDriver):
     # ---- groups ----------------------------------------------------------------------------------------------------
 
     async def list_groups(self, queue: str | None = None) -> list[GroupInfo]:
-        """All groups, or those of one queue. Raises 1404."""
+        """All groups, or those of one queue. Raises `Code.DESTINATION_NOT_FOUND`."""
         queues = [queue] if queue is not None else []
         if queue is None:
             for namespace in await self.list_namespaces():
@@ -125,14 +133,14 @@ class AmqpAdmin(PartialDriver):
         return found
 
     async def describe_group(self, queue: str, group: str) -> GroupInfo:
-        """Raises 1404."""
+        """Raises `Code.DESTINATION_NOT_FOUND`."""
         groups = await self._topology.groups(queue, await self._current_partitions(queue))
         if group not in groups:
             raise no_group(queue, group)
         return _info(queue, group, groups[group])
 
     async def delete_group(self, queue: str, group: str) -> None:
-        """Raises 1404."""
+        """Raises `Code.DESTINATION_NOT_FOUND`."""
         if not await self._topology.drop_group(queue, await self._current_partitions(queue), group):
             raise no_group(queue, group)
 

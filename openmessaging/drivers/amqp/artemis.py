@@ -18,7 +18,9 @@ _FOR_OTHERS = (
 
 
 async def require_artemis(link: Link, url: str) -> None:
-    """Raise OMSRuntimeException 10000 unless the broker names itself Artemis, or has no name and answers like one."""
+    """Raise `Code.CANNOT_BUILD_AN_ACCESS_POINT` unless the broker names itself Artemis, or has no name and answers like
+    one.
+    """
     product = (await link.wire()).product
     if "artemis" in product.lower():
         return

@@ -24,7 +24,11 @@ class Link:
         self._closed = False
 
     async def open(self) -> None:
-        """Connect. Raises OMSRuntimeException 10000 when no host can be reached, 1401 for an account it refuses."""
+        """Connect.
+
+        Raises `Code.CANNOT_BUILD_AN_ACCESS_POINT` when no host can be reached, `Code.UNAUTHORIZED` for an account it
+        refuses.
+        """
         try:
             self._wire = await self._dial()
         except OMSRuntimeException:  # OMSTimeOutException is an OSError too
@@ -36,7 +40,7 @@ class Link:
             raise error(Code.CANNOT_BUILD_AN_ACCESS_POINT, reason, next_step=step) from cause
 
     async def wire(self, within: float = RECONNECT_TIMEOUT) -> Wire:
-        """Return the connection, reconnecting if needed. Raises OMSRuntimeException 1503 after `within` seconds."""
+        """Return the connection, reconnecting if needed. Raises `Code.SERVICE_NOT_AVAILABLE` after `within` seconds."""
         if self._wire is not None and not self._wire.lost.done():
             return self._wire
         deadline = asyncio.get_running_loop().time() + within

@@ -18,8 +18,8 @@ class AmqpFactory(FactoryDefaults):
         """Connect. Attributes: those of `openmessaging/transport/credentials.py`; `auto_create` (default True: create a
         queue on first use); `partitions` (1, for auto-created queues).
 
-        Raises OMSRuntimeException 10000 when the client is missing or no host can be reached, 1401 for an account that
-        the broker refuses, 1418 for wrong attributes.
+        Raises `Code.CANNOT_BUILD_AN_ACCESS_POINT` when the client is missing or no host can be reached,
+        `Code.UNAUTHORIZED` for an account that the broker refuses, `Code.BAD_PARAMETER` for wrong attributes.
         """
         hint = f", which needs a C compiler on most machines. {FOR_RABBITMQ}"
         with requires(access_point, "python-qpid-proton", "amqp", hint):

@@ -41,7 +41,7 @@ class Management:
     async def call(self, resource: str, operation: str, *arguments: Any) -> Any:
         """Invoke an operation, retrying if the connection is lost. The retry is refused if the first try took effect.
 
-        Raises Refused; OMSRuntimeException 1403 without permission, 1503 if the broker is unreachable.
+        Raises Refused; `Code.FORBIDDEN` without permission, `Code.SERVICE_NOT_AVAILABLE` if the broker is unreachable.
         """
         properties = {"_AMQ_ResourceName": resource, "_AMQ_OperationName": operation}
         what = f"{operation} {resource}"

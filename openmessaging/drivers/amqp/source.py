@@ -59,7 +59,7 @@ class AmqpSource(PushedSource):
         await self._request(0)
 
     async def probe(self) -> None:
-        """Raise OMSRuntimeException 1503 while there is no connection. Heartbeats end one to a silent broker."""
+        """Raise `Code.SERVICE_NOT_AVAILABLE` while there is no connection. Heartbeats end one to a silent broker."""
         await self._link.wire(0.0)
 
     async def _grant(self, maximum: int, within: float, no_wait: bool) -> bool:
@@ -153,7 +153,10 @@ class AmqpSource(PushedSource):
             receipt.receiver.nack(receipt.delivery, failed)
 
     async def acknowledge(self, messages: Sequence[Received]) -> None:
-        """Acknowledge messages. Raises OMSRuntimeException 1503 if that is not confirmed; they may be redelivered."""
+        """Acknowledge messages.
+
+        Raises `Code.SERVICE_NOT_AVAILABLE` if that is not confirmed; they may be redelivered.
+        """
         accepted = [message for message in messages if self._accept(message)]
         confirmed = accepted if accepted and await self._sender.fence() else []
         lost = len(messages) - sum(message.receipt.receiver.close_reason is None for message in confirmed)

@@ -107,7 +107,7 @@ class Topology:
         return 1
 
     async def queues(self, namespace: str) -> list[str]:
-        """Full names of the queues of a namespace, sorted. Raises 1405."""
+        """Full names of the queues of a namespace, sorted. Raises `Code.NAMESPACE_NOT_FOUND`."""
         addresses = await self._addresses()
         if namespace not in _namespaces(addresses):
             raise no_namespace(namespace)

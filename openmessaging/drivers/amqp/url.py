@@ -18,7 +18,7 @@ class AmqpDialect(Dialect):
     driver = "amqp"
 
     def adjust(self, url: ServerUrl, attributes: Mapping[str, Any]) -> None:  # noqa: ARG002 - the interface
-        """Raise OMSRuntimeException 10001 if the path is RabbitMQ's default virtual host."""
+        """Raise `Code.ACCESS_POINT_URL_ILLEGAL` if the path is RabbitMQ's default virtual host."""
         if url.path == "/" or (url.password and unquote(url.path) == "/"):
             raise bad_url(url.shown, "amqp:// is AMQP 1.0 here, for ActiveMQ Artemis", next_step=FOR_RABBITMQ)
 

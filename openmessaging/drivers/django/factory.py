@@ -25,7 +25,7 @@ class DjangoFactory(PostgresFactory):
     """This factory connects to a PostgreSQL database that is configured in Django's `DATABASES` setting."""
 
     def parse_url(self, url: str) -> AccessPoint:
-        """Parse a URL without reading the settings. Raises OMSRuntimeException 10001."""
+        """Parse a URL without reading the settings. Raises `Code.ACCESS_POINT_URL_ILLEGAL`."""
         if "django.db" in sys.modules:
             from openmessaging.drivers.django import isolation
 
@@ -33,7 +33,7 @@ class DjangoFactory(PostgresFactory):
         return parse_url(url)
 
     def join(self, access_point: AccessPoint, attributes: Mapping[str, Any]) -> JoinedDatabase:
-        """Return the queues for sends on applications' connections. Raises OMSRuntimeException 10000."""
+        """Return the queues for sends on applications' connections. Raises `Code.CANNOT_BUILD_AN_ACCESS_POINT`."""
         _take_into_use(access_point, attributes)
         return super().join(access_point, attributes)
 

@@ -74,7 +74,7 @@ def watch_transaction(connection: Any) -> Callable[[], bool] | None:
 
 
 def refuse_real_database(alias: str) -> None:
-    """Raise OMSRuntimeException 10000 if tests run, but no test database has been set up for an alias."""
+    """Raise `Code.CANNOT_BUILD_AN_ACCESS_POINT` if tests run, but no test database has been set up for an alias."""
     if not are_tests_running() or connection_of_test_case(alias) is not None:
         return
 

@@ -15,7 +15,10 @@ _OF_PSYCOPG = ("autocommit", "context", "connection_factory", "cursor_factory", 
 
 
 def connection_of(alias: str) -> Any:
-    """Return this thread's connection. Raises OMSRuntimeException 10000 unless the alias is a PostgreSQL database."""
+    """Return this thread's connection.
+
+    Raises `Code.CANNOT_BUILD_AN_ACCESS_POINT` unless the alias is a PostgreSQL database.
+    """
     try:
         if alias not in connections:
             raise _unusable(alias, "DATABASES has no such key", f"Choose from {', '.join(connections)}")

@@ -12,7 +12,7 @@ _URL = re.compile(r"(?:oms:)?django://([\w.-]+)/?(?:\?(.*))?", re.IGNORECASE)
 
 
 def parse_url(url: str) -> AccessPoint:
-    """Parse a URL. The alias becomes its region. Raises OMSRuntimeException 10001."""
+    """Parse a URL. The alias becomes its region. Raises `Code.ACCESS_POINT_URL_ILLEGAL`."""
     found = _URL.fullmatch(url)
     if found is None:
         step = "Write `django://default`, with a key of DATABASES"

@@ -50,8 +50,8 @@ async def open_client(
 ) -> SharingClientDriver:
     """Connect to a store's owner. `timeout` is the operation timeout in seconds.
 
-    Raises OMSRuntimeException 1503, naming the owner's process and host, if it does not answer or is on another
-    machine; 1101 if it uses another protocol version; as `open_store` if this process takes over.
+    Raises `Code.SERVICE_NOT_AVAILABLE`, naming the owner's process and host, if it does not answer or is on another
+    machine; `Code.UNSUPPORTED_VERSION` if it uses another protocol version; as `open_store` if this process takes over.
     """
     loop = asyncio.get_running_loop()
     connect_timeout = CONNECT_SHARE * timeout

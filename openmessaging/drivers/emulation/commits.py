@@ -90,7 +90,7 @@ class Commits:
         """Commit a decision and send its batches; a decision without batches is a plain update.
 
         Once it is committed, cancelling does not stop the sends. If the system refuses all of them, the decision is
-        undone and that error is raised. Raises 1504 if it is committed but not yet sent.
+        undone and that error is raised. Raises `Code.FLUSH_TO_DISK_TIMED_OUT` if it is committed but not yet sent.
         """
         commit_id = self.state.new_id().hex()
         staged = b""
@@ -131,7 +131,10 @@ class Commits:
                 await self.finish(busy.args[0])
 
     async def finish(self, commit_id: str) -> None:
-        """Wait until a commit is sent or undone, taking it over if its claim lapses. Raises 1503 if it is stuck."""
+        """Wait until a commit is sent or undone, taking it over if its claim lapses.
+
+        Raises `Code.SERVICE_NOT_AVAILABLE` if it is stuck.
+        """
         attempts = Attempts(longest=0.15)
         while (data := await self.state.get(self._key(commit_id))) is not None:
             pending, now_ms = _pending(data), self.state.now_ms()

@@ -78,7 +78,7 @@ class Numbers(msgspec.Struct, array_like=True):
     """Its last batch."""
 
     def has(self, first: int, count: int) -> bool:
-        """Whether the numbers are stored. Raises OMSRuntimeException 1418 if only some are."""
+        """Whether the numbers are stored. Raises `Code.BAD_PARAMETER` if only some are."""
         for begin, end in self.ranges:
             if begin <= first and first + count <= end:
                 return True
@@ -114,7 +114,7 @@ _named = msgspec.msgpack.Decoder(Named).decode
 
 
 def _current(view: View, unique: Unique) -> Named:
-    """Return the producer of a batch. Raises OMSRuntimeException 1409 if it was fenced or evicted."""
+    """Return the producer of a batch. Raises `ErrorKind.FENCED` if it was fenced or evicted."""
     data = view.get(f"producer/{unique.producer}")
     named = None if data is None else _named(data)
     if named is None or named.epoch != unique.epoch:

@@ -155,7 +155,7 @@ class EmulatingDriver(Layer):
         if native or not own:
             await self.inner.update_queue(name, native)
         else:
-            await self.native.describe_queue(name)  # raises 1404
+            await self.native.describe_queue(name)  # This raises if the queue is missing.
         if own:
             await self._settings.change(name, own)
 
@@ -168,7 +168,10 @@ class EmulatingDriver(Layer):
         return {name: value for name, value in config.items() if name not in self._own_settings}
 
     def _checked(self, queue: str, config: Mapping[str, Any]) -> dict[str, Any]:
-        """Return the emulated settings. Raises 1418 for a wrong one, OMSUnsupportException if none can be stored."""
+        """Return the emulated settings.
+
+        Raises `Code.BAD_PARAMETER` for a wrong one, OMSUnsupportException if none can be stored.
+        """
         own = {name: value for name, value in config.items() if name in self._own_settings}
         for name, value in own.items():
             if not value:

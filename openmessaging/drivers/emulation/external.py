@@ -105,7 +105,7 @@ class StateDriver:
         return replace(info, name=name)
 
     async def describe_group(self, queue: str, group: str) -> NoReturn:
-        """Raise OMSDestinationException 1404, since all groups are in the first system."""
+        """Raise `Code.DESTINATION_NOT_FOUND`, since all groups are in the first system."""
         raise error(Code.DESTINATION_NOT_FOUND, f"the group {group} of {queue} is not kept at the state URL")
 
     async def list_queues(self, namespace: str) -> list[str]:

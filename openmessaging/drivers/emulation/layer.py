@@ -38,7 +38,9 @@ def log_obstacle(driver: Driver) -> str | None:
 
 
 async def outline(driver: Any, queue: str) -> QueueInfo:
-    """Describe a queue, possibly without its groups if it retains its messages. Raises 1404.
+    """Describe a queue, possibly without its groups if it retains its messages.
+
+    Raises `Code.DESTINATION_NOT_FOUND`.
 
     Uses the driver's `outline_queue`, if it has one because listing a queue's groups is expensive.
     """

@@ -19,7 +19,10 @@ _AT_ONCE = 500
 
 
 async def partitions_of(driver: Driver, queue: str) -> int:
-    """Return a queue's number of partitions, creating it if auto-creation is on. Raises 1404."""
+    """Return a queue's number of partitions, creating it if auto-creation is on.
+
+    Raises `Code.DESTINATION_NOT_FOUND`.
+    """
     count = driver.partition_count(queue)
     return count if isinstance(count, int) else await count
 

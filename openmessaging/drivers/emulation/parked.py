@@ -34,7 +34,7 @@ class Parked:
         self._lock = asyncio.Lock()
 
     async def find(self, message_id: str) -> DelayedInfo | None:
-        """Return a message if it still waits here. Raises 1404 if the side queue is missing."""
+        """Return a message if it still waits here. Raises `Code.DESTINATION_NOT_FOUND` if the side queue is missing."""
         async with self._lock:
             group = None
             with unless_missing():  # no consumer has run yet

@@ -145,7 +145,11 @@ class RoutingLayer(Layer):
     # Administration
 
     async def create_route(self, route: Route, start: str) -> None:
-        """Create a route and its group. Raises 1404, 1406, 1418, and OMSUnsupportException for `deduplicate`."""
+        """Create a route and its group.
+
+        Raises `Code.DESTINATION_NOT_FOUND`, `Code.DESTINATION_ALREADY_EXISTS`, `Code.BAD_PARAMETER`, and
+        OMSUnsupportException for `deduplicate`.
+        """
         if any(isinstance(each, Deduplicate) for each in route.operators):
             step = "Leave the operator out, and deduplicate with send_once where the messages are sent"
             raise unsupported("deduplicate in an emulated route, which a crash could make forget,", next_step=step)
@@ -176,7 +180,7 @@ class RoutingLayer(Layer):
         await self._adjust()
 
     async def delete_route(self, name: str) -> None:
-        """Remove a route with its group. Raises 1404."""
+        """Remove a route with its group. Raises `Code.DESTINATION_NOT_FOUND`."""
 
         def decide(view: View) -> Route:
             routes = _routes(view)
@@ -197,7 +201,7 @@ class RoutingLayer(Layer):
                     raise failure.located(f"the route is deleted, but not its group {route.group}") from failure
 
     async def pause_route(self, name: str, paused: bool) -> RouteInfo:
-        """Pause a route, or resume it where it stopped. Raises 1404."""
+        """Pause a route, or resume it where it stopped. Raises `Code.DESTINATION_NOT_FOUND`."""
 
         def decide(view: View) -> None:
             routes = _routes(view)
@@ -214,7 +218,7 @@ class RoutingLayer(Layer):
         return [await self._info(each) for name, each in routes if name.startswith(f"{namespace}://")]
 
     async def describe_route(self, name: str) -> RouteInfo:
-        """Return a route's state. Raises 1404."""
+        """Return a route's state. Raises `Code.DESTINATION_NOT_FOUND`."""
         return await self._info(_named(_routes(await self._state.view(fresh=True)), name))
 
     async def _info(self, defined: Defined) -> RouteInfo:
@@ -232,7 +236,7 @@ class RoutingLayer(Layer):
         return RouteInfo(route, route.group, *counts, dead_letters, found.trouble, defined.paused)
 
     async def explain_route(self, queue: str, message: bytes) -> list[Explanation]:
-        """Dry-run a message through a queue's routes. Raises 1404."""
+        """Dry-run a message through a queue's routes. Raises `Code.DESTINATION_NOT_FOUND`."""
         routes = [each.route for _, each in sorted(_routes(await self._state.view(fresh=True)).items())]
         sources = {queue, *(each.source for each in routes)}
         filters = {name: (await self.inner.describe_queue(name)).config.get("filter") for name in sources}

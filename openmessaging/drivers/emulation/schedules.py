@@ -104,7 +104,11 @@ class ScheduleLayer(Layer):
         return subscription
 
     async def create_schedule(self, spec: ScheduleSpec, replace: bool) -> ScheduleInfo:
-        """Create a schedule, or with `replace` change the one of its name. Raises 1404, 1405, 1413, 1418."""
+        """Create a schedule, or with `replace` change the one of its name.
+
+        Raises `Code.DESTINATION_NOT_FOUND`, `Code.NAMESPACE_NOT_FOUND`, `Code.MESSAGE_BODY_TOO_LARGE` or
+        `Code.BAD_PARAMETER`.
+        """
         rules.check_spec(spec)
         needs_priority = "priority" in (spec.record.headers or {}) and not self._job_store_has_priority(spec)
         if needs_priority and Capability.PRIORITY not in self.capabilities:
@@ -132,14 +136,14 @@ class ScheduleLayer(Layer):
         return [self._describe(_kept(data)) for _, data in sorted(stored.items())]
 
     async def read_schedule(self, name: str) -> ScheduleSpec:
-        """Return a schedule's definition, with its message. Raises 1404."""
+        """Return a schedule's definition, with its message. Raises `Code.DESTINATION_NOT_FOUND`."""
         data = (await self._state.scan(_PREFIX + name, fresh=True)).get(_PREFIX + name)
         if data is None:
             raise rules.no_schedule(name)
         return _kept(data).schedule.spec
 
     async def pause_schedule(self, name: str, paused: bool) -> ScheduleInfo:
-        """Pause a schedule, or resume it with the next occurrence from now. Raises 1404."""
+        """Pause a schedule, or resume it with the next occurrence from now. Raises `Code.DESTINATION_NOT_FOUND`."""
 
         def decide(view: View) -> Kept:
             found = self._named(view, name)
@@ -148,7 +152,7 @@ class ScheduleLayer(Layer):
         return _info(await self._change(name, decide))
 
     async def delete_schedule(self, name: str) -> None:
-        """Delete a schedule, but not the messages it has sent. Raises 1404."""
+        """Delete a schedule, but not the messages it has sent. Raises `Code.DESTINATION_NOT_FOUND`."""
 
         def decide(view: View) -> Kept:
             found = self._named(view, name)

@@ -5,10 +5,10 @@ to it. Snapshots in the same log let the system delete its beginning.
 
 A driver takes part if it has BROWSE and ADMIN, and its retention is not limited. These members are optional:
 
-- `logs`: the object that has `Logs`' methods, if that is not the driver itself.
-- `trim_before(queue, offset)`: deletes older messages. Without it, the queue gets `retention_bytes`.
-- `tail(queue, offset, max_messages, wait)`: reads, and waits cheaply at the end. Without it, the log is polled.
-  It raises 1404 if the queue that it read before is lost, even if there is a new one.
+- `logs`: the object that has `Logs`' methods, if that is not the driver itself. - `trim_before(queue, offset)`: deletes
+older messages. Without it, the queue gets `retention_bytes`. - `tail(queue, offset, max_messages, wait)`: reads, and
+waits cheaply at the end. Without it, the log is polled. It raises `Code.DESTINATION_NOT_FOUND` if the queue that it
+read before is lost, even if there is a new one.
 """
 
 from __future__ import annotations

@@ -92,7 +92,7 @@ class DeliveryFilter:
         return "delayTime" not in shared and "expireTime" not in shared
 
     def classify(self, delivery: Delivery, now_ms: int) -> FilterResult:
-        """Classify the messages of a delivery. Raises OMSRuntimeException 1501 for corrupt data."""
+        """Classify the messages of a delivery. Raises `Code.STORAGE_SERVICE_ERROR` for corrupt data."""
         header, shared, records = contents(delivery)
         found = FilterResult()
         for place in range(delivery.first, delivery.last):

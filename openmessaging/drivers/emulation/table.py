@@ -88,7 +88,7 @@ class TableLayer(Layer):
         return TableView(view_id, offsets)
 
     async def renew_view(self, view_id: int) -> None:
-        """Raise 1418 if the queue was purged or replaced since the view was opened."""
+        """Raise `Code.BAD_PARAMETER` if the queue was purged or replaced since the view was opened."""
         view, now = self._views.get(view_id), asyncio.get_running_loop().time()
         if view is not None and now > view.checked + _CHECK_EVERY:
             offsets = (await outline(self.inner, view.queue)).offsets

@@ -194,7 +194,7 @@ class TransactionLayer(Layer):
         return held
 
     async def _check_producers(self, batches: Sequence[OutgoingBatch]) -> None:
-        """Raise 1409 for a fenced producer, if the system has its own named producers (`check_producer`)."""
+        """Raise `ErrorKind.FENCED` for a fenced producer, if the system has named producers (`check_producer`)."""
         if (check := getattr(self.native, "check_producer", None)) is not None:
             uniques = [each.unique for each in batches if each.unique is not None]
             for name, epoch in {(each.producer, each.epoch) for each in uniques if each.producer is not None}:
@@ -318,7 +318,7 @@ class TransactionalSubscription(LayerSubscription):
         return receipt is not None
 
     def held(self, lease_id: int, offsets: Sequence[int] | None) -> list[_Held]:
-        """Return unsettled messages of a lease (None: all). Raises OMSRuntimeException 1418 if one is settled."""
+        """Return unsettled messages of a lease (None: all). Raises `Code.BAD_PARAMETER` if one is settled."""
         lease = self._lease(lease_id, offsets or ())
         wanted = lease.left if offsets is None else set(offsets)
         found: list[_Held] = []
@@ -336,7 +336,7 @@ class TransactionalSubscription(LayerSubscription):
         return found
 
     def require_held(self, messages: Sequence[_Held]) -> None:
-        """Raise OMSRuntimeException 1418 if one of the messages is settled, or if its lease is over."""
+        """Raise `Code.BAD_PARAMETER` if one of the messages is settled, or if its lease is over."""
         for lease_id, offsets in _by_lease(messages):
             self._lease(lease_id, offsets)
             self.inner.ack(lease_id, ())

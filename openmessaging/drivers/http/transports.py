@@ -27,7 +27,7 @@ class Carrier(Protocol):
         ...
 
     def send(self, data: bytes) -> Awaitable[None]:
-        """Send bytes. Raises OSError, or OMSSecurityException 1401 if authentication fails."""
+        """Send bytes. Raises OSError, or `Code.UNAUTHORIZED` if authentication fails."""
         ...
 
     def close(self) -> Awaitable[None]:

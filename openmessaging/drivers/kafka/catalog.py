@@ -57,7 +57,7 @@ class Catalog:
         return _shared(self._asked, name, partial(self.use, name))
 
     async def get(self, name: str) -> Topic:
-        """Return a queue's topic as `ask` does, without waiting if it is known. Raises 1404."""
+        """Return a queue's topic as `ask` does, without waiting if it is known. Raises `Code.DESTINATION_NOT_FOUND`."""
         known = self.known.get(name)
         return known if known is not None else await asyncio.shield(self.ask(name))
 
@@ -66,7 +66,7 @@ class Catalog:
         return await self._keep(await self._topics.use(name, partitions, config))
 
     async def find(self, name: str) -> Topic:
-        """Look up a queue, bypassing the cache, and never create it. Raises 1404."""
+        """Look up a queue, bypassing the cache, and never create it. Raises `Code.DESTINATION_NOT_FOUND`."""
         return await self._keep(await self._topics.find(name))
 
     async def _keep(self, topic: Topic) -> Topic:
@@ -84,7 +84,7 @@ class Catalog:
         self.known.pop(name, None)
 
     async def partitions(self, name: str) -> Partitions:
-        """A queue's number of partitions, with the partitioner for its keys. Raises 1404."""
+        """A queue's number of partitions, with the partitioner for its keys. Raises `Code.DESTINATION_NOT_FOUND`."""
         topic = await self.get(name)
         chosen = topic.partitioner
         if chosen is None and topic.partitions > 1:

@@ -103,7 +103,8 @@ def producer_settings(settings: Mapping[str, Any], *, is_idempotent: bool = True
 async def discover(url: str, settings: Mapping[str, Any], overrides: Overrides) -> tuple[AdminClient, Cluster]:
     """Connect to a cluster, and find out what it allows.
 
-    Raises OMSRuntimeException 10000 if no broker answers, 1401, and KafkaException for settings that a client refuses.
+    Raises `Code.CANNOT_BUILD_AN_ACCESS_POINT` if no broker answers, `Code.UNAUTHORIZED`, and KafkaException for
+    settings that a client refuses.
     """
     common = common_settings(settings)
     admin, metadata = await _connect(url, common)

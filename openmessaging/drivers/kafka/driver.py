@@ -159,7 +159,10 @@ class KafkaDriver(PartialDriver):
 
     @classmethod
     async def connect(cls, url: str, settings: dict[str, Any], options: Options) -> KafkaDriver:
-        """Connect to a cluster. Raises OMSRuntimeException 10000 when no broker answers, 1401, 1418."""
+        """Connect to a cluster.
+
+        Raises `Code.CANNOT_BUILD_AN_ACCESS_POINT` when no broker answers, `Code.UNAUTHORIZED` or `Code.BAD_PARAMETER`.
+        """
         try:
             admin, cluster = await discover(url, settings, options.overrides)
             return cls(settings, admin, cluster, options)
@@ -296,7 +299,10 @@ class KafkaDriver(PartialDriver):
         return ProducerEpoch(name, secrets.randbits(PRODUCER_BITS), transactor.epoch, {})
 
     def _transactor_for(self, batches: Sequence[OutgoingBatch], settlements: Sequence[Settlement]) -> Transactor:
-        """The transactor of the batches' named producer, or else the shared one. Raises 1409, OMSUnsupportException."""
+        """The transactor of the batches' named producer, or else the shared one.
+
+        Raises `ErrorKind.FENCED` or OMSUnsupportException.
+        """
         uniques = [batch.unique for batch in batches if batch.unique is not None]
         if not uniques:
             return self._transactor
@@ -351,11 +357,11 @@ class KafkaDriver(PartialDriver):
             raise
 
     async def partition_count(self, destination: str) -> int:
-        """Number of partitions of a queue, with its partitioner. Raises 1404."""
+        """Number of partitions of a queue, with its partitioner. Raises `Code.DESTINATION_NOT_FOUND`."""
         return await self._catalog.partitions(destination)
 
     async def subscribe(self, spec: SubscriptionSpec) -> KafkaSubscription:
-        """Join a consumer group. Raises 1404."""
+        """Join a consumer group. Raises `Code.DESTINATION_NOT_FOUND`."""
         check_spec(spec, order=True, broadcast=True)
         topic = await self._catalog.use(spec.destination)
         if not topic.allows("READ"):
@@ -444,7 +450,10 @@ class KafkaDriver(PartialDriver):
         return await self._reader.find_time(await self._readable(destination, partition), partition, timestamp_ms)
 
     async def _readable(self, destination: str, partition: int) -> Topic:
-        """Return a queue's topic once this driver's commits are visible in a partition. Raises 1404, 1418, 1503."""
+        """Return a queue's topic once this driver's commits are visible in a partition.
+
+        Raises `Code.DESTINATION_NOT_FOUND`, `Code.BAD_PARAMETER` or `Code.SERVICE_NOT_AVAILABLE`.
+        """
         topic = self._catalog.known.get(destination)
         if topic is None or partition >= topic.partitions:
             topic = await self._catalog.find(destination)
@@ -507,8 +516,10 @@ class KafkaDriver(PartialDriver):
         return await self._groups.describe(queue, group)
 
     async def seek_group(self, queue: str, group: str, to: str | Sequence[int | None]) -> None:
-        """Seek a group's local consumers, or its committed offsets if it has no consumers. Raises 1400 if it has
-        consumers elsewhere."""
+        """Seek a group's local consumers, or its committed offsets if it has no consumers.
+
+        Raises `Code.BAD_REQUEST` if it has consumers elsewhere.
+        """
         topic = await self._topics.find(queue)
         positions = await self._groups.positions(topic, to)
         mine = [member for name, member in self._members.items() if name[:2] == (queue, group)]

@@ -109,7 +109,7 @@ def _key_reader(settings: Mapping[str, Any], attributes: Mapping[str, Any]) -> C
 
 
 def settings_of(access_point: AccessPoint, attributes: Mapping[str, Any]) -> dict[str, Any]:
-    """librdkafka's settings for an access point. Raises OMSRuntimeException 1418."""
+    """librdkafka's settings for an access point. Raises `Code.BAD_PARAMETER`."""
     files = {
         "ssl.ca.location": attributes.get("TLS_AUTHORITY"),
         "ssl.certificate.location": attributes.get("TLS_CERTIFICATE"),

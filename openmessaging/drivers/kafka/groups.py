@@ -186,7 +186,7 @@ class Groups:
         return survey(native_settings(self._settings), groups, self._timeout)
 
     async def commit(self, group: str, topic: Topic, offsets: Mapping[int, int]) -> None:
-        """Set the offsets of an inactive group. Raises 1400 if it has members."""
+        """Set the offsets of an inactive group. Raises `Code.BAD_REQUEST` if it has members."""
         positions = [TopicPartition(topic.native, at, offset, NOTHING_OPEN) for at, offset in offsets.items()]
 
         def move(client: Consumer) -> None:
@@ -205,7 +205,7 @@ class Groups:
             self._outdated.add(group)
 
     async def positions(self, topic: Topic, to: str | Sequence[int | None]) -> dict[int, int]:
-        """Resolve a position to an offset per partition. Raises 1418 for an invalid position."""
+        """Resolve a position to an offset per partition. Raises `Code.BAD_PARAMETER` for an invalid position."""
         spans = await self._topics.offsets(topic)
         if not isinstance(to, str):
             return {at: _within(offset, spans[at]) for at, offset in enumerate(to) if offset is not None}
@@ -269,7 +269,7 @@ class Groups:
         return infos
 
     async def find(self, group: str, topic: Topic) -> tuple[str, Sequence[TopicPartition]]:
-        """A group's id and its offsets for a topic. Raises 1404."""
+        """A group's id and its offsets for a topic. Raises `Code.DESTINATION_NOT_FOUND`."""
         native = await self.id_of(group, topic)
         [positions] = await self.committed([native], topic)
         if not positions:
@@ -278,7 +278,7 @@ class Groups:
         return native, positions
 
     async def describe(self, queue: str, group: str) -> GroupInfo:
-        """One group. Raises 1404."""
+        """One group. Raises `Code.DESTINATION_NOT_FOUND`."""
         topic = await self._topics.find(queue)
         return await self._info(topic, *await self.find(group, topic))
 
@@ -316,8 +316,11 @@ class Groups:
         return sum(not progress.is_settled(at) for at in await self._reader.offsets(topic, partition, floor, _COUNTED))
 
     async def delete(self, queue: str, group: str) -> None:
-        """Delete a group. Raises 1404; 1400 if it has consumers, or also has offsets for other topics, since Kafka's
-        client can only delete the whole group."""
+        """Delete a group.
+
+        Raises `Code.DESTINATION_NOT_FOUND`; `Code.BAD_REQUEST` if it has consumers, or also has offsets for other
+        topics, since Kafka's client can only delete the whole group.
+        """
         topic = await self._topics.find(queue)
         native, _ = await self.find(group, topic)
         [positions] = await self.committed([native], stable=True)

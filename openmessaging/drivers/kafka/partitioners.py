@@ -63,7 +63,7 @@ PARTITIONERS: dict[str, Callable[[str, int], int]] = {
 class Stated:
     """The configured partitioners: a default for all topics, and overrides by topic.
 
-    Raises OMSRuntimeException 1418 for an unknown name.
+    Raises `Code.BAD_PARAMETER` for an unknown name.
     """
 
     def __init__(self, default: Any, by_topic: Any) -> None:

@@ -42,7 +42,7 @@ class Brokers(msgspec.Struct, frozen=True):
 def native_config(config: Mapping[str, Any], present: Mapping[str, str]) -> dict[str, str]:
     """Convert queue settings to topic configs, with `REPLICAS` among them. `present`: the topic's, if it exists.
 
-    Raises OMSUnsupportException for a setting that Kafka lacks, OMSRuntimeException 1418.
+    Raises OMSUnsupportException for a setting that Kafka lacks, `Code.BAD_PARAMETER`.
     """
     given: dict[str, str] = {}
     for name, value in config.items():
@@ -88,7 +88,7 @@ def _own(configs: Any) -> dict[str, str]:
 
 
 def count_of(given: Any, name: str) -> int:
-    """Parse a replica count. Raises OMSRuntimeException 1418."""
+    """Parse a replica count. Raises `Code.BAD_PARAMETER`."""
     if not str(given).isdecimal() or not 0 < int(given) < 1 << 15:
         raise bad_argument(f"{name}: {given!r} is not a count", next_step="Give a whole number, 1 or more", field=name)
     return int(given)

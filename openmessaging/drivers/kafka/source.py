@@ -202,7 +202,7 @@ class Member:
                 self._wake()
 
     async def acknowledge(self, messages: Sequence[Received]) -> None:
-        """Settle messages and wait for the commit. Raises 1418 if a partition was reassigned before."""
+        """Settle messages and wait for the commit. Raises `Code.BAD_PARAMETER` if a partition was reassigned before."""
         versions = {tracker: tracker.settle(offsets) for tracker, offsets in by_partition(messages).items()}
         self.let_keys_go(messages)
         if isinstance(self.group, Broadcast):
@@ -310,7 +310,7 @@ class KafkaSource:
         await self._member.probe(self._topics)
 
     async def acknowledge(self, messages: Sequence[Received]) -> None:
-        """Settle messages and wait for the commit. Raises 1418 if a partition was reassigned."""
+        """Settle messages and wait for the commit. Raises `Code.BAD_PARAMETER` if a partition was reassigned."""
         await self._member.acknowledge(messages)
 
     async def nack(self, messages: Sequence[Received], delay: float, counted: bool) -> None:

@@ -112,7 +112,7 @@ class Topics:
         """For each topic that was just created, the time until which a broker that lags may not know it."""
 
     async def native(self, name: str) -> str:
-        """The name of a queue's topic. Raises OMSRuntimeException 1418 if it is too long for Kafka."""
+        """The name of a queue's topic. Raises `Code.BAD_PARAMETER` if it is too long for Kafka."""
         native = await in_use(NAMING.spellings(name), self._exists)
         if len(native) > _LONGEST_NAME:
             raise bad_argument(f"topic {native!r} has over {_LONGEST_NAME} characters", next_step="Use a shorter name")
@@ -129,7 +129,7 @@ class Topics:
     async def use(self, name: str, partitions: int | None = None, config: Mapping[str, Any] | None = None) -> Topic:
         """Return a queue's topic. A missing one is created if auto-creation is on or `partitions` is given.
 
-        Raises OMSDestinationException 1404.
+        Raises `Code.DESTINATION_NOT_FOUND`.
         """
         count = partitions or self._partitions
         try:
@@ -146,7 +146,7 @@ class Topics:
         return await self.find(name)
 
     async def find(self, name: str) -> Topic:
-        """Return a queue's topic. Raises OMSDestinationException 1404."""
+        """Return a queue's topic. Raises `Code.DESTINATION_NOT_FOUND`."""
         native = await self.native(name)
         found = await self._described_once_known(native)
         allowed = found.authorized_operations
@@ -261,7 +261,11 @@ class Topics:
                     raise
 
     async def create(self, name: str, partitions: int, config: Mapping[str, Any], dry_run: bool = False) -> None:
-        """Create a topic. Raises 1406, 1418, or OMSUnsupportException for a setting that Kafka lacks."""
+        """Create a topic.
+
+        Raises `Code.DESTINATION_ALREADY_EXISTS`, `Code.BAD_PARAMETER`, or OMSUnsupportException for a setting that
+        Kafka lacks.
+        """
         native = await self.native(name)
         try:
             await self._creator.create(native, partitions, config, dry_run=dry_run)
@@ -300,7 +304,10 @@ class Topics:
                 return
 
     async def update(self, name: str, config: Mapping[str, Any]) -> None:
-        """Change the settings that differ, and log that. Raises 1404, 1418, OMSUnsupportException."""
+        """Change the settings that differ, and log that.
+
+        Raises `Code.DESTINATION_NOT_FOUND`, `Code.BAD_PARAMETER` or OMSUnsupportException.
+        """
         topic = await self.find(name)
         changed = changes(config, topic.config, topic.replicas)
         if not changed:
@@ -315,7 +322,7 @@ class Topics:
             await self._await_brokers(is_seen, True)
 
     async def alter(self, topic: Topic, configs: Mapping[str, str], *, dry_run: bool = False) -> None:
-        """Set configs of a topic. Raises 1403, 1418, OMSUnsupportException."""
+        """Set configs of a topic. Raises `Code.FORBIDDEN`, `Code.BAD_PARAMETER` or OMSUnsupportException."""
         resource = ConfigResource(ResourceType.TOPIC, topic.native)
         for key, value in configs.items():
             resource.add_incremental_config(ConfigEntry(key, value, incremental_operation=AlterConfigOpType.SET))
@@ -324,7 +331,7 @@ class Topics:
         await self.awaited(answers[resource], topic.name, "ALTER_CONFIGS")
 
     async def delete(self, name: str) -> None:
-        """Delete a topic. Raises 1404."""
+        """Delete a topic. Raises `Code.DESTINATION_NOT_FOUND`."""
         native = await self.native(name)
         await self.awaited(self.admin.delete_topics([native], request_timeout=self._timeout)[native], name, "DELETE")
         await self._await_propagation(native, False)
@@ -394,7 +401,7 @@ class Topics:
         return sorted({DEFAULT_NAMESPACE, *(split_name(name)[0] for name in await self.names())})
 
     async def list(self, namespace: str) -> list[str]:
-        """Full names of the queues of a namespace. Raises 1405 where there is none."""
+        """Full names of the queues of a namespace. Raises `Code.NAMESPACE_NOT_FOUND` where there is none."""
         found = [name for name in await self.names() if split_name(name)[0] == namespace]
         if not found and namespace != DEFAULT_NAMESPACE:
             raise error(Code.NAMESPACE_NOT_FOUND, f"namespace {namespace!r} has no queue", next_step="Create one in it")

@@ -218,7 +218,7 @@ class Transactor:
             raise failure
 
     def _end(self, producer: Producer, settled: Settled) -> KafkaError | None:
-        """Commit the transaction, or return the error for which it must be aborted. Raises OMSRuntimeException 1410."""
+        """Commit the transaction, or return the error for which it must be aborted. Raises `Code.REQUEST_TIMEOUT`."""
         try:
             producer.commit_transaction(_STEP_TIMEOUT)
         except KafkaException as cause:
@@ -328,7 +328,10 @@ class NamedTransactor(Transactor):
         return [failure] * len(requests)
 
     def _opened(self, topics: Sequence[Topic]) -> Producer:
-        """Return the producer, which knows the topics' partitions. Raises OMSRuntimeException 1409, 1503."""
+        """Return the producer, which knows the topics' partitions.
+
+        Raises `ErrorKind.FENCED` or `Code.SERVICE_NOT_AVAILABLE`.
+        """
         producer = self._producer
         if producer is None:
             raise fenced(self._name) if self._is_fenced else self._given_up("has failed or is closed")

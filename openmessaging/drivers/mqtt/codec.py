@@ -45,7 +45,7 @@ def topic_of(queue: str) -> str:
 
 
 def to_properties(record: Record, now_ms: int) -> Properties:
-    """Convert a record to PUBLISH properties. Raises OMSMessageFormatException 1400, 1411."""
+    """Convert a record to PUBLISH properties. Raises `Code.BAD_REQUEST` or `Code.MESSAGE_ATTRIBUTES_TOO_LARGE`."""
     properties = Properties(PacketTypes.PUBLISH)  # type: ignore[no-untyped-call]
     fields = to_fields(record)
     if record.message_key is not None:

@@ -99,8 +99,11 @@ class Session:
             raise refused(reason, topic_filter)
 
     def check(self, topic: str, packets: Sequence[tuple[bytes, Any]]) -> None:
-        """Check (payload, properties) pairs before publishing. Raises OMSRuntimeException 1413 for one above the
-        maximum packet size, 1502 if too many publishes are pending."""
+        """Check (payload, properties) pairs before publishing.
+
+        Raises `Code.MESSAGE_BODY_TOO_LARGE` for one above the maximum packet size, `Code.STORAGE_SERVICE_BUSY` if too
+        many publishes are pending.
+        """
         if len(self._waiting) + len(packets) > MAX_PENDING:
             reason = f"{len(packets):,} messages, and {len(self._waiting):,} have no answer yet"
             step = "Send less at once, or see what holds up the broker"

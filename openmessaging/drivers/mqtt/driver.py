@@ -69,8 +69,11 @@ class MqttDriver(PartialDriver):
         return await self._sender.put(batches)
 
     async def subscribe(self, spec: SubscriptionSpec) -> ForeignSubscription:
-        """Join a group; the broker keeps its messages from now on. Raises OMSUnsupportException for a start in the past
-        and other options that MQTT lacks, OMSRuntimeException 1503 if the broker is unreachable."""
+        """Join a group; the broker keeps its messages from now on.
+
+        Raises OMSUnsupportException for a start in the past and other options that MQTT lacks,
+        `Code.SERVICE_NOT_AVAILABLE` if the broker is unreachable.
+        """
         check_spec(spec, broadcast=True)
         if spec.config.start not in ("earliest", "latest"):
             raise unsupported(f"start {spec.config.start}", next_step="MQTT has no messages from before a subscription")

@@ -18,7 +18,8 @@ class MqttFactory(FactoryDefaults):
         """Connect. Attributes: those of `openmessaging/transport/credentials.py`; `CLIENT_ID`, a unique and stable name
         for this program, under which the broker keeps its consumers' messages.
 
-        Raises OMSRuntimeException 10000 if paho-mqtt is missing or no host is reachable, 1401 if the login fails.
+        Raises `Code.CANNOT_BUILD_AN_ACCESS_POINT` if paho-mqtt is missing or no host is reachable, `Code.UNAUTHORIZED`
+        if the login fails.
         """
         with requires(access_point, "paho-mqtt", "mqtt"):
             from openmessaging.drivers.mqtt.driver import MqttDriver

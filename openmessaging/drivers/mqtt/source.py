@@ -52,7 +52,10 @@ class MqttSource:
         session.on_resume = self.resume
 
     async def probe(self) -> None:
-        """Raise OMSRuntimeException 1503 while there is no connection. The keep-alive ends one to a silent broker."""
+        """Raise `Code.SERVICE_NOT_AVAILABLE` while there is no connection.
+
+        The keep-alive ends one to a silent broker.
+        """
         if self._session is not None and not self._session.client.is_connected():
             reason = "there is no connection to the broker"
             raise error(Code.SERVICE_NOT_AVAILABLE, reason, next_step="Check whether it runs")

@@ -201,13 +201,14 @@ class Connection:
         headers: Mapping[str, str] | None = None,
         timeout: float = REPLY_TIMEOUT,
     ) -> Incoming:
-        """Send a request and wait for the reply. Raises ConnectionLost, NoResponders, OMSRuntimeException 1403."""
+        """Send a request and wait for the reply. Raises ConnectionLost, NoResponders, `Code.FORBIDDEN`."""
         return (await self.ask_all([(subject, header_lines(headers or {}), payload)], timeout))[0]
 
     async def ask_all(self, messages: Sequence[Outgoing], timeout: float, replies: int = 1) -> list[Incoming]:
         """Publish messages in order on one connection, and return the replies to the last `replies` of them.
 
-        `timeout` counts from the last write. Raises as `ask`; but among several replies, 1403 becomes `FORBIDDEN`.
+        `timeout` counts from the last write. Raises as `ask`; but among several replies, `Code.FORBIDDEN` becomes
+        `FORBIDDEN`.
         """
         request = _Request(self._loop.create_future())
         for subject, _, _ in messages[-replies:]:
@@ -254,7 +255,10 @@ class Connection:
         return await self.retry(about, lambda: self.api(name, body))
 
     async def pages(self, about: str, name: str, field: str, **asked: Any) -> list[Any]:
-        """Collect a field of a paged listing. Raises 1503 if a node that holds part of it does not answer."""
+        """Collect a field of a paged listing.
+
+        Raises `Code.SERVICE_NOT_AVAILABLE` if a node that holds part of it does not answer.
+        """
         found: list[Any] = []
 
         async def next_page() -> dict[str, Any]:
@@ -270,7 +274,10 @@ class Connection:
                 return found
 
     async def retry(self, about: str, act: Callable[[], Awaitable[T]]) -> T:
-        """Retry an idempotent request until it gets a reply. Raises OMSRuntimeException, 1503 on a timeout."""
+        """Retry an idempotent request until it gets a reply.
+
+        Raises OMSRuntimeException, `Code.SERVICE_NOT_AVAILABLE` on a timeout.
+        """
         attempts = Attempts(RETRY_TIMEOUT, longest=PAUSE)
         while True:
             await self.ready(self._loop.time() + attempts.left)
@@ -287,7 +294,7 @@ class Connection:
                     raise unreachable(str(cause)) from cause
 
     async def ready(self, deadline: float) -> None:
-        """Wait for a connection until `deadline` (loop time). Raises OMSRuntimeException 1503."""
+        """Wait for a connection until `deadline` (loop time). Raises `Code.SERVICE_NOT_AVAILABLE`."""
         if self.ended is not None:
             raise self.ended.with_traceback(None)
         if self.connected.is_set():

@@ -138,7 +138,10 @@ def _unusable(name: str, value: object, step: str) -> OMSRuntimeException:
 
 
 async def connected(client: Any, access_point: AccessPoint, attributes: dict[str, Any], **options: Any) -> Connection:
-    """Connect a client of nats-py, with more of its `options`. Raises OMSRuntimeException 10000, 1401, 1418."""
+    """Connect a client of nats-py, with more of its `options`.
+
+    Raises `Code.CANNOT_BUILD_AN_ACCESS_POINT`, `Code.UNAUTHORIZED` or `Code.BAD_PARAMETER`.
+    """
     servers = Servers.of(access_point, attributes)
     tls = servers.tls
     addresses = access_point.addresses

@@ -91,7 +91,7 @@ class Group(msgspec.Struct):
         return asked if not self.ours and (is_shorter or asked > own + 2 * MARGIN) else own
 
     def check(self, stream: Stream, backoff: Backoff) -> None:
-        """Raise OMSRuntimeException 1418 if a setting of the consumer would lose messages, or withhold them."""
+        """Raise `Code.BAD_PARAMETER` if a setting of the consumer would lose messages, or withhold them."""
         config, step = self.info["config"], "Use another group"
         if config.get("deliver_subject"):
             why = f"is a push consumer: NATS sends its messages to {config['deliver_subject']}"
@@ -120,7 +120,7 @@ class Groups:
         """The back-offs given when joining other programs' consumers, which do not store one."""
 
     async def join(self, stream: Stream, spec: SubscriptionSpec) -> Group:
-        """Return a subscription's group, creating it if needed. Raises 1403, 1418."""
+        """Return a subscription's group, creating it if needed. Raises `Code.FORBIDDEN` or `Code.BAD_PARAMETER`."""
         group = await self._find_or_create(stream, spec)
         backoff = spec.config.backoff if spec.update or not group.ours else group.config.backoff
         group.check(stream, backoff)
@@ -153,7 +153,7 @@ class Groups:
             return await once_known(lambda: self.find(stream, spec.group))  # created concurrently
 
     async def find(self, stream: Stream, name: str) -> Group:
-        """Look up a group. Raises 1403, 1404."""
+        """Look up a group. Raises `Code.FORBIDDEN` or `Code.DESTINATION_NOT_FOUND`."""
         found: dict[str, Group] = {}
         failures: dict[str, OMSRuntimeException] = {}
 
@@ -204,13 +204,13 @@ class Groups:
         return found
 
     async def pause(self, stream: Stream, name: str, paused: bool) -> None:
-        """Pause or resume a group. Needs server 2.11. Raises 1404 when missing."""
+        """Pause or resume a group. Needs server 2.11. Raises `Code.DESTINATION_NOT_FOUND` when missing."""
         group = await self.find(stream, name)
         until = {"pause_until": rfc3339(time.time_ns() // 1_000_000 + _PAUSED_MS)} if paused else {}
         await self._call_api(stream, name, f"CONSUMER.PAUSE.{stream.native}.{group.consumer}", until)
 
     async def delete(self, stream: Stream, group: Group) -> None:
-        """Raises 1404 when missing."""
+        """Raises `Code.DESTINATION_NOT_FOUND` when missing."""
         await self._call_api(stream, group.name, f"CONSUMER.DELETE.{stream.native}.{group.consumer}")
         if not group.config.broadcast:
             await forget_releases(self._connection, f"{stream.native}.{group.consumer}")
@@ -271,7 +271,7 @@ def consumer_of(stream: Stream, group: str) -> str:
 
 
 def plan(stream: Stream, spec: SubscriptionSpec) -> dict[str, Any]:
-    """The configuration of a group's new consumer. Raises OMSRuntimeException 1418."""
+    """The configuration of a group's new consumer. Raises `Code.BAD_PARAMETER`."""
     consumer = consumer_of(stream, spec.group)
     check_length(consumer, "group")
     config = {
@@ -317,7 +317,7 @@ def _one_offset(stream: Stream, group: Group, offsets: Sequence[int | None], end
 
 
 def start_of(start: str) -> dict[str, Any]:
-    """The deliver policy for a position. Raises OMSRuntimeException 1418."""
+    """The deliver policy for a position. Raises `Code.BAD_PARAMETER`."""
     if start == "earliest":
         return {"deliver_policy": "all"}
     if start == "latest":

@@ -101,7 +101,7 @@ class Stream(msgspec.Struct, frozen=True):
     def fixed_subject(self, partition: int) -> str | None:
         """The subject of all messages of a partition; None if it depends on the message.
 
-        Raises OMSRuntimeException 1418 for a stream that cannot be sent to.
+        Raises `Code.BAD_PARAMETER` for a stream that cannot be sent to.
         """
         if not self.confirms or not self.subjects:
             why = "confirms no message (no_ack)" if self.subjects else "has no subjects: it copies other streams"
@@ -111,8 +111,10 @@ class Stream(msgspec.Struct, frozen=True):
         return None if self.compact else f"{self.native}.{partition}"
 
     def subject_for(self, partition: int, record: Record) -> str:
-        """The subject for a message when `fixed_subject` is None: by its key, or its property `nats_subject`. Raises
-        OMSRuntimeException 1418 if the message gives none."""
+        """The subject for a message when `fixed_subject` is None: by its key, or its property `nats_subject`.
+
+        Raises `Code.BAD_PARAMETER` if the message gives none.
+        """
         if self.compact:
             if (key := record.message_key) is None:
                 reason = f"{self.queue} is compacted, and the message has no key"
@@ -148,7 +150,7 @@ class Stream(msgspec.Struct, frozen=True):
 
 
 def check_length(native: str, kind: str) -> None:
-    """Raise OMSRuntimeException 1418 if the name of a `queue` or `group` is too long for NATS."""
+    """Raise `Code.BAD_PARAMETER` if the name of a `queue` or `group` is too long for NATS."""
     if (size := len(native.encode())) > MAX_NAME_BYTES:
         reason = f"the {kind} {native[:60]}… has a name of {size} bytes in NATS, which allows {MAX_NAME_BYTES}"
         raise bad_argument(reason, next_step="Use a shorter name: a dot or blank takes four bytes", field=kind)

@@ -161,7 +161,8 @@ class Puller:
     async def pull(self, maximum: int, wait: float) -> list[Incoming]:
         """Messages, as soon as there are any; none after `wait` seconds, or when interrupted or closed.
 
-        Raises OMSRuntimeException 1404 when the consumer is gone, 1403, and 1503 when the connection has ended.
+        Raises `Code.DESTINATION_NOT_FOUND` when the consumer is gone, `Code.FORBIDDEN`, and
+        `Code.SERVICE_NOT_AVAILABLE` when the connection has ended.
         """
         deadline, interruptions = self._loop.time() + wait, self._interruptions
         asked = False
@@ -220,7 +221,7 @@ class Puller:
             self._broken()
 
     async def probe(self) -> None:
-        """Raise OMSRuntimeException 1503 unless the consumer has a leader that most of its replicas follow."""
+        """Raise `Code.SERVICE_NOT_AVAILABLE` unless the consumer has a leader that most of its replicas follow."""
         try:
             info = await self._connection.api(self._info)
         except ApiError as refusal:

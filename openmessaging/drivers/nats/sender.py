@@ -122,7 +122,10 @@ class Sender:
         return self._round_robin % stream.partitions
 
     def _encode(self, stream: Stream, batch: OutgoingBatch, key: str | None) -> _Encoded:
-        """Encode a batch, with the `key` to deduplicate by, if any. Raises 1411, 1413, 1418."""
+        """Encode a batch, with the `key` to deduplicate by, if any.
+
+        Raises `Code.MESSAGE_ATTRIBUTES_TOO_LARGE`, `Code.MESSAGE_BODY_TOO_LARGE` or `Code.BAD_PARAMETER`.
+        """
         partition, timed = self._partition(stream, batch.partition), batch.timing is not None
         fixed = stream.fixed_subject(partition)
         now_ms = time.time_ns() // 1_000_000
@@ -272,7 +275,7 @@ class Sender:
     async def _look_again(self, before: Stream) -> None:
         """Look up a stream again after "no responders". Raises unless the same messages can be resent."""
         self._streams.forget(before.queue)
-        stream = await self._streams.get(before.queue)  # deleted: raises 1404 or recreates it
+        stream = await self._streams.get(before.queue)  # If it was deleted, this raises or creates it again.
         if stream.unseen is not None:
             reason = f"no stream answers on the subject {stream.subject}, and {stream.unseen}"
             raise error(Code.FORBIDDEN, reason, next_step="Allow that, or name a subject of a stream that exists")

@@ -48,7 +48,7 @@ def new_config(
 ) -> dict[str, Any]:
     """The configuration of a new stream. A random `mark` makes a concurrent creation fail instead of matching.
 
-    Raises OMSRuntimeException 1418, and OMSUnsupportException for a setting that NATS does not have.
+    Raises `Code.BAD_PARAMETER`, and OMSUnsupportException for a setting that NATS does not have.
     """
     if not 1 <= partitions <= MAX_PARTITIONS:
         what = f"partitions: {partitions} is not between 1 and {MAX_PARTITIONS}"
@@ -195,7 +195,7 @@ def _set_compact(config: dict[str, Any], compact: bool) -> None:
 
 
 def _check_foreign(queue: str, config: dict[str, Any], settings: Mapping[str, Any], version: Version) -> None:
-    """Raise OMSRuntimeException 1418 unless another program's stream has these settings already."""
+    """Raise `Code.BAD_PARAMETER` unless another program's stream has these settings already."""
     has, own = settings_of(config), _native(settings.get("nats"), version)
     differing = [(name, config.get(name)) for name, value in own.items() if not _holds(config.get(name), value)]
     for name, value in settings.items():

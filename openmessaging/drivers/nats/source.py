@@ -88,7 +88,7 @@ class NatsSource:
                 return received
 
     async def probe(self) -> None:
-        """Raise OMSRuntimeException 1503 unless the consumer can deliver."""
+        """Raise `Code.SERVICE_NOT_AVAILABLE` unless the consumer can deliver."""
         await self._puller.probe()
 
     def _on_idle(self) -> None:
@@ -122,7 +122,7 @@ class NatsSource:
     async def acknowledge(self, messages: Sequence[Received]) -> None:
         """Ack messages. The server confirms from memory and persists the acks shortly after.
 
-        Raises OMSRuntimeException 1418 if the server has forgotten some of the deliveries.
+        Raises `Code.BAD_PARAMETER` if the server has forgotten some of the deliveries.
         """
         forgotten = await self._send_acks([each.receipt for each in messages], _ACK)
         self._trimmer.consider(self._stream)
@@ -153,7 +153,7 @@ class NatsSource:
     async def _send_acks(self, receipts: list[str], what: bytes) -> int:
         """Send acks of one type until they are confirmed, and return how many the server has forgotten.
 
-        Raises OMSRuntimeException 1403, and 1503 on a timeout.
+        Raises `Code.FORBIDDEN`, and `Code.SERVICE_NOT_AVAILABLE` on a timeout.
         """
         if self._extended and what != _PROGRESS:
             for receipt in receipts:

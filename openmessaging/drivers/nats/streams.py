@@ -57,7 +57,10 @@ class Streams:
         self._known: dict[str, tuple[Stream, float]] = {}
 
     async def get(self, queue: str, create: bool = True) -> Stream:
-        """The stream of a queue (full name), auto-created if enabled. Raises 1403, 1404, 1405."""
+        """The stream of a queue (full name), auto-created if enabled.
+
+        Raises `Code.FORBIDDEN`, `Code.DESTINATION_NOT_FOUND` or `Code.NAMESPACE_NOT_FOUND`.
+        """
         known = self._known.get(queue)
         if known is not None:
             return known[0]
@@ -105,7 +108,10 @@ class Streams:
         return stream
 
     async def refresh(self, queue: str) -> Stream:
-        """Look a queue's stream up, or guess it if the user may not. Raises 1403, 1404."""
+        """Look a queue's stream up, or guess it if the user may not.
+
+        Raises `Code.FORBIDDEN` or `Code.DESTINATION_NOT_FOUND`.
+        """
         try:
             return (await self.look_up(queue))[0]
         except OMSRuntimeException as failure:
@@ -116,7 +122,7 @@ class Streams:
             return self._remember(Stream(native, queue, [subject], subject, unseen=failure.reason, only_subject=only))
 
     async def look_up(self, queue: str) -> tuple[Stream, dict[str, Any]]:
-        """Fetch a queue's stream and its stream info. Raises 1403, 1404."""
+        """Fetch a queue's stream and its stream info. Raises `Code.FORBIDDEN` or `Code.DESTINATION_NOT_FOUND`."""
         try:
             info, subject = await self._by_name(queue), None
         except OMSRuntimeException as failure:
@@ -186,13 +192,17 @@ class Streams:
         self._known.pop(queue, None)
 
     def plan(self, queue: str, partitions: int, settings: dict[str, Any]) -> dict[str, Any]:
-        """The configuration of a queue's new stream. Raises 1418, OMSUnsupportException."""
+        """The configuration of a queue's new stream. Raises `Code.BAD_PARAMETER` or OMSUnsupportException."""
         native = NAMES.spellings(queue)[-1]
         check_length(native, "queue")
         return new_config(native, partitions, settings, self._connection.version, secrets.token_hex(8))
 
     async def create(self, queue: str, partitions: int, settings: dict[str, Any]) -> Stream:
-        """Create a queue. Raises 1405, 1406, 1418, OMSUnsupportException for a setting that NATS does not have."""
+        """Create a queue.
+
+        Raises `Code.NAMESPACE_NOT_FOUND`, `Code.DESTINATION_ALREADY_EXISTS`, `Code.BAD_PARAMETER`,
+        OMSUnsupportException for a setting that NATS does not have.
+        """
         self.plan(queue, partitions, settings)
         try:
             stream, _ = await self.look_up(queue)
@@ -246,8 +256,10 @@ class Streams:
         return info
 
     async def update(self, queue: str, settings: dict[str, Any]) -> None:
-        """Change the settings of a stream that this driver made. Raises 1418 if another program's stream has different
-        settings."""
+        """Change the settings of a stream that this driver made.
+
+        Raises `Code.BAD_PARAMETER` if another program's stream has different settings.
+        """
         stream, info = await self.look_up(queue)
         config = changed_config(queue, info, settings, self._connection.version)
         if config != info["config"]:
@@ -255,7 +267,10 @@ class Streams:
             self._remember(Stream.of(queue, found["config"], stream.subject))
 
     async def delete(self, queue: str) -> None:
-        """Delete a stream. Raises 1404, and 1418 for a queue that is only a subject of one."""
+        """Delete a stream.
+
+        Raises `Code.DESTINATION_NOT_FOUND`, and `Code.BAD_PARAMETER` for a queue that is only a subject of one.
+        """
         stream, _ = await self.look_up(queue)
         if stream.subject:
             step = f"Purge it, or delete the whole queue {stream.native}"
@@ -279,7 +294,7 @@ class Streams:
         return await self._connection.pages("the streams", "STREAM.NAMES", "streams")
 
     async def queues(self, namespace: str) -> list[str]:
-        """Full names of the queues of a namespace, sorted. Raises 1405."""
+        """Full names of the queues of a namespace, sorted. Raises `Code.NAMESPACE_NOT_FOUND`."""
         names = await self.names()
         if namespace not in _namespaces(names):
             raise no_namespace(namespace)
@@ -294,7 +309,7 @@ class Streams:
         return namespace == DEFAULT_NAMESPACE or namespace in _namespaces(await self.names())
 
     async def create_namespace(self, name: str) -> None:
-        """Create a namespace as an empty stream. Raises 1407."""
+        """Create a namespace as an empty stream. Raises `Code.NAMESPACE_ALREADY_EXISTS`."""
         if await self.has_namespace(name):
             raise error(
                 Code.NAMESPACE_ALREADY_EXISTS,
@@ -305,7 +320,7 @@ class Streams:
         await self.create_native(name, {"name": native, "subjects": [native], "storage": "file"})
 
     async def delete_namespace(self, name: str) -> None:
-        """Raises 1405 when missing, 1400 when it has queues or is the default one."""
+        """Raises `Code.NAMESPACE_NOT_FOUND` if missing, `Code.BAD_REQUEST` if it has queues or is the default one."""
         names = await self.names()
         if name not in _namespaces(names):
             raise no_namespace(name)

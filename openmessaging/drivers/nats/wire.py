@@ -66,7 +66,7 @@ def _read_name(written: str) -> str | None:
 
 
 def header_lines(headers: Mapping[str, str]) -> bytes:
-    """Encode headers. Raises OMSRuntimeException 1411 for an invalid name, or a line break in a value."""
+    """Encode headers. Raises `Code.MESSAGE_ATTRIBUTES_TOO_LARGE` for an invalid name, or a line break in a value."""
     values = tuple(headers.values())
     if "\n" in (joined := "".join(values)) or "\r" in joined:
         raise error(
@@ -90,7 +90,7 @@ def _template(*names: str) -> str:
 def frame(message: Outgoing, reply: str, max_payload: int) -> bytes:
     """Encode the command that publishes a message. `reply` is an inbox of this client, or empty.
 
-    Raises OMSRuntimeException 1418 for an invalid subject; ConnectionLost if the message is too large for the present
+    Raises `Code.BAD_PARAMETER` for an invalid subject; ConnectionLost if the message is too large for the present
     server, which may not be the one that it was made for. The server would close the connection for either.
     """
     subject, lines, body = message

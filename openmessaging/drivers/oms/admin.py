@@ -26,9 +26,9 @@ SLOW_NODE = 2.0
 class ClusterAdmin:
     """A client for the administration of a cluster. Use it with `async with`.
 
-    Changes go to the leader, need `admin *`, and return the status afterwards. They raise OMSRuntimeException 1418 for
-    an impossible change, 1502 while another is in progress, 1503 without a leader, and 1410 or 1504 if the outcome is
-    unknown.
+    Changes go to the leader, need `admin *`, and return the status afterwards. They raise `Code.BAD_PARAMETER` for an
+    impossible change, `Code.STORAGE_SERVICE_BUSY` while another is in progress, `Code.SERVICE_NOT_AVAILABLE` without a
+    leader, and `Code.REQUEST_TIMEOUT` or `Code.FLUSH_TO_DISK_TIMED_OUT` if the outcome is unknown.
 
     Args:
         url: an `oms`, `http` or `https` URL with one or more nodes.
@@ -68,7 +68,8 @@ class ClusterAdmin:
     async def statuses(self) -> list[ClusterStatus]:
         """Return the views of all nodes that answer, the best informed first, and those of other clusters last.
 
-        Raises OMSRuntimeException 10000 if none answers, 1401 for wrong credentials, 1418 for a single server.
+        Raises `Code.CANNOT_BUILD_AN_ACCESS_POINT` if none answers, `Code.UNAUTHORIZED` for wrong credentials,
+        `Code.BAD_PARAMETER` for a single server.
         """
         asked: dict[Address, asyncio.Task[ClusterStatus]] = {}
         views: dict[Address, ClusterStatus] = {}

@@ -117,7 +117,9 @@ class Connection(FramedConnection):
         return self.welcome.now_ms + int((self._loop.time() - self._opened_at) * 1000)
 
     async def open(self, hello: Hello, peer: Peer | None = None) -> None:
-        """Send HELLO and wait for WELCOME. Raises the server's error, or 1410 on timeout.
+        """Send HELLO and wait for WELCOME.
+
+        Raises the server's error, or `Code.REQUEST_TIMEOUT` on timeout.
 
         With `peer`, which says how to reach the same server again, the connection gets a `pool`.
         """

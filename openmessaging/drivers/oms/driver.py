@@ -115,7 +115,7 @@ class OmsDriver(DriverDefaults):
             raise
 
     def ask(self, batch: OutgoingBatch, done: Done) -> None:
-        """Send a request. The server refuses it with 1503 if no service serves its queue."""
+        """Send a request. The server refuses it with `Code.SERVICE_NOT_AVAILABLE` if no service serves its queue."""
         self._channel.submit(batch, done, True)
 
     def send_now(self, _: OutgoingBatch) -> Placement | None:

@@ -43,7 +43,7 @@ class OmsFactory(FactoryDefaults):
 
 
 def tcp_dial(access_point: AccessPoint, attributes: dict[str, Any]) -> Dial:
-    """Return the function that connects to one host. Raises OMSRuntimeException 1418 as `OmsFactory.open`."""
+    """Return the function that connects to one host. Raises `Code.BAD_PARAMETER` as `OmsFactory.open`."""
     tls = tls_source(attributes)
     check_cleartext([host for host, _ in access_point.hosts], tls, attributes, strict=True)
 

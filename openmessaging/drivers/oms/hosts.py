@@ -76,7 +76,11 @@ class Hosts:
         """A new leader that was found while the connection to the old one was still open."""
 
     async def __call__(self, make: Callable[[], Connection]) -> Connection:
-        """Connect. Raises OSError or a server's error; 1503 of the kind `not_leader` if a cluster has no leader."""
+        """Connect.
+
+        Raises OSError or a server's error; `Code.SERVICE_NOT_AVAILABLE` of the kind `not_leader` if a cluster has no
+        leader.
+        """
         leader, self._successor = self._successor, None
         deadline = asyncio.get_running_loop().time() + self.timeout
         if len(self.listed) > 1 and not self._single_server and not self.binding.clustered:
@@ -121,7 +125,7 @@ class Hosts:
         return address[0] in machines or self._verified or not self._key()
 
     async def leader(self) -> Address:
-        """Find the serving leader. Raises OMSRuntimeException 1503 if none does in time."""
+        """Find the serving leader. Raises `Code.SERVICE_NOT_AVAILABLE` if none does in time."""
         found = await self._find()
         if found is None:
             raise _no_leader("no host of the URL answers as a node any more")

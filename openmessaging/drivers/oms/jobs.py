@@ -13,7 +13,10 @@ from openmessaging.model.jobs.operations import JobOperations
 
 
 async def call_job_operation(channel: Channel, name: str, /, *arguments: Any, **named: Any) -> Any:
-    """Call an operation, and repeat it after a reconnect. A server up to 0.4 refuses with 1418, field `operation`."""
+    """Call an operation, and repeat it after a reconnect.
+
+    A server up to 0.4 refuses with `Code.BAD_PARAMETER`, field `operation`.
+    """
     if named:
         bound = signature(getattr(JobOperations, name)).bind(None, *arguments, **named)
         arguments = bound.args[1:]

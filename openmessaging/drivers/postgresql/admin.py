@@ -25,7 +25,7 @@ _DELAYED = "SELECT message_id, partition, due_ms, key, length(body) FROM {schema
 
 
 def check_partitions(count: int) -> None:
-    """Raise OMSRuntimeException 1418 for a number of partitions that a queue cannot have."""
+    """Raise `Code.BAD_PARAMETER` for a number of partitions that a queue cannot have."""
     if not 1 <= count <= MAX_PARTITIONS:
         raise bad_argument(f"partitions: {count}", next_step=f"Give 1 to {MAX_PARTITIONS}", field="partitions")
 

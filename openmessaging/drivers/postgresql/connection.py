@@ -67,7 +67,8 @@ class Pool:
         `listen` gets the schema's notifications from now on. Such a statement runs on the connection that listens, if
         that is free, and so finds out when it is lost.
 
-        Raises OMSRuntimeException 1503 if it has not run, 1410 or 1504 if it may have.
+        Raises `Code.SERVICE_NOT_AVAILABLE` if it has not run, `Code.REQUEST_TIMEOUT` or `Code.FLUSH_TO_DISK_TIMED_OUT`
+        if it may have.
         """
         sql = _in_schema(sql, self.schema)
         began = self._loop.time()

@@ -61,7 +61,7 @@ class Database(msgspec.Struct, frozen=True):
 async def open_database(dialer: Dialer, schema: str, timeout: float) -> Database:
     """Check a database, and create or upgrade the schema. It waits up to `timeout` seconds for a server that is down.
 
-    Raises OMSRuntimeException 1401, 1403, 1418, 10000.
+    Raises `Code.UNAUTHORIZED`, `Code.FORBIDDEN`, `Code.BAD_PARAMETER` or `Code.CANNOT_BUILD_AN_ACCESS_POINT`.
     """
     migrations.check_schema(schema)
     began = asyncio.get_running_loop().time()

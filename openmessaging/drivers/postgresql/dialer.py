@@ -28,7 +28,7 @@ _PASSFILE = "~/AppData/Roaming/postgresql/pgpass.conf" if os.name == "nt" else "
 
 
 class Dialer:
-    """The hosts and credentials of an access point. Raises OMSRuntimeException 1418 for invalid options."""
+    """The hosts and credentials of an access point. Raises `Code.BAD_PARAMETER` for invalid options."""
 
     def __init__(self, access_point: AccessPoint, attributes: Mapping[str, Any]) -> None:
         options = {name: "" if (value := attributes.get(name)) is None else str(value) for name in VARIABLES}

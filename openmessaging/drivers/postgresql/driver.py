@@ -163,14 +163,17 @@ class PostgresDriver(Admin, SchedulingDriver):
         return f'SELECT "{database.schema}".send_in_transaction($1)', to_json(argument)
 
     async def open_producer(self, name: str) -> ProducerEpoch:
-        """Open a named producer. Earlier producers of that name get error 1409 from now on."""
+        """Open a named producer. Earlier producers of that name get the error `ErrorKind.FENCED` from now on."""
         opened = await self._pool.value("open_producer", name, secrets.randbits(PRODUCER_BITS))
         return msgspec.json.decode(opened, type=ProducerEpoch)
 
     # Receiving
 
     async def subscribe(self, spec: SubscriptionSpec) -> ForeignSubscription:
-        """Join a consumer group. Raises 1404, 1418 for a wrong start, OMSUnsupportException for a filter."""
+        """Join a consumer group.
+
+        Raises `Code.DESTINATION_NOT_FOUND`, `Code.BAD_PARAMETER` for a wrong start, OMSUnsupportException for a filter.
+        """
         spec = await self._join_group(spec)
         source = Source(self._pool, self._poller, spec, self._changed)
         subscription = PostgresSubscription(source, spec, self._sender)

@@ -23,11 +23,14 @@ class PostgresFactory(FactoryDefaults):
     """Opens drivers on PostgreSQL."""
 
     def parse_url(self, url: str) -> AccessPoint:
-        """Parse a URL as PostgreSQL's own clients do. Raises OMSRuntimeException 10001."""
+        """Parse a URL as PostgreSQL's own clients do. Raises `Code.ACCESS_POINT_URL_ILLEGAL`."""
         return parse_url(url)
 
     async def open(self, access_point: AccessPoint, attributes: dict[str, Any]) -> Driver:
-        """Connect, and create or upgrade the schema. Raises OMSRuntimeException 1401, 1403, 1418, 10000."""
+        """Connect, and create or upgrade the schema.
+
+        Raises `Code.UNAUTHORIZED`, `Code.FORBIDDEN`, `Code.BAD_PARAMETER` or `Code.CANNOT_BUILD_AN_ACCESS_POINT`.
+        """
         with requires(access_point, "asyncpg", "postgresql"):
             from openmessaging.drivers.postgresql.driver import PostgresDriver
 

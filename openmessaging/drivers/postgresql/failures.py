@@ -31,7 +31,7 @@ _BY_STATE = {
 
 
 def translate_error(failure: Exception) -> OMSRuntimeException:
-    """Translate one of `FAILURES`. After 1503 the connection is of no use."""
+    """Translate one of `FAILURES`. After `Code.SERVICE_NOT_AVAILABLE` the connection is of no use."""
     if isinstance(failure, asyncpg.TargetServerAttributeNotMatched):
         return unreachable("each host that answers is read-only")
     if not isinstance(failure, asyncpg.PostgresError):
@@ -56,7 +56,7 @@ def translate_error(failure: Exception) -> OMSRuntimeException:
 
 
 def unreachable(reason: str) -> OMSRuntimeException:
-    """Return error 1503 for a server that cannot be reached."""
+    """Return the error `Code.SERVICE_NOT_AVAILABLE` for a server that cannot be reached."""
     code, step = _UNREACHABLE
     return error(code, f"PostgreSQL: {reason}", next_step=step)
 

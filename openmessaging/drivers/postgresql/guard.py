@@ -51,7 +51,8 @@ class Guard:
     def check(self) -> Exchange[None]:
         """Check the connection, and set the schema up if necessary. No refusal aborts the transaction.
 
-        Raises OMSRuntimeException 1418 for another database, 1502 if a full pool is in the way, and as connecting does.
+        Raises `Code.BAD_PARAMETER` for another database, `Code.STORAGE_SERVICE_BUSY` if a full pool is in the way, and
+        as connecting does.
         """
         address = yield Locate()
         if address in self._checked:

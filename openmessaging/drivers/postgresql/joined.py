@@ -55,7 +55,10 @@ class JoinedDatabase:
         self._targets: dict[str, tuple[float, Target]] = {}
 
     def provide(self, queue: str, declaration: Declaration | None) -> Exchange[Target]:
-        """Look a queue up. A missing one is created by the commit. Raises OMSDestinationException 1404 and 1405."""
+        """Look a queue up. A missing one is created by the commit.
+
+        Raises `Code.DESTINATION_NOT_FOUND` and `Code.NAMESPACE_NOT_FOUND`.
+        """
         expiry, target = self._targets.get(queue, (0.0, None))
         if target is not None and time.monotonic() < expiry:
             return target
@@ -110,7 +113,9 @@ class JoinedDatabase:
 
 
 def encode_batches(batches: Sequence[OutgoingBatch], targets: Mapping[str, Target]) -> list[Batch]:
-    """Encode batches for `send_in_transaction`. Raises OMSRuntimeException 1413 and 1418.
+    """Encode batches for `send_in_transaction`.
+
+    Raises `Code.MESSAGE_BODY_TOO_LARGE` and `Code.BAD_PARAMETER`.
 
     They are checked here, because a refusal by the server would abort the transaction.
     """

@@ -31,13 +31,16 @@ class Reader:
     async def read(
         self, destination: str, partition: int, offset: int, max_messages: int, wait: float = 0.0
     ) -> list[Delivery]:
-        """Read from an offset. At the end, wait up to `wait` seconds. Raises 1404."""
+        """Read from an offset. At the end, wait up to `wait` seconds. Raises `Code.DESTINATION_NOT_FOUND`."""
         return (await self.read_page(destination, partition, offset, max_messages, wait)).deliveries
 
     async def read_page(
         self, destination: str, partition: int, offset: int, max_messages: int, wait: float = 0.0, history: str = ""
     ) -> Page:
-        """Read as `read`. Raises 1418 if the queue was created again, or the database restored, since `history`."""
+        """Read as `read`.
+
+        Raises `Code.BAD_PARAMETER` if the queue was created again, or the database restored, since `history`.
+        """
         destination = full_name(destination)
         if wait <= 0 or not max_messages:
             return (await self._page(destination, partition, offset, max_messages, history))[0]
@@ -85,7 +88,7 @@ class Reader:
         return rows
 
     async def read_before(self, destination: str, partition: int, offset: int) -> Delivery | None:
-        """Return the message before an offset, if any. Raises 1404."""
+        """Return the message before an offset, if any. Raises `Code.DESTINATION_NOT_FOUND`."""
         while (before := (await self._rows(destination, partition, before=offset))[0]["before_offset"]) is not None:
             found = await self.read(destination, partition, before, 1)
             if found and found[0].base_offset == before:  # or it was deleted meanwhile
@@ -93,7 +96,10 @@ class Reader:
         return None
 
     async def find_time(self, destination: str, partition: int, timestamp_ms: int) -> int:
-        """Return the first offset stored at or after a time, by the server's clock. Raises 1404."""
+        """Return the first offset stored at or after a time, by the server's clock.
+
+        Raises `Code.DESTINATION_NOT_FOUND`.
+        """
         await self._rows(destination, partition)
         for (offset,) in await self._pool.query(_FIND_TIME, destination, partition, min(timestamp_ms, END)):
             return int(offset)

@@ -36,7 +36,7 @@ class _Step(msgspec.Struct):
 
 
 def checked_size(batches: Sequence[Batch]) -> int:
-    """The bytes of one transaction's batches. Raises OMSRuntimeException 1413 beyond `MAX_BYTES`."""
+    """The bytes of one transaction's batches. Raises `Code.MESSAGE_BODY_TOO_LARGE` beyond `MAX_BYTES`."""
     size = sum(len(each[0] or b"") + len(each[1]) + len(each[2]) for batch in batches for each in batch.messages)
     if size > MAX_BYTES:
         reason = f"the messages take {size:,} bytes; PostgreSQL stores {MAX_BYTES:,} at once"

@@ -105,7 +105,7 @@ class Source:
             self._unclaimed = None
 
     async def acknowledge(self, messages: Sequence[Received]) -> None:
-        """Acknowledge messages. Raises OMSRuntimeException 1418 if one has gone to another consumer."""
+        """Acknowledge messages. Raises `Code.BAD_PARAMETER` if one has gone to another consumer."""
         in_time = await self._pool.value("acknowledge", to_runs(each.receipt for each in messages), False)
         self._changed(self._spec.destination)
         if not in_time:

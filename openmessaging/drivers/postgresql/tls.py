@@ -63,7 +63,7 @@ class _NamedContext(ssl.SSLContext):
 def tls_for(host: str, name: str, options: Mapping[str, str], attributes: Mapping[str, Any], has_password: bool) -> Tls:
     """Choose the encryption for a host, whose certificate has `name`.
 
-    Raises OMSRuntimeException 1418 for options that cannot be met.
+    Raises `Code.BAD_PARAMETER` for options that cannot be met.
     """
     files = _tls_files(options, attributes)
     mode = _mode(options, files[0])

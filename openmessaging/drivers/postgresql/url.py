@@ -51,7 +51,7 @@ _FORM = "Write postgresql://user:password@host:5432/database, with @ / ? % in a 
 
 
 def parse_url(url: str) -> AccessPoint:
-    """Parse a URL. The PG* variables fill in what it leaves out. Raises OMSRuntimeException 10001."""
+    """Parse a URL. The PG* variables fill in what it leaves out. Raises `Code.ACCESS_POINT_URL_ILLEGAL`."""
     found = _URL.fullmatch(url.strip())
     if found is None or not found[0].isprintable():
         raise _invalid("is malformed")

@@ -57,7 +57,10 @@ class Address(msgspec.Struct, frozen=True):
     verification: str = "full"
 
     def token(self) -> str:
-        """The current token, without the line end that one from a file has. Raises 1418 if a header cannot hold it."""
+        """The current token, without the line end that one from a file has.
+
+        Raises `Code.BAD_PARAMETER` if a header cannot hold it.
+        """
         token = self.key().strip()
         if not (token.isascii() and token.isprintable()):
             reason = "the token has a line break, or another character that is not printable ASCII"
@@ -131,8 +134,10 @@ class Connection:
             getattr(self.client, "_consumers", []).remove(handle)
 
     async def admin(self, method: str, path: str, body: Any = None) -> Any:
-        """Call the admin API and return its JSON, or None for an empty response. Raises OMSRuntimeException: 1404 for
-        "not found", 1406 for "already exists"."""
+        """Call the admin API and return its JSON, or None for an empty response.
+
+        Raises `Code.DESTINATION_NOT_FOUND` for "not found", `Code.DESTINATION_ALREADY_EXISTS` for "already exists".
+        """
         attempts, failed = Attempts(self.patience), 0
         while True:
             asked = self.address
@@ -242,8 +247,8 @@ def check_redirect(url: str, location: str, *, may_leave: bool) -> None:
     """Check that an admin request and its token may follow a redirect. `may_leave`: whether the request may leave
     this machine without TLS.
 
-    Any host may be a broker: most accounts cannot list them. Raises 1418 for a target that is not an admin API, such
-    as a login page, or that is less protected than `url`.
+    Any host may be a broker: most accounts cannot list them. Raises `Code.BAD_PARAMETER` for a target that is not an
+    admin API, such as a login page, or that is less protected than `url`.
     """
     origin, target = urlsplit(url), urlsplit(location)
     step = "Give every broker a webServicePortTls, or name a Pulsar proxy in the attribute admin"

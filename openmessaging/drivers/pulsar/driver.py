@@ -105,7 +105,10 @@ class PulsarDriver(PartialDriver):
     # ---- receiving -------------------------------------------------------------------------------------------------
 
     async def subscribe(self, spec: SubscriptionSpec) -> Subscription:
-        """Join a consumer group. Raises 1404, or 1418 if `order` differs from the group's."""
+        """Join a consumer group.
+
+        Raises `Code.DESTINATION_NOT_FOUND`, or `Code.BAD_PARAMETER` if `order` differs from the group's.
+        """
         check_spec(spec, order=True, broadcast=True)
         if self._closed:
             raise closed()
@@ -127,19 +130,19 @@ class PulsarDriver(PartialDriver):
     async def read(
         self, destination: str, partition: int, offset: int, max_messages: int, wait: float = 0.0
     ) -> list[Delivery]:
-        """Read messages from an offset. Raises 1404."""
+        """Read messages from an offset. Raises `Code.DESTINATION_NOT_FOUND`."""
         return await self._reader.read(await self._with(destination, partition), partition, offset, max_messages, wait)
 
     async def read_before(self, destination: str, partition: int, offset: int) -> Delivery | None:
-        """The message before an offset. Raises 1404."""
+        """The message before an offset. Raises `Code.DESTINATION_NOT_FOUND`."""
         return await self._reader.read_before(await self._with(destination, partition), partition, offset)
 
     async def find_time(self, destination: str, partition: int, timestamp_ms: int) -> int:
-        """The first offset stored at or after a time. Raises 1404."""
+        """The first offset stored at or after a time. Raises `Code.DESTINATION_NOT_FOUND`."""
         return await self._reader.find_time(await self._with(destination, partition), partition, timestamp_ms)
 
     async def _with(self, queue: str, partition: int) -> Topic:
-        """The topic of a queue that has this partition. Raises 1404, 1418."""
+        """The topic of a queue that has this partition. Raises `Code.DESTINATION_NOT_FOUND` or `Code.BAD_PARAMETER`."""
         topic = await self._topics.get(queue, create=False)
         if partition >= len(topic.names):
             topic = await self._topics.look_up(queue)
@@ -149,7 +152,7 @@ class PulsarDriver(PartialDriver):
     # ---- queues ----------------------------------------------------------------------------------------------------
 
     async def create_namespace(self, name: str) -> None:
-        """Raises 1407 if it exists."""
+        """Raises `Code.NAMESPACE_ALREADY_EXISTS` if it exists."""
         try:
             await self._connection.admin("PUT", f"namespaces/{quote(await self._topics.space(name))}", {})
         except OMSRuntimeException as failure:
@@ -159,7 +162,7 @@ class PulsarDriver(PartialDriver):
             raise error(Code.NAMESPACE_ALREADY_EXISTS, reason, next_step="Use another name") from failure
 
     async def delete_namespace(self, name: str) -> None:
-        """Raises 1405 when missing, 1400 when it has queues."""
+        """Raises `Code.NAMESPACE_NOT_FOUND` when missing, `Code.BAD_REQUEST` when it has queues."""
         queues = await self._topics.queues(name)
         if queues:
             step = "Delete them first"
@@ -171,16 +174,19 @@ class PulsarDriver(PartialDriver):
         return await self._topics.namespaces()
 
     async def create_queue(self, name: str, partitions: int, config: dict[str, Any]) -> None:
-        """Create a partitioned topic. Raises 1405, 1406."""
+        """Create a partitioned topic. Raises `Code.NAMESPACE_NOT_FOUND` or `Code.DESTINATION_ALREADY_EXISTS`."""
         await self._topics.create(name, partitions, config)
 
     async def update_queue(self, name: str, config: dict[str, Any]) -> None:
-        """Change a topic's policies. Raises 1404, and 1418 if another client created the topic and the change is not
-        given in the setting `pulsar`."""
+        """Change a topic's policies.
+
+        Raises `Code.DESTINATION_NOT_FOUND`, and `Code.BAD_PARAMETER` if another client created the topic and the change
+        is not given in the setting `pulsar`.
+        """
         await self._topics.update(name, config)
 
     async def purge_queue(self, name: str) -> int:
-        """Drop all messages; returns how many entries they were. Raises 1404."""
+        """Drop all messages; returns how many entries they were. Raises `Code.DESTINATION_NOT_FOUND`."""
         before = (await self.describe_queue(name)).messages
         topic = await self._topics.get(name, create=False)
         # Truncation skips the open ledger, so unload the topic to start a new one.
@@ -190,7 +196,7 @@ class PulsarDriver(PartialDriver):
         return before
 
     async def delete_queue(self, name: str) -> None:
-        """Delete a topic with its subscriptions. Raises 1404."""
+        """Delete a topic with its subscriptions. Raises `Code.DESTINATION_NOT_FOUND`."""
         topic = await self._topics.look_up(name)
         await self._sender.drop(topic.names)
         await self._letters.sender.drop(topic.names)
@@ -198,11 +204,14 @@ class PulsarDriver(PartialDriver):
         await self._topics.delete(topic)
 
     async def list_queues(self, namespace: str) -> list[str]:
-        """List the queues' full names, sorted. Raises 1405."""
+        """List the queues' full names, sorted. Raises `Code.NAMESPACE_NOT_FOUND`."""
         return await self._topics.queues(namespace)
 
     async def describe_queue(self, name: str) -> QueueInfo:
-        """Describe a queue. `messages` counts entries, which hold one or more messages each. Raises 1404."""
+        """Describe a queue. `messages` counts entries, which hold one or more messages each.
+
+        Raises `Code.DESTINATION_NOT_FOUND`.
+        """
         topic = await self._topics.look_up(name)
         stats = await asyncio.gather(*[self._topics.internal_stats(topic, each) for each in range(len(topic.names))])
         return QueueInfo(
@@ -225,15 +234,15 @@ class PulsarDriver(PartialDriver):
         return [info for name in queues for info in await self._groups.list(await self._topics.look_up(name))]
 
     async def describe_group(self, queue: str, group: str) -> GroupInfo:
-        """Raises 1404 when missing."""
+        """Raises `Code.DESTINATION_NOT_FOUND` when missing."""
         return await self._groups.describe(await self._topics.look_up(queue), group)
 
     async def seek_group(self, queue: str, group: str, to: str | Sequence[int | None]) -> None:
-        """Seek a group; its consumers reconnect. Raises 1404, 1418."""
+        """Seek a group; its consumers reconnect. Raises `Code.DESTINATION_NOT_FOUND` or `Code.BAD_PARAMETER`."""
         await self._groups.seek(await self._topics.look_up(queue), group, to)
 
     async def delete_group(self, queue: str, group: str) -> None:
-        """Raises 1404 when missing."""
+        """Raises `Code.DESTINATION_NOT_FOUND` when missing."""
         await self._groups.delete(await self._topics.look_up(queue), group)
 
 
@@ -246,7 +255,10 @@ async def open_driver(address: Address, settings: Settings) -> PulsarDriver:
 
 
 async def open_link(address: Address, arguments: dict[str, Any]) -> Connection:
-    """Connect and check that the cluster responds. Raises OMSRuntimeException 10000, 1401, 1418."""
+    """Connect and check that the cluster responds.
+
+    Raises `Code.CANNOT_BUILD_AN_ACCESS_POINT`, `Code.UNAUTHORIZED` or `Code.BAD_PARAMETER`.
+    """
     connection = await in_thread(Connection, address, arguments)  # fetching a token may block
     try:
         await _answered(connection.admin("GET", f"namespaces/{quote(address.tenant)}"), Code.FORBIDDEN)

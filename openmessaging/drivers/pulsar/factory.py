@@ -37,7 +37,7 @@ class PulsarFactory(FactoryDefaults):
 
 
 def address_of(access_point: AccessPoint, attributes: dict[str, Any]) -> Address:
-    """A cluster's addresses and credentials. It needs pulsar-client. Raises OMSRuntimeException 1418."""
+    """A cluster's addresses and credentials. It needs pulsar-client. Raises `Code.BAD_PARAMETER`."""
     from openmessaging.drivers.pulsar.connection import Address
     from openmessaging.drivers.pulsar.oauth import Tokens
 

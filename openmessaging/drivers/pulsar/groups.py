@@ -62,8 +62,10 @@ class Group(msgspec.Struct, frozen=True):
         return _NAME in self.properties and _CONFIG not in self.properties
 
     def type_for(self, order: str) -> str:
-        """The subscription type to join with: that of the other consumers, if it provides the requested order. Raises
-        1418."""
+        """The subscription type to join with: that of the other consumers, if it provides the requested order.
+
+        Raises `Code.BAD_PARAMETER`.
+        """
         if self.type in (KEY_SHARED, FAILOVER) and (self.connected or self.config is None):
             return str(self.type)
         wanted = KEY_SHARED if order == "key" else SHARED
@@ -119,7 +121,7 @@ class Groups:
         return any(_CONFIG in each and _FORMAT not in each for each in kept)
 
     async def join(self, topic: Topic, spec: SubscriptionSpec) -> tuple[Group, GroupConfig]:
-        """Create the group if needed, and return it with its effective settings. Raises 1418."""
+        """Create the group if needed, and return it with its effective settings. Raises `Code.BAD_PARAMETER`."""
         # In turns: of two requests that create a subscription at once, Pulsar may fail either.
         async with self._joining.setdefault((topic.path, spec.group), asyncio.Lock()):
             return await self._join(topic, spec)
@@ -181,7 +183,7 @@ class Groups:
         return group.native
 
     async def seek(self, topic: Topic, group: str, to: str | Sequence[int | None]) -> None:
-        """Seek a group. Raises 1404, 1418 for an invalid position."""
+        """Seek a group. Raises `Code.DESTINATION_NOT_FOUND`, `Code.BAD_PARAMETER` for an invalid position."""
         await self._seek(topic, await self._existing(topic, group), to)
 
     async def _seek(self, topic: Topic, native: str, to: str | Sequence[int | None]) -> None:
@@ -216,7 +218,7 @@ class Groups:
         return position
 
     async def delete(self, topic: Topic, group: str) -> None:
-        """Raises 1404 when missing."""
+        """Raises `Code.DESTINATION_NOT_FOUND` when missing."""
         await self._connection.admin("DELETE", f"{path_of(topic, await self._existing(topic, group))}?force=true")
 
     async def list(self, topic: Topic) -> list[GroupInfo]:
@@ -228,7 +230,7 @@ class Groups:
         return [self._info(topic, native, stats, cursors) for native in sorted({n for each in stats for n in each})]
 
     async def describe(self, topic: Topic, group: str) -> GroupInfo:
-        """Raises 1404 when missing."""
+        """Raises `Code.DESTINATION_NOT_FOUND` when missing."""
         for info in await self.list(topic):
             if info.name == group:
                 return info

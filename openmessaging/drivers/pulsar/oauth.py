@@ -27,8 +27,8 @@ _RETRY_AFTER = 5.0
 class Tokens:
     """A thread-safe function that returns a valid token. It blocks while renewing the token, at half of its lifetime.
 
-    Raises OMSRuntimeException 1418 for wrong parameters. A call raises 1401 if the issuer refuses, 1503 if it is
-    unavailable.
+    Raises `Code.BAD_PARAMETER` for wrong parameters. A call raises `Code.UNAUTHORIZED` if the issuer refuses,
+    `Code.SERVICE_NOT_AVAILABLE` if it is unavailable.
     """
 
     def __init__(self, given: object, authority: str | None, clock: Callable[[], float] = time.monotonic) -> None:

@@ -178,7 +178,7 @@ class PartitionConsumer:
         return bool(fresh)
 
     async def confirmed(self) -> None:
-        """Wait until all acks so far are confirmed. Raises OMSRuntimeException 1503 on a timeout."""
+        """Wait until all acks so far are confirmed. Raises `Code.SERVICE_NOT_AVAILABLE` on a timeout."""
         if self._confirming:
             await asyncio.wait(list(self._confirming))
         failure, self._failure = self._failure, None

@@ -42,8 +42,10 @@ _NATIVE = frozenset(
 
 
 def checked(config: Mapping[str, Any]) -> dict[str, Any]:
-    """A queue's settings, with the JSON that a command line gives as text decoded. Raises 1418, and
-    OMSUnsupportException for a setting that Pulsar lacks."""
+    """A queue's settings, with the JSON that a command line gives as text decoded.
+
+    Raises `Code.BAD_PARAMETER`, and OMSUnsupportException for a setting that Pulsar lacks.
+    """
     portable = {name: value for name, value in config.items() if name != "pulsar"}
     for name in sorted(portable.keys() - _RETAINING - {"tombstone_age"}):
         if name in _EMULATED and portable.pop(name) is None:
@@ -144,7 +146,10 @@ def _satisfies(kept: Mapping[str, int], retention: Mapping[str, int]) -> bool:
 
 
 async def apply(connection: Connection, path: str, wanted: Mapping[str, Any]) -> None:
-    """Set policies of the topic `TENANT/NAMESPACE/TOPIC`. Raises 1403, and 1418 that names a refused one."""
+    """Set policies of the topic `TENANT/NAMESPACE/TOPIC`.
+
+    Raises `Code.FORBIDDEN`, and `Code.BAD_PARAMETER` that names a refused one.
+    """
     for name, value in wanted.items():
         method, target, body = "POST", f"persistent/{quote(path)}/{name}", value
         if name == "retention" and isinstance(value, dict) and _is_limited(value):
@@ -202,8 +207,8 @@ class Change(msgspec.Struct, frozen=True):
 async def plan(connection: Connection, path: str, found: Mapping[str, str], config: Mapping[str, Any]) -> Change:
     """Compute the changes that give a topic with the properties `found` these settings.
 
-    A topic that another client created is changed only through `pulsar={...}`. Raises 1418 if another setting differs
-    on such a topic, 1403 if the account may not make the change, and as `checked`.
+    A topic that another client created is changed only through `pulsar={...}`. Raises `Code.BAD_PARAMETER` if another
+    setting differs on such a topic, `Code.FORBIDDEN` if the account may not make the change, and as `checked`.
     """
     given = checked(config)
     before = await describe(connection, path, found)

@@ -212,7 +212,10 @@ class Reader:
 
 
 def _arrived(reader: _Open, maximum: int, checks_decryption: bool) -> list[Record]:
-    """The messages in the client's receiver queue. Raises 1418 for one that has no offset, or is still encrypted."""
+    """The messages in the client's receiver queue.
+
+    Raises `Code.BAD_PARAMETER` for one that has no offset, or is still encrypted.
+    """
     records: list[Record] = []
     layout = reader.topic.layouts[reader.partition]
     read_next = getattr(reader.handle, "_reader", reader.handle).read_next

@@ -64,7 +64,7 @@ class Settings(msgspec.Struct, frozen=True):
 
     @classmethod
     def of(cls, attributes: Mapping[str, Any]) -> Settings:
-        """Raises OMSRuntimeException 1418 that names a wrong attribute."""
+        """Raises `Code.BAD_PARAMETER` that names a wrong attribute."""
         durability = attributes.get("durability", "memory")
         if durability not in tuple(Durability):
             step = f"Give one of {', '.join(Durability)}"
@@ -123,7 +123,10 @@ class Settings(msgspec.Struct, frozen=True):
 
 
 def _with_encryption(producer: dict[str, Any], key_reader: object) -> dict[str, Any]:
-    """The producers' arguments, given the consumers' key reader. Raises 1418 if they would send in clear unasked."""
+    """The producers' arguments, given the consumers' key reader.
+
+    Raises `Code.BAD_PARAMETER` if they would send in clear unasked.
+    """
     if key_reader is not None and "encryption_key" not in producer:
         reason = "PULSAR_CONSUMER decrypts messages, and their dead letters would be stored in clear"
         step = "Give PULSAR_PRODUCER an encryption_key: the key's name, or None to send in clear"

@@ -80,7 +80,10 @@ class PulsarSubscription(ForeignSubscription):
         return self._dead_letter_queue
 
     async def flush(self) -> None:
-        """Return when every settlement made so far is known to the brokers. Raises 1503 when they do not answer."""
+        """Return when every settlement made so far is known to the brokers.
+
+        Raises `Code.SERVICE_NOT_AVAILABLE` when they do not answer.
+        """
         await super().flush()
         await self._acknowledging.confirmed()
 
@@ -333,7 +336,7 @@ class PulsarSource:
             self._woken.set()
 
     async def confirmed(self) -> None:
-        """Wait until the brokers have all acks so far. Raises OMSRuntimeException 1503 on a timeout."""
+        """Wait until the brokers have all acks so far. Raises `Code.SERVICE_NOT_AVAILABLE` on a timeout."""
         await asyncio.gather(*[partition.confirmed() for partition in self._partitions.values()])
 
     async def nack(self, messages: Sequence[Received], delay: float, counted: bool) -> None:
@@ -394,7 +397,7 @@ class PulsarSource:
             self._partitions[received.partition].give_back(received.receipt)
 
     async def probe(self) -> None:
-        """Raises OMSRuntimeException 1503 while a partition has no connection to its broker."""
+        """Raises `Code.SERVICE_NOT_AVAILABLE` while a partition has no connection to its broker."""
         for partition in self._partitions.values():
             if not partition.is_connected():
                 reason = f"no broker serves partition {partition.number} of {self._spec.destination}"

@@ -114,8 +114,10 @@ class Topics:
         return await in_use([released, f"{await self.space(namespace)}/{NAMING.group_spellings(name)[-1]}"], exists)
 
     async def get(self, queue: str, create: bool = True) -> Topic:
-        """Return a queue's topic from a cache that is refreshed every few seconds, auto-creating it if allowed. Raises
-        1403, 1404."""
+        """Return a queue's topic from a cache that is refreshed every few seconds, auto-creating it if allowed.
+
+        Raises `Code.FORBIDDEN` or `Code.DESTINATION_NOT_FOUND`.
+        """
         topic = self._known.get(queue)
         if topic is not None and (age := self._loop.time() - topic.seen_at) > _FRESH:
             if queue not in self._refreshing:
@@ -144,7 +146,7 @@ class Topics:
             del self._refreshing[topic.queue]
 
     async def look_up(self, queue: str) -> Topic:
-        """Look up a queue's topic, bypassing the cache. Raises 1403, 1404."""
+        """Look up a queue's topic, bypassing the cache. Raises `Code.FORBIDDEN` or `Code.DESTINATION_NOT_FOUND`."""
         topic = self._known.get(queue) or Topic(queue, await self._path(queue))
         found = await self._connection.find(f"{topic.admin()}/partitions")
         if found is None:
@@ -186,19 +188,23 @@ class Topics:
         return topic.ttl
 
     async def update(self, queue: str, config: dict[str, Any]) -> None:
-        """Change a topic's policies. Raises 1404, and as `policies.update`."""
+        """Change a topic's policies. Raises `Code.DESTINATION_NOT_FOUND`, and as `policies.update`."""
         topic = await self.look_up(queue)
         await policies.update(self._connection, topic.path, topic.properties, config)
         (await self.look_up(queue)).ttl_seen_at = -math.inf
 
     async def create(self, queue: str, partitions: int, config: dict[str, Any]) -> None:
-        """Create a partitioned topic with its policies. Raises 1403, 1405, 1406, 1418; OMSUnsupportException."""
+        """Create a partitioned topic with its policies.
+
+        Raises `Code.FORBIDDEN`, `Code.NAMESPACE_NOT_FOUND`, `Code.DESTINATION_ALREADY_EXISTS` or `Code.BAD_PARAMETER`;
+        OMSUnsupportException.
+        """
         if partitions < 1:
             raise bad_argument(f"a queue of {partitions} partitions", next_step="Give it 1 or more", field="partitions")
         config = policies.checked(config)
         topic = Topic(queue, await self._path(queue))
         admin = f"{topic.admin()}/partitions"
-        # Asked first, because an account that may not create topics would be told 1403.
+        # Asked first, because an account that may not create topics would get `Code.FORBIDDEN`.
         if await self._connection.find(admin) is not None:
             reason = f"the queue {queue} already exists"
             raise error(Code.DESTINATION_ALREADY_EXISTS, reason, next_step="Use another name")
@@ -305,7 +311,7 @@ class Topics:
             logger.warning("%s now has the property %s=%s, so that all clients agree", topic.path, name, value)
 
     async def queues(self, namespace: str) -> list[str]:
-        """Full names of the queues of a namespace, sorted. Raises 1405."""
+        """Full names of the queues of a namespace, sorted. Raises `Code.NAMESPACE_NOT_FOUND`."""
         space = quote(await self.space(namespace))
         try:
             partitioned = await self._connection.find(f"persistent/{space}/partitioned")

@@ -84,7 +84,7 @@ class RabbitmqAdmin(PartialDriver):
         return await self._topology.get(name)
 
     async def _facts(self, native: str) -> probes.Facts:
-        """The declaration of a native queue, with its policy if the management API answers. Raises 1403."""
+        """The declaration of a native queue, with its policy if the management API answers. Raises `Code.FORBIDDEN`."""
         facts = await probes.facts(self._link, native)
         facts.may_have_limit = facts.kind == "quorum" and facts.delivery_limit is None
         with suppress(OMSRuntimeException, TimeoutError):
@@ -101,7 +101,7 @@ class RabbitmqAdmin(PartialDriver):
     # ---- queues ----------------------------------------------------------------------------------------------------
 
     async def create_queue(self, name: str, partitions: int, config: dict[str, Any]) -> None:
-        """Create a queue. Raises 1406 if it exists, and as `plan_of`."""
+        """Create a queue. Raises `Code.DESTINATION_ALREADY_EXISTS` if it exists, and as `plan_of`."""
         self._topology.forget(name)
         layout, new = await self._topology.create(name, plan_of(partitions, config, self._options.streams))
         if not new:
@@ -110,7 +110,10 @@ class RabbitmqAdmin(PartialDriver):
             raise error(Code.DESTINATION_ALREADY_EXISTS, f"queue {name} {exists}", next_step=step)
 
     async def update_queue(self, name: str, config: dict[str, Any]) -> None:
-        """Add the bindings and the streams that a queue lacks. Raises 1418 for any other change, and as `plan_of`."""
+        """Add the bindings and the streams that a queue lacks.
+
+        Raises `Code.BAD_PARAMETER` for any other change, and as `plan_of`.
+        """
         layout = await self._afresh(name)
         plan = plan_of(layout.partitions, config, streams=False)
         await self._check_update(layout, plan, config)
@@ -119,7 +122,8 @@ class RabbitmqAdmin(PartialDriver):
     async def add_stream(self, name: str) -> None:
         """Make a queue readable by offset if it is not, including the messages that wait in it.
 
-        Raises 1404, OMSSecurityException, and OMSUnsupportException for a queue that another library has created.
+        Raises `Code.DESTINATION_NOT_FOUND`, OMSSecurityException, and OMSUnsupportException for a queue that another
+        library has created.
         """
         layout = await self._afresh(name)
         if not layout.is_whole:
@@ -132,7 +136,7 @@ class RabbitmqAdmin(PartialDriver):
         return await probes.queue_type(self._link, layout.name) == "stream"
 
     async def _check_update(self, layout: Layout, plan: Plan, config: dict[str, Any]) -> None:
-        """Raise OMSRuntimeException 1418 unless an existing queue has its settings, or can be given them."""
+        """Raise `Code.BAD_PARAMETER` unless an existing queue has its settings, or can be given them."""
         if plan.exchange or not layout.queues:
             _check_same_exchange(layout, plan)
             return

@@ -61,7 +61,7 @@ def to_native(record: Record, now_ms: int, user: str = "", priorities: bool = Fa
     """Convert a self-contained record to AMQP properties. `user`: the account that sends it. `priorities`: whether its
     priority becomes RabbitMQ's.
 
-    Raises OMSRuntimeException 1411 for a property whose name is longer than `MAX_NAME_BYTES`, for more than
+    Raises `Code.MESSAGE_ATTRIBUTES_TOO_LARGE` for a property whose name is longer than `MAX_NAME_BYTES`, for more than
     `MAX_HEADER_BYTES` of them, and for a value that a property of RabbitMQ's own cannot have.
     """
     headers = record.headers or {}
@@ -121,7 +121,7 @@ def _move_own_fields(fields: dict[str, Any], properties: Properties, user: str) 
 
 
 def short_text(name: str, value: object) -> str:
-    """Check the value of a routing key or a property of RabbitMQ's own. Raises OMSRuntimeException 1411."""
+    """Check the value of a routing key or a property of RabbitMQ's own. Raises `Code.MESSAGE_ATTRIBUTES_TOO_LARGE`."""
     if not isinstance(value, str) or len(value.encode() if name == ROUTING_KEY else bytes_of_key(value)) > 255:
         step = f"Give text of at most {MAX_SHORT_BYTES} bytes"
         reason = f"{name}: RabbitMQ cannot take {value!r:.60}"

@@ -58,7 +58,11 @@ class Link:
             await link.close()
 
     async def open(self) -> None:
-        """Connect. Raises OMSRuntimeException 10000 when no host can be reached, 1401 for an account it refuses."""
+        """Connect.
+
+        Raises `Code.CANNOT_BUILD_AN_ACCESS_POINT` when no host can be reached, `Code.UNAUTHORIZED` for an account it
+        refuses.
+        """
         try:
             self._connection = await self._dial()
         except OMSRuntimeException:
@@ -74,7 +78,7 @@ class Link:
             raise error(Code.CANNOT_BUILD_AN_ACCESS_POINT, reason, next_step=step) from cause
 
     async def connection(self, within: float = RECONNECT_TIMEOUT) -> Any:
-        """Return the connection, reconnecting if needed. Raises OMSRuntimeException 1503 after `within` seconds."""
+        """Return the connection, reconnecting if needed. Raises `Code.SERVICE_NOT_AVAILABLE` after `within` seconds."""
         deadline = asyncio.get_running_loop().time() + within
         async with self._lock:
             while self._connection is None or not self._connection.is_opened:

@@ -232,7 +232,10 @@ class RabbitmqDriver(RabbitmqChecks):
     async def read(
         self, destination: str, partition: int, offset: int, max_messages: int, wait: float = 0.0
     ) -> list[Delivery]:
-        """Read messages from an offset on. Raises 1404, OMSUnsupportException for a queue without a stream."""
+        """Read messages from an offset on.
+
+        Raises `Code.DESTINATION_NOT_FOUND`, OMSUnsupportException for a queue without a stream.
+        """
         layout = await self._topology.get(destination)
         return await self._reader.read(destination, layout, partition, offset, max_messages, wait)
 
@@ -247,7 +250,7 @@ class RabbitmqDriver(RabbitmqChecks):
     # ---- request and reply -----------------------------------------------------------------------------------------
 
     async def ask(self, batch: OutgoingBatch, done: Done) -> None:
-        """Send a request. Raises OMSRuntimeException 1503 if nobody consumes its queue."""
+        """Send a request. Raises `Code.SERVICE_NOT_AVAILABLE` if nobody consumes its queue."""
         layout = await self._topology.find(batch.destination)
         if layout is None or not await self._mailboxes.is_served(layout):
             raise no_responders(batch.destination)

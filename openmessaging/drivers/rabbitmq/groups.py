@@ -83,7 +83,7 @@ class Groups:
         return probes.fits(layout.name + CLAIM) and await probes.may_configure(self._link, layout.name + CLAIM)
 
     async def join(self, layout: Layout, group: str, earliest: bool) -> Joined:
-        """Find or create a group. Raises OMSRuntimeException 1418 if it would get no messages, 1403."""
+        """Find or create a group. Raises `Code.BAD_PARAMETER` if it would get no messages, `Code.FORBIDDEN`."""
         queues = await self.find(layout, group)
         if queues is None:
             if layout.queues and (earliest or not layout.is_whole) and await self._claim(layout, group):

@@ -111,7 +111,7 @@ class Lock:
         return self._connection is not None and self._connection.is_opened
 
     async def take(self) -> bool:
-        """Try to acquire the lock. Raises OMSSecurityException 1403 without the permission to declare its queue."""
+        """Try to acquire the lock. Raises `Code.FORBIDDEN` without the permission to declare its queue."""
         holder = self._locks.claimed.get(self._name, self)
         if holder is not self and (holder._connection is None or holder.is_held):
             return False

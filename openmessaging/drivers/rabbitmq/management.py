@@ -32,7 +32,7 @@ class Management:
     """A client for one virtual host. `urls`: those of the nodes, separated by commas; None if there is no such API."""
 
     def __init__(self, urls: object, servers: Servers, vhost: str, attributes: Mapping[str, Any]) -> None:
-        """Raises OMSRuntimeException 1418 for a wrong URL, and if the password would be sent in cleartext."""
+        """Raises `Code.BAD_PARAMETER` for a wrong URL, and if the password would be sent in cleartext."""
         self._servers = servers
         self._vhost = vhost
         # The nodes are reached directly, as with AMQP, and one that redirects is passed over.
@@ -51,7 +51,10 @@ class Management:
             raise unsupported(f"{what} over AMQP alone", next_step=step)
 
     async def get(self, kind: str, *path: str, query: str = "") -> Any:
-        """Read `/api/KIND/VHOST/PATH`; None if it is missing. Raises OMSRuntimeException 1403, 1503."""
+        """Read `/api/KIND/VHOST/PATH`; None if it is missing.
+
+        Raises `Code.FORBIDDEN` or `Code.SERVICE_NOT_AVAILABLE`.
+        """
         where = "/".join(quote(part, safe="") for part in (kind, self._vhost, *path))
         account = base64.b64encode(f"{self._servers.user}:{self._servers.key()}".encode()).decode()
         reason = ""

@@ -81,8 +81,9 @@ async def counts_on(channel: Channel, native: str) -> Counts:
 
 
 async def counts(link: Link, native: str) -> Counts | None:
-    """The counts of a native queue; None if it is missing. From RabbitMQ 4.2.6, raises 1403 without any permission on
-    the name."""
+    """The counts of a native queue; None if it is missing. From RabbitMQ 4.2.6, raises `Code.FORBIDDEN` without any
+    permission on the name.
+    """
 
     async def ask(channel: Channel) -> Counts | None:
         try:
@@ -123,7 +124,7 @@ async def exchange_type(link: Link, name: str) -> str | None:
 
 
 async def queue_type(link: Link, native: str) -> str:
-    """The type of an existing native queue. Raises OMSSecurityException 1403 without the read permission."""
+    """The type of an existing native queue. Raises `Code.FORBIDDEN` without the read permission."""
 
     async def ask(channel: Channel) -> str:
         await channel.basic_qos(prefetch_count=1)

@@ -63,7 +63,7 @@ class Copier:
     async def copy(self, layout: Layout, copies: Sequence[Copy], delay: float) -> list[OMSRuntimeException | None]:
         """Store copies that arrive after `delay` seconds, and return the error of each, or None.
 
-        Raises OMSSecurityException 1403 if the account may not declare the exchanges that they need.
+        Raises `Code.FORBIDDEN` if the account may not declare the exchanges that they need.
         """
         keys = [_routing_key(layout, copy.message) for copy in copies]
         exchange, changes = "", dict[str, Any]()

@@ -238,7 +238,7 @@ def final_error(publication: Publication, failure: BaseException) -> OMSRuntimeE
 
 
 def _unreachable(publication: Publication, failure: OMSRuntimeException) -> OMSRuntimeException:
-    """The error for an unreachable broker: 1410 if the message was already sent and may be stored."""
+    """The error for an unreachable broker: `Code.REQUEST_TIMEOUT` if the message was already sent and may be stored."""
     if not publication.tried:
         return failure
     step = "It may have been stored anyway; resend it if a duplicate is acceptable"

@@ -44,7 +44,7 @@ class Plan(msgspec.Struct):
 def plan_of(partitions: int, config: Mapping[str, Any], streams: bool) -> Plan:
     """Translate a queue's settings. `streams`: whether it gets streams even without `retention="keep"`.
 
-    Raises OMSUnsupportException for a setting that RabbitMQ lacks, OMSRuntimeException 1418 for a wrong one.
+    Raises OMSUnsupportException for a setting that RabbitMQ lacks, `Code.BAD_PARAMETER` for a wrong one.
     """
     for name, value in config.items():
         if name not in _SUPPORTED and value != getattr(QueueConfig(), name, None):

@@ -176,8 +176,10 @@ class RabbitmqSource(PushedSource):
         await self._request(1)
 
     async def probe(self) -> None:
-        """Raise OMSRuntimeException 1503, or hang, while a queue cannot deliver. Probes share one check, which is never
-        cancelled: that would close its channel."""
+        """Raise `Code.SERVICE_NOT_AVAILABLE`, or hang, while a queue cannot deliver.
+
+        Probes share one check, which is never cancelled: that would close its channel.
+        """
         if self._probing is None or self._probing.done():
             self._probing = self._loop.create_task(self._check())
             self._probing.add_done_callback(lambda task: task.cancelled() or task.exception())
@@ -434,7 +436,7 @@ class RabbitmqSource(PushedSource):
     # ---- settling --------------------------------------------------------------------------------------------------
 
     async def acknowledge(self, messages: Sequence[Received]) -> None:
-        """Ack messages. Raises OMSRuntimeException 1503 if their connection was lost; they are then redelivered."""
+        """Ack messages. Raises `Code.SERVICE_NOT_AVAILABLE` if their connection was lost; they are then redelivered."""
         await self._await_pull_or_cancel()
         await self._settle(messages)
 

@@ -75,7 +75,7 @@ class Layout(msgspec.Struct, frozen=True):
         record.
 
         A forwarded message also has the exchange property; its routing key is used only if the destination has no
-        queue. Raises OMSRuntimeException 1411.
+        queue. Raises `Code.MESSAGE_ATTRIBUTES_TOO_LARGE`.
         """
         if len(self.queues) > 1:
             return self.name, str(partition)
@@ -142,7 +142,7 @@ class Topology:
             return self.known(name) or await self._find(name)
 
     async def get(self, name: str) -> Layout:
-        """The layout of a queue. Raises 1404."""
+        """The layout of a queue. Raises `Code.DESTINATION_NOT_FOUND`."""
         if (layout := await self.find(name)) is None:
             raise no_queue(name)
         return layout
@@ -182,7 +182,8 @@ class Topology:
     async def create(self, name: str, plan: Plan) -> tuple[Layout, bool]:
         """Create a queue unless it exists; returns its layout and whether it is new. A failure leaves nothing behind.
 
-        Raises OMSRuntimeException 1418 for a name that is too long and for arguments that RabbitMQ refuses, 1403.
+        Raises `Code.BAD_PARAMETER` for a name that is too long and for arguments that RabbitMQ refuses,
+        `Code.FORBIDDEN`.
         """
         native = NAMES.spellings(name)[-1]
         queues = [] if plan.exchange else _partitions(native, plan.partitions) if plan.partitions > 1 else [native]

@@ -46,12 +46,12 @@ class Admin(Reader):
     # ---- namespaces ------------------------------------------------------------------------------------------------
 
     async def create_namespace(self, name: str) -> None:
-        """Raises 1407 if it exists."""
+        """Raises `Code.NAMESPACE_ALREADY_EXISTS` if it exists."""
         if name == DEFAULT_NAMESPACE or (await self.connection.write(("SADD", names.NAMESPACES, name)))[0] == [0]:
             raise error(Code.NAMESPACE_ALREADY_EXISTS, f"namespace {name} already exists", next_step="Use another name")
 
     async def delete_namespace(self, name: str) -> None:
-        """Raises 1405 when missing, 1400 when it has queues."""
+        """Raises `Code.NAMESPACE_NOT_FOUND` when missing, `Code.BAD_REQUEST` when it has queues."""
         if await self.list_queues(name) or name == DEFAULT_NAMESPACE:
             raise error(
                 Code.BAD_REQUEST,
@@ -67,16 +67,21 @@ class Admin(Reader):
     # ---- queues ----------------------------------------------------------------------------------------------------
 
     async def create_queue(self, name: str, partitions: int, config: dict[str, Any]) -> None:
-        """Raises 1406 if the queue or a stream of its name exists, 1405 if its namespace is missing, 1418 for an
-        invalid partition count or setting."""
+        """Raises `Code.DESTINATION_ALREADY_EXISTS` if the queue or a stream of its name exists,
+        `Code.NAMESPACE_NOT_FOUND` if its namespace is missing, `Code.BAD_PARAMETER` for an invalid partition count or
+        setting.
+        """
         await self._catalog.create(name, partitions, config)
 
     async def update_queue(self, name: str, config: dict[str, Any]) -> None:
-        """Change settings, registering a stream that another client created. Raises 1404, 1418."""
+        """Change settings, registering a stream that another client created.
+
+        Raises `Code.DESTINATION_NOT_FOUND` or `Code.BAD_PARAMETER`.
+        """
         await self._catalog.update(name, config)
 
     async def delete_queue(self, name: str) -> None:
-        """Delete a queue and its groups. Raises 1404 when missing."""
+        """Delete a queue and its groups. Raises `Code.DESTINATION_NOT_FOUND` when missing."""
         queue = await self._catalog.get(name)
         await self._reconcile_jobs(name, STATES, NOTES, CANCELLATIONS)  # or their last entries would be lost
 
@@ -89,7 +94,7 @@ class Admin(Reader):
         self._wake(queue)
 
     async def purge_queue(self, name: str) -> int:
-        """Drop all messages; returns how many. Raises 1404 when missing."""
+        """Drop all messages; returns how many. Raises `Code.DESTINATION_NOT_FOUND` when missing."""
         queue = await self._catalog.get(name)
         if jobs := await self._jobs_of(queue):
             return await jobs.purge(name)
@@ -99,12 +104,14 @@ class Admin(Reader):
         return sum(counts)
 
     async def list_queues(self, namespace: str) -> list[str]:
-        """List the queues' full names, sorted; streams of other programs are among them. Raises 1405 when the namespace
-        is missing."""
+        """List the queues' full names, sorted; streams of other programs are among them.
+
+        Raises `Code.NAMESPACE_NOT_FOUND` when the namespace is missing.
+        """
         return await self._catalog.queues(namespace)
 
     async def describe_queue(self, name: str) -> QueueInfo:
-        """Raises 1404 when missing."""
+        """Raises `Code.DESTINATION_NOT_FOUND` when missing."""
         queue = await self._catalog.get(name)
         messages = sum(await self.connection.execute(*[("XLEN", stream) for stream in queue.streams]))
         offsets = [await self._bounds(stream) for stream in queue.streams]
@@ -115,7 +122,7 @@ class Admin(Reader):
     # ---- groups ----------------------------------------------------------------------------------------------------
 
     async def list_groups(self, queue: str | None = None) -> list[GroupInfo]:
-        """All groups that the account may see, or those of one queue. Raises 1404."""
+        """All groups that the account may see, or those of one queue. Raises `Code.DESTINATION_NOT_FOUND`."""
         if queue is not None:
             known = await self._catalog.get(queue)
             groups = sorted(await self._catalog.groups(known.streams[0]), key=names.NAMING.group_of)
@@ -130,7 +137,7 @@ class Admin(Reader):
         return found
 
     async def describe_group(self, queue: str, group: str) -> GroupInfo:
-        """Raises 1404 when missing."""
+        """Raises `Code.DESTINATION_NOT_FOUND` when missing."""
         known, native = await self._group(queue, group)
         return await self._describe(known, group, native)
 
@@ -193,7 +200,7 @@ class Admin(Reader):
             after = entries[-1][0].decode()
 
     async def seek_group(self, queue: str, group: str, to: str | Sequence[int | None]) -> None:
-        """Seek a group. Raises 1404, 1418 for an invalid position."""
+        """Seek a group. Raises `Code.DESTINATION_NOT_FOUND`, `Code.BAD_PARAMETER` for an invalid position."""
         known, native = await self._group(queue, group)
         for partition, stream in enumerate(known.streams):
             place = to if isinstance(to, str) else to[partition]
@@ -203,13 +210,13 @@ class Admin(Reader):
         await self._group_moved(known)
 
     async def pause_group(self, queue: str, group: str, paused: bool) -> GroupInfo:
-        """Pause or resume a group. Raises 1404 when missing."""
+        """Pause or resume a group. Raises `Code.DESTINATION_NOT_FOUND` when missing."""
         known, native = await self._group(queue, group)
         await self._throttle(known, names.throttle(native)[0], "1" if paused else None)
         return await self._describe(known, group, native)
 
     async def limit_group(self, queue: str, group: str, rate_limit: float | None) -> GroupInfo:
-        """Set or remove a group's rate limit. Raises 1404 when missing."""
+        """Set or remove a group's rate limit. Raises `Code.DESTINATION_NOT_FOUND` when missing."""
         known, native = await self._group(queue, group)
         await self._throttle(known, names.throttle(native)[1], None if rate_limit is None else repr(rate_limit))
         return await self._describe(known, group, native)
@@ -224,13 +231,13 @@ class Admin(Reader):
             await jobs.wake_workers(queue.keys.queue)
 
     async def delete_group(self, queue: str, group: str) -> None:
-        """Raises 1404 when missing."""
+        """Raises `Code.DESTINATION_NOT_FOUND` when missing."""
         known, native = await self._group(queue, group)
         await self._catalog.delete_group(known, native)
         await self._group_moved(known)
 
     async def is_settled(self, queue: str, group: str, offset: int) -> bool:
-        """Whether a group has acknowledged a message of the first partition. Raises 1404."""
+        """Whether a group has acknowledged a message of the first partition. Raises `Code.DESTINATION_NOT_FOUND`."""
         known, native = await self._group(queue, group)
         stream, entry = known.streams[0], names.entry_at(offset)
         delivered = names.known_offset((await self._facts(stream, native))[b"last-delivered-id"])
@@ -246,14 +253,14 @@ class Admin(Reader):
             watcher.wake(queue.streams[0])
 
     async def _group(self, name: str, group: str) -> tuple[Queue, str]:
-        """A group's queue, and its name in Redis. Raises 1404."""
+        """A group's queue, and its name in Redis. Raises `Code.DESTINATION_NOT_FOUND`."""
         queue = await self._catalog.get(name)
         native = await self._catalog.group_name(queue, group)
         await self._facts(queue.streams[0], native)
         return queue, native
 
     async def _facts(self, stream: str, group: str) -> dict[bytes, Any]:
-        """A group's XINFO. Raises 1404."""
+        """A group's XINFO. Raises `Code.DESTINATION_NOT_FOUND`."""
         facts = (await self._catalog.groups(stream)).get(group)
         if facts is None:
             raise no_group(stream, group)

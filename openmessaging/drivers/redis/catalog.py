@@ -79,8 +79,10 @@ class Catalog:
     # ---- finding ---------------------------------------------------------------------------------------------------
 
     async def provide(self, name: str, max_age: float | None = None) -> Queue:
-        """Return a queue, from the cache if that is under `max_age` seconds old, auto-creating it if allowed. Raises
-        1404, and 1418 if its stream would take a key from Celery."""
+        """Return a queue, from the cache if that is under `max_age` seconds old, auto-creating it if allowed.
+
+        Raises `Code.DESTINATION_NOT_FOUND`, and `Code.BAD_PARAMETER` if its stream would take a key from Celery.
+        """
         queue = self._known.get(name)
         if queue is None or (max_age is not None and self._loop.time() - queue.seen >= max_age):
             queue = await self.look_up(name)
@@ -94,7 +96,10 @@ class Catalog:
         return await self.ensure(name, self.default_partitions)
 
     async def get(self, name: str, max_age: float = 0.0) -> Queue:
-        """Return a queue, from the cache if that is under `max_age` seconds old. Raises 1404."""
+        """Return a queue, from the cache if that is under `max_age` seconds old.
+
+        Raises `Code.DESTINATION_NOT_FOUND`.
+        """
         queue = self._known.get(name)
         if queue is None or self._loop.time() - queue.seen >= max_age:
             queue = await self.look_up(name)
@@ -119,8 +124,10 @@ class Catalog:
         return await self.ensure(name, len(before.streams), before.settings, before.keys)
 
     async def find(self, name: str) -> Queue | None:
-        """Read a queue's metadata, bypassing the cache; None if it is missing. Changes nothing. Raises 1418 if a key of
-        its name is not a stream."""
+        """Read a queue's metadata, bypassing the cache; None if it is missing. Changes nothing.
+
+        Raises `Code.BAD_PARAMETER` if a key of its name is not a stream.
+        """
         return await self._see(await self.keys_of(name))
 
     async def keys_of(self, name: str) -> Keys:
@@ -176,12 +183,15 @@ class Catalog:
         return sorted({DEFAULT_NAMESPACE, *(each.decode() for each in found)})
 
     async def check_namespace(self, namespace: str) -> None:
-        """Raises 1405 if a namespace is missing."""
+        """Raises `Code.NAMESPACE_NOT_FOUND` if a namespace is missing."""
         if namespace != DEFAULT_NAMESPACE and namespace not in await self.namespaces():
             raise no_namespace(namespace)
 
     async def queues(self, namespace: str) -> list[str]:
-        """The full names of a namespace's queues, sorted, with the streams that other programs made. Raises 1405."""
+        """The full names of a namespace's queues, sorted, with the streams that other programs made.
+
+        Raises `Code.NAMESPACE_NOT_FOUND`.
+        """
         await self.check_namespace(namespace)
         registered = await self.registered()
         streams, _ = await self._scan("stream")
@@ -247,8 +257,11 @@ class Catalog:
         return checked_config(config, {} if before is None else before.settings)
 
     async def create(self, name: str, partitions: int, config: Mapping[str, Any], keys: Keys | None = None) -> Queue:
-        """Create a queue. Raises 1406 if it or a key of its name exists, 1405 for its namespace, 1418 if Celery uses
-        its key, and as `accepted`."""
+        """Create a queue.
+
+        Raises `Code.DESTINATION_ALREADY_EXISTS` if it or a key of its name exists, `Code.NAMESPACE_NOT_FOUND` for its
+        namespace, `Code.BAD_PARAMETER` if Celery uses its key, and as `accepted`.
+        """
         keys = keys or await self.keys_of(name)
         if partitions > 1 and await self._has_stream(keys):  # its partitions would hide that stream
             raise translate_error(f"OMSTHERE {keys.native}")
@@ -273,7 +286,10 @@ class Catalog:
         await self.begin_epoch(keys)
 
     async def update(self, name: str, config: Mapping[str, Any]) -> None:
-        """Change settings, registering a stream that another client created. Raises 1404, and as `accepted`."""
+        """Change settings, registering a stream that another client created.
+
+        Raises `Code.DESTINATION_NOT_FOUND`, and as `accepted`.
+        """
         queue = await self.get(name)
         settings = self.accepted(config, len(queue.streams), queue)
         if queue.retention is None and (setting := trimming(settings)):
@@ -291,7 +307,7 @@ class Catalog:
             await self.connection.write(("PERSIST", keys.config))
 
     async def delete(self, name: str) -> None:
-        """Delete a queue and its groups. Raises 1404."""
+        """Delete a queue and its groups. Raises `Code.DESTINATION_NOT_FOUND`."""
         await self._delete(await self.get(name))
         self._known.pop(name, None)
 

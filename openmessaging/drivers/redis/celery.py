@@ -55,7 +55,7 @@ class CeleryBindings:
         return {key: used[key] for key in keys if key in used}
 
     async def check_free(self, key: str) -> None:
-        """Raise OMSRuntimeException 1418 if Celery uses a key."""
+        """Raise `Code.BAD_PARAMETER` if Celery uses a key."""
         if used := await self.find([key]):
             raise name_conflict(key, used[key])
 

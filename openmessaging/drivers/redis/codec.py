@@ -32,8 +32,10 @@ Argument = str | bytes | int
 
 
 def to_entry(record: Record) -> list[Argument]:
-    """Encode a record as an argument count followed by names and values. Raises OMSRuntimeException 1411 for too many
-    fields."""
+    """Encode a record as an argument count followed by names and values.
+
+    Raises `Code.MESSAGE_ATTRIBUTES_TOO_LARGE` for too many fields.
+    """
     entry: list[Argument] = [2, BODY, record.data]
     if record.message_key is not None:
         entry += (KEY, bytes_of_key(record.message_key))
@@ -53,7 +55,10 @@ def to_entry(record: Record) -> list[Argument]:
 
 
 def to_field_map(record: Record) -> list[Argument]:
-    """Encode a record as `to_entry`, with a field for each member of its JSON body. Raises OMSRuntimeException 1411."""
+    """Encode a record as `to_entry`, with a field for each member of its JSON body.
+
+    Raises `Code.MESSAGE_ATTRIBUTES_TOO_LARGE`.
+    """
     try:
         members = {name: bytes(raw) for name, raw in _read_object(record.data).items() if bytes(raw) != b"null"}
         values = {name: msgspec.json.decode(raw) if raw[:1] == b'"' else raw for name, raw in members.items()}

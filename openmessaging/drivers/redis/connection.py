@@ -40,8 +40,10 @@ class Outage:
         self._sent = False
 
     async def wait(self, lost: ConnectionLost) -> None:
-        """Sleep before the next attempt. After the deadline, raise OMSRuntimeException 1503, or 1410 if a command may
-        have run."""
+        """Sleep before the next attempt.
+
+        After the deadline, raise `Code.SERVICE_NOT_AVAILABLE`, or `Code.REQUEST_TIMEOUT` if a command may have run.
+        """
         self._sent |= lost.sent
         if not await self._attempts.pause():
             text = f"Redis was unavailable for {self._seconds:.0f} s: {lost}"

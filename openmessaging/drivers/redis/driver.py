@@ -147,8 +147,10 @@ class RedisDriver(Admin):
         return await self._sender.put(batches)
 
     async def send(self, batches: Sequence[OutgoingBatch]) -> list[Placement]:
-        """Store batches, atomically if one script can. Raises like `Driver.send`, and OMSRuntimeException 1418 if they
-        exceed one script call."""
+        """Store batches, atomically if one script can.
+
+        Raises like `Driver.send`, and `Code.BAD_PARAMETER` if they exceed one script call.
+        """
         if self.scripted and len({self._sender.prefix_of(outgoing.destination) for outgoing in batches}) == 1:
             return await self.commit(batches, ())
         return await super().send(batches)
@@ -181,13 +183,15 @@ class RedisDriver(Admin):
         return placements
 
     async def open_producer(self, name: str) -> ProducerEpoch:
-        """Open a named producer. Earlier producers of that name get error 1409 from now on."""
+        """Open a named producer. Earlier producers of that name get the error `ErrorKind.FENCED` from now on."""
         self._check_scripted("a named producer")
         return await self._sender.producers.open(name)
 
     async def check_producer(self, name: str, epoch: int) -> None:
-        """Raise 1409 if a newer producer has fenced this one. Called by emulated transactions, which bypass
-        `commit`."""
+        """Raise `ErrorKind.FENCED` if a newer producer has fenced this one.
+
+        Called by emulated transactions, which bypass `commit`.
+        """
         await self._sender.producers.check(name, epoch)
 
     def _source_of(self, subscription: object) -> RedisSource | RedisJobSource:
@@ -211,7 +215,10 @@ class RedisDriver(Admin):
     # ---- receiving -------------------------------------------------------------------------------------------------
 
     async def subscribe(self, spec: SubscriptionSpec) -> ForeignSubscription:
-        """Join a consumer group. Raises 1404, 1418 for a wrong start, OMSUnsupportException."""
+        """Join a consumer group.
+
+        Raises `Code.DESTINATION_NOT_FOUND`, `Code.BAD_PARAMETER` for a wrong start, OMSUnsupportException.
+        """
         spec, queue, group, rejoin = await self._join(spec)
         kind = RedisSource if self.scripted else PlainSource
         watcher = self._watchers[queue.keys.prefix]

@@ -24,8 +24,8 @@ class RedisFactory(FactoryDefaults):
         that must have a write; default: those in sync); for Sentinels `master_name` (needed if they watch several),
         `sentinel_account` and `SENTINEL_PASSWORD` (if they have a login of their own).
 
-        Raises OMSRuntimeException 10000 if redis-py is missing, no master is reachable, or the server is too old; 1401
-        if the login fails; 1418 for a wrong attribute.
+        Raises `Code.CANNOT_BUILD_AN_ACCESS_POINT` if redis-py is missing, no master is reachable, or the server is too
+        old; `Code.UNAUTHORIZED` if the login fails; `Code.BAD_PARAMETER` for a wrong attribute.
         """
         with requires(access_point, "redis-py", "redis"):
             from openmessaging.drivers.redis.driver import open_driver

@@ -63,8 +63,8 @@ class Features(NamedTuple):
 async def detect(topology: Topology) -> tuple[Topology, Features]:
     """Return the topology to use, with its layout of keys and its limits set, and the account's features.
 
-    Raises ConnectionLost; OMSSecurityException 1401; OMSRuntimeException 10000 if the server is too old or has queues
-    that would be hidden, and 1503 if it stays unavailable.
+    Raises ConnectionLost; `Code.UNAUTHORIZED`; `Code.CANNOT_BUILD_AN_ACCESS_POINT` if the server is too old or has
+    queues that would be hidden, and `Code.SERVICE_NOT_AVAILABLE` if it stays unavailable.
     """
     node = await topology.dialer.dial(await topology.locate(None))
     try:

@@ -143,7 +143,7 @@ def offset_of(entry: bytes) -> int | None:
 
 
 def known_offset(entry: bytes) -> int:
-    """The offset of an entry. Raises OMSRuntimeException 1501 where there is none."""
+    """The offset of an entry. Raises `Code.STORAGE_SERVICE_ERROR` where there is none."""
     offset = offset_of(entry)
     if offset is None:
         step = "Consume it in a group; only reading by position needs an offset"
@@ -174,7 +174,7 @@ def time_of(entry: bytes) -> int:
 
 
 def start_of(text: str) -> str:
-    """The entry id just before a position. Raises OMSRuntimeException 1418 for an invalid position."""
+    """The entry id just before a position. Raises `Code.BAD_PARAMETER` for an invalid position."""
     if text in ("earliest", "latest"):
         return "0-0" if text == "earliest" else "$"
     kind, number = split_start(text, "position")

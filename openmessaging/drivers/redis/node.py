@@ -128,7 +128,7 @@ class Dialer(msgspec.Struct, frozen=True):
     """The servers that gave no answer when they were last asked together with others."""
 
     async def dial(self, address: Address) -> Node:
-        """Connect and log in. Raises ConnectionLost; OMSSecurityException 1401; 1418 for a wrong database."""
+        """Connect and log in. Raises ConnectionLost; `Code.UNAUTHORIZED`; `Code.BAD_PARAMETER` for a wrong database."""
         self.check_host(address[0])
         connection = self._connection(*address)
         node = Node(address, connection)

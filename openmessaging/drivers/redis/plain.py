@@ -100,7 +100,7 @@ class PlainCatalog(Catalog):
         return {}
 
     def accepted(self, config: Mapping[str, Any], partitions: int, before: Queue | None) -> dict[str, Any]:
-        """The settings of a new or changed queue. Raises 1403 for those that would have to be stored."""
+        """The settings of a new or changed queue. Raises `Code.FORBIDDEN` for those that would have to be stored."""
         settings = checked_config(config, FOREIGN if before is None else before.settings)
         if settings.get("compact"):
             raise unsupported("compact, for an account without scripts,", next_step=MORE_RIGHTS)
@@ -113,7 +113,7 @@ class PlainCatalog(Catalog):
         return settings
 
     async def create(self, name: str, partitions: int, config: Mapping[str, Any], keys: Keys | None = None) -> Queue:
-        """Create a queue. Raises 1406 if it exists, and as `accepted`."""
+        """Create a queue. Raises `Code.DESTINATION_ALREADY_EXISTS` if it exists, and as `accepted`."""
         self.accepted(config, 1, None)
         if await self.find(name) is not None:
             raise translate_error(f"OMSTHERE {name}")

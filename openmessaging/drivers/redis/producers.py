@@ -30,7 +30,7 @@ class Producers:
         """Ids by name, epoch and queue."""
 
     async def open(self, name: str) -> ProducerEpoch:
-        """Open a named producer. Earlier producers of that name get error 1409 from now on."""
+        """Open a named producer. Earlier producers of that name get the error `ErrorKind.FENCED` from now on."""
         command = script(scripts.OPEN_PRODUCER, [_key(name)], secrets.randbits(PRODUCER_BITS), secrets.token_hex(8))
         (found,), _ = await self._connection.write(command)
         fields = as_dict(found)
@@ -50,8 +50,10 @@ class Producers:
         return ProducerEpoch(name, int(producer), epoch, sequences)
 
     async def enlist(self, name: str, epoch: int, queue: str) -> str:
-        """Register a queue before a producer's first send to it, and return the producer's id. Raises 1409 if it is
-        fenced."""
+        """Register a queue before a producer's first send to it, and return the producer's id.
+
+        Raises `ErrorKind.FENCED` if it is fenced.
+        """
         producer = self._enlisted.get((name, epoch, queue))
         if producer is None:
             command = script(scripts.ENLIST, [_key(name)], self._ids.get((name, epoch), ""), epoch, queue)
@@ -62,7 +64,7 @@ class Producers:
         return producer
 
     async def check(self, name: str, epoch: int) -> None:
-        """Raise 1409 if a newer producer of the same name has fenced this one."""
+        """Raise `ErrorKind.FENCED` if a newer producer of the same name has fenced this one."""
         producer, current = await self._connection.execute(("HGET", _key(name), "id"), ("HGET", _key(name), "epoch"))
         if producer is None:  # the server has lost its data, and nobody has opened the name since
             return

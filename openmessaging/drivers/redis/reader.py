@@ -53,7 +53,10 @@ class Reader(SchedulingDriver):
         return (await self.connection.execute(command))[0]
 
     async def partition_count(self, destination: str) -> int:
-        """Number of partitions of a queue; a stream that another program made has one. Raises 1404."""
+        """Number of partitions of a queue; a stream that another program made has one.
+
+        Raises `Code.DESTINATION_NOT_FOUND`.
+        """
         return len((await self._catalog.provide(destination, MAX_AGE)).streams)
 
     # ---- trimming --------------------------------------------------------------------------------------------------
@@ -80,7 +83,10 @@ class Reader(SchedulingDriver):
             self._loop.call_exception_handler({"message": f"{keys.queue} was not trimmed", "exception": failure})
 
     async def trim_before(self, queue: str, offset: int) -> None:
-        """Delete the messages of a queue's first partition that lie before an offset. Raises 1404."""
+        """Delete the messages of a queue's first partition that lie before an offset.
+
+        Raises `Code.DESTINATION_NOT_FOUND`.
+        """
         _, stream = await self._stream(queue, 0)
         await self._ask("XTRIM", stream, "MINID", names.entry_at(offset))
 
@@ -98,7 +104,10 @@ class Reader(SchedulingDriver):
     async def read(
         self, destination: str, partition: int, offset: int, max_messages: int, wait: float = 0.0
     ) -> list[Delivery]:
-        """Read from an offset; returns one delivery per run of consecutive offsets. Raises 1404."""
+        """Read from an offset; returns one delivery per run of consecutive offsets.
+
+        Raises `Code.DESTINATION_NOT_FOUND`.
+        """
         queue, stream = await self._stream(destination, partition)
         deadline = self._loop.time() + wait
         while True:
@@ -114,7 +123,8 @@ class Reader(SchedulingDriver):
     async def tail(self, queue: str, offset: int, max_messages: int, wait: float) -> list[Delivery]:
         """Read a queue's first partition with one blocking command, for one caller at a time.
 
-        Raises 1403, 1503, and 1404 once after the server has lost its data.
+        Raises `Code.FORBIDDEN`, `Code.SERVICE_NOT_AVAILABLE`, and `Code.DESTINATION_NOT_FOUND` once after the server
+        has lost its data.
         """
         found = await self._catalog.get(queue, math.inf)
 
@@ -138,13 +148,16 @@ class Reader(SchedulingDriver):
         return _deliveries(found, 0, streams[0][1])
 
     async def read_before(self, destination: str, partition: int, offset: int) -> Delivery | None:
-        """The message before an offset. Raises 1404."""
+        """The message before an offset. Raises `Code.DESTINATION_NOT_FOUND`."""
         queue, stream = await self._stream(destination, partition)
         entries = await self._ask("XREVRANGE", stream, names.entry_before(offset), "-", "COUNT", 1)
         return _deliveries(queue, partition, entries)[0] if entries else None
 
     async def find_time(self, destination: str, partition: int, timestamp_ms: int) -> int:
-        """The first offset stored at or after a time, by the server's clock, exactly. Raises 1404."""
+        """The first offset stored at or after a time, by the server's clock, exactly.
+
+        Raises `Code.DESTINATION_NOT_FOUND`.
+        """
         _, stream = await self._stream(destination, partition)
         entries = await self._ask("XRANGE", stream, max(timestamp_ms, 0), "+", "COUNT", 1)
         return names.known_offset(entries[0][0]) if entries else (await self._bounds(stream))[1]

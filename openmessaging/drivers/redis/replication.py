@@ -71,7 +71,8 @@ class Replicas:
     async def confirm(self) -> Durability:
         """Wait until the replicas have this connection's writes, and return the durability reached.
 
-        Raises ConnectionLost if the server is no longer the master; 1410 if too few replicas acknowledge in time.
+        Raises ConnectionLost if the server is no longer the master; `Code.REQUEST_TIMEOUT` if too few replicas
+        acknowledge in time.
         """
         copies = await self._wait(self.wanted) if self.wanted else 0
         return Durability.FSYNC if self._syncs and copies >= self._most else Durability.MEMORY

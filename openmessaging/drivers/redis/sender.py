@@ -189,7 +189,11 @@ class Sender:
                     step.outcome = failure
 
     async def _prepare(self, step: Step) -> None:
-        """Choose the partitions of a step and encode its messages. Raises 1404, 1409, 1411, 1418."""
+        """Choose the partitions of a step and encode its messages.
+
+        Raises `Code.DESTINATION_NOT_FOUND`, `ErrorKind.FENCED`, `Code.MESSAGE_ATTRIBUTES_TOO_LARGE` or
+        `Code.BAD_PARAMETER`.
+        """
         arguments = 0
         for part in step.parts:
             outgoing = part.outgoing

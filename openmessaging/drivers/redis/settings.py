@@ -65,8 +65,10 @@ def retention_of(settings: Mapping[str, Any]) -> bytes:
 
 
 def checked_config(config: Mapping[str, Any], before: Mapping[str, Any]) -> dict[str, Any]:
-    """Merge and validate queue settings. Raises OMSRuntimeException 1418 for an invalid one, OMSUnsupportException for
-    an unsupported one."""
+    """Merge and validate queue settings.
+
+    Raises `Code.BAD_PARAMETER` for an invalid one, OMSUnsupportException for an unsupported one.
+    """
     merged = {**before, **config}
     merged.pop("redis", None)
     try:

@@ -134,7 +134,7 @@ class RedisSource:
         return []
 
     async def probe(self) -> None:
-        """Raise OMSRuntimeException 1503 unless the queue's master answers. It takes its turn between two pulls."""
+        """Raise `Code.SERVICE_NOT_AVAILABLE` unless the queue's master answers. It takes its turn between two pulls."""
         if (idle := self._idle) is not None and idle.is_watched and not idle.ended.is_set():
             await self._watcher.wait_if_overdue()
             if not idle.ended.is_set() or self._closed:

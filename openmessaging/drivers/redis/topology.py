@@ -350,7 +350,7 @@ async def discover(dialer: Dialer, sentinels: Dialer | None, master_name: str | 
     """Detect whether the URL names plain servers, Sentinels or a cluster. `sentinels`: the Sentinels' own account, if
     they have one.
 
-    Raises ConnectionLost; OMSSecurityException 1401; OMSRuntimeException 1418 for a missing or needless `master_name`.
+    Raises ConnectionLost; `Code.UNAUTHORIZED`; `Code.BAD_PARAMETER` for a missing or needless `master_name`.
     """
     greeter, mode = await _greet(sentinels or dialer)
     if mode == b"sentinel":

@@ -48,7 +48,7 @@ class TopicSettings(NamedTuple):
 def settings_of(config: Mapping[str, Any], kept: float) -> TopicSettings:
     """Read a queue's settings. Brokers keep all messages for `kept` seconds (0: unknown).
 
-    Raises OMSUnsupportException for those that RocketMQ lacks, OMSRuntimeException 1418 for invalid ones.
+    Raises OMSUnsupportException for those that RocketMQ lacks, `Code.BAD_PARAMETER` for invalid ones.
     """
     for name, value in config.items():
         _check_supported(name, value, kept)
@@ -93,7 +93,7 @@ def _broker_names(brokers: Any) -> list[str]:
 
 
 def check_type(topic: Topic, settings: TopicSettings) -> None:
-    """Raise OMSRuntimeException 1418 if a topic lacks the type of its settings. Changing it would stop its senders."""
+    """Raise `Code.BAD_PARAMETER` if a topic lacks the type of its settings. Changing it would stop its senders."""
     if settings.kind and topic.kind not in (settings.kind, MIXED):
         step = f"Leave it out, or run mqadmin updateTopic -t {topic.native} -a +{TYPE}={settings.kind}"
         what = f"the topic {topic.native} has the type {topic.kind}, not {settings.kind}"

@@ -89,7 +89,10 @@ class Checks(msgspec.Struct):
         yield Problem(reason, "Give the listeners with order='key' a group of their own", fatal)
 
     async def _topic(self, queue: str, is_declared: bool) -> Topic | None:
-        """A queue's topic; None if it will be created. Raises 1403 or 1404 if it will not."""
+        """A queue's topic; None if it will be created.
+
+        Raises `Code.FORBIDDEN` or `Code.DESTINATION_NOT_FOUND` if it will not.
+        """
         native = await self.topics.native(queue)
         if await self.topics.exists(native):
             return await self.topics.find(queue)

@@ -81,7 +81,7 @@ class Proxy:
         return metadata
 
     async def ping(self, timeout: float) -> None:
-        """Find a proxy that responds. Raises ConnectionLost; OMSRuntimeException 1401 if it refuses the account."""
+        """Find a proxy that responds. Raises ConnectionLost; `Code.UNAUTHORIZED` if it refuses the account."""
         for left in reversed(range(len(self._stubs))):
             try:
                 await self.call("QueryRoute", "greeter", self.route_request("x"), timeout)
@@ -124,7 +124,10 @@ class Proxy:
         return ConnectionLost(f"the proxy: {details or str(failure) or 'no answer'}")
 
     async def retry(self, about: str, act: Callable[[], Awaitable[T]]) -> T:
-        """Retry an idempotent call until it gets a response. Raises OMSRuntimeException, 1503 on a timeout."""
+        """Retry an idempotent call until it gets a response.
+
+        Raises OMSRuntimeException, `Code.SERVICE_NOT_AVAILABLE` on a timeout.
+        """
         unreachable, failing = Attempts(self.patience, first=0.2), Attempts(_SERVER_ERROR_TIMEOUT, first=0.2)
         while True:
             try:

@@ -64,7 +64,7 @@ class Delayed:
             self._unindexed.popitem(last=False)
 
     async def find(self, queue: str, topic: Topic, message_id: str) -> DelayedInfo | None:
-        """A message that is not due yet. Raises OMSRuntimeException 1418 for an invalid id."""
+        """A message that is not due yet. Raises `Code.BAD_PARAMETER` for an invalid id."""
         waiting = _waiting(await self._entries(topic, message_id))
         return _info(queue, topic, waiting[0]) if waiting else None
 
@@ -96,7 +96,10 @@ class Delayed:
         return True
 
     async def listed(self, queue: str, topic: Topic, maximum: int) -> list[DelayedInfo]:
-        """The messages of a queue that are due next. Raises 1502 if the timers hold too many to read them all."""
+        """The messages of a queue that are due next.
+
+        Raises `Code.STORAGE_SERVICE_BUSY` if the timers hold too many to read them all.
+        """
         for message_id in [*self._unindexed][-2 * len(topic.shares) :]:
             await self._entries(None, message_id)
         running = await self._brokers.masters()

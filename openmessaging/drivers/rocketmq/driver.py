@@ -213,7 +213,10 @@ class RocketmqDriver(PartialDriver):
         return topic.native, topic.queues[partition]
 
     async def create_queue(self, name: str, partitions: int, config: dict[str, Any]) -> None:
-        """Create a topic with `partitions` message queues. Raises 1406, 1418, OMSUnsupportException for settings."""
+        """Create a topic with `partitions` message queues.
+
+        Raises `Code.DESTINATION_ALREADY_EXISTS`, `Code.BAD_PARAMETER`, OMSUnsupportException for settings.
+        """
         settings = settings_of(config, self._kept)
         if not 1 <= partitions <= _MOST_PARTITIONS:
             what = f"{partitions} partitions, 1 to {_MOST_PARTITIONS} are possible"
@@ -221,7 +224,10 @@ class RocketmqDriver(PartialDriver):
         await self._topics.create(name, partitions, settings)
 
     async def update_queue(self, name: str, config: dict[str, Any]) -> None:
-        """Change a topic's attributes, but never its type. Raises 1404, 1418, OMSUnsupportException."""
+        """Change a topic's attributes, but never its type.
+
+        Raises `Code.DESTINATION_NOT_FOUND`, `Code.BAD_PARAMETER` or OMSUnsupportException.
+        """
         settings = settings_of(config, self._kept)
         topic = await self._topics.find(name)
         check_type(topic, settings)
@@ -229,11 +235,14 @@ class RocketmqDriver(PartialDriver):
             await self._topics.admin.update(topic.native, settings)
 
     async def delete_queue(self, name: str) -> None:
-        """Delete a topic. Raises 1404 when missing."""
+        """Delete a topic. Raises `Code.DESTINATION_NOT_FOUND` when missing."""
         await self._topics.delete(name)
 
     async def purge_queue(self, name: str) -> int:
-        """Delete and recreate the topic, because brokers cannot purge one. This resets its groups. Raises 1404."""
+        """Delete and recreate the topic, because brokers cannot purge one. This resets its groups.
+
+        Raises `Code.DESTINATION_NOT_FOUND`.
+        """
         topic = await self._topics.find(name)
         spans = await self._reader.spans(topic.native, topic.queues)
         await self._topics.admin.renew(topic.native)
@@ -244,14 +253,14 @@ class RocketmqDriver(PartialDriver):
         return sorted({DEFAULT_NAMESPACE, *(split_name(name)[0] for name in await self._topics.names())})
 
     async def list_queues(self, namespace: str) -> list[str]:
-        """List the queues' full names, sorted. Raises 1405."""
+        """List the queues' full names, sorted. Raises `Code.NAMESPACE_NOT_FOUND`."""
         found = [name for name in await self._topics.names() if split_name(name)[0] == namespace]
         if not found and namespace != DEFAULT_NAMESPACE:
             raise error(Code.NAMESPACE_NOT_FOUND, f"namespace {namespace!r} has no queue", next_step="Create one in it")
         return found
 
     async def describe_queue(self, name: str) -> QueueInfo:
-        """Describe a topic, with the brokers' retention. Raises 1404 when missing."""
+        """Describe a topic, with the brokers' retention. Raises `Code.DESTINATION_NOT_FOUND` when missing."""
         topic = await self._topics.find(name)
         spans = await self._reader.spans(topic.native, topic.queues)
         messages = sum(end - first for first, end in spans)
@@ -270,15 +279,18 @@ class RocketmqDriver(PartialDriver):
         return found
 
     async def describe_group(self, queue: str, group: str) -> GroupInfo:
-        """Describe a group. Raises 1404 when missing."""
+        """Describe a group. Raises `Code.DESTINATION_NOT_FOUND` when missing."""
         return await _needed(self._groups).describe(queue, await self._topics.find(queue), group)
 
     async def seek_group(self, queue: str, group: str, to: str | Sequence[int | None]) -> None:
-        """Seek a group. Raises 1404, 1418."""
+        """Seek a group. Raises `Code.DESTINATION_NOT_FOUND` or `Code.BAD_PARAMETER`."""
         await _needed(self._groups).seek(queue, await self._topics.find(queue), group, to)
 
     async def delete_group(self, queue: str, group: str) -> None:
-        """Delete a group. Raises 1404 when missing, 1418 if it reads other queues too."""
+        """Delete a group.
+
+        Raises `Code.DESTINATION_NOT_FOUND` when missing, `Code.BAD_PARAMETER` if it reads other queues too.
+        """
         await self._proxy.settle()  # a closed consumer's last poll would recreate the group
         await _needed(self._groups).delete(queue, await self._topics.find(queue), group)
 

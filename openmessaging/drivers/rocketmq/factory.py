@@ -125,7 +125,7 @@ def _account(servers: Servers, attributes: Mapping[str, Any]) -> Account | None:
 
 
 def brokers_at(names: object, account: Account | None, tls: ssl.SSLContext | None, cluster: str) -> Brokers | None:
-    """The brokers of the name servers in `names`; None if it is empty. Raises OMSRuntimeException 1418."""
+    """The brokers of the name servers in `names`; None if it is empty. Raises `Code.BAD_PARAMETER`."""
     given = ";".join(map(str, names)) if isinstance(names, list | tuple) else str(names or "")
     addresses = [each for each in re.split(r"[;,\s]+", given) if each]
     for address in addresses:

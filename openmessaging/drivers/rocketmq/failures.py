@@ -26,7 +26,8 @@ _CODES = {
     40300: Code.FORBIDDEN,
     BUSY: Code.STORAGE_SERVICE_BUSY,
 }
-"""Numbers of the interface's `Code`; others are 1418 below 50000, and 1500 from there."""
+"""Numbers of the interface's `Code`; others are `Code.BAD_PARAMETER` below 50000, and `Code.SERVER_ERROR` from there.
+"""
 _STEPS = {
     Code.DESTINATION_NOT_FOUND: "Create the topic: mqadmin updateTopic; or give the attribute name_server",
     Code.MESSAGE_BODY_TOO_LARGE: "Send less in one message, or raise maxMessageSize of proxy and broker",

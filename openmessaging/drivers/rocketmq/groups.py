@@ -137,7 +137,10 @@ class Groups:
         await self._brokers.ask_broker(queue[0], _COMMIT, fields, accept=(NO_GROUP, NO_TOPIC, DENIED))
 
     async def seek(self, queue: str, topic: Topic, group: str, to: str | Sequence[int | None]) -> None:
-        """Reset a group's offsets. Raises 1404, 1418 for an invalid position."""
+        """Reset a group's offsets.
+
+        Raises `Code.DESTINATION_NOT_FOUND`, `Code.BAD_PARAMETER` for an invalid position.
+        """
         native = await self._existing(queue, topic, group)
         positions = [to] * len(topic.queues) if isinstance(to, str) else to
         for each, position in zip(topic.queues, positions, strict=False):
@@ -183,7 +186,7 @@ class Groups:
         raise error(Code.DESTINATION_NOT_FOUND, reason, next_step="List the groups")
 
     async def describe(self, queue: str, topic: Topic, group: str) -> GroupInfo:
-        """Describe a group. Raises 1404 when missing."""
+        """Describe a group. Raises `Code.DESTINATION_NOT_FOUND` when missing."""
         native = await self._existing(queue, topic, group)
         spans = await self._reader.spans(topic.native, topic.queues)
         offsets = await together(self._committed(topic.native, native, each) for each in topic.queues)
@@ -212,7 +215,11 @@ class Groups:
         return None if answer.code == NOT_FOUND else int(answer.fields.get("offset", 0))
 
     async def delete(self, queue: str, topic: Topic, group: str) -> None:
-        """Delete a group. Raises 1404; 1418 if it reads other topics too, because it would lose its place in all."""
+        """Delete a group.
+
+        Raises `Code.DESTINATION_NOT_FOUND`; `Code.BAD_PARAMETER` if it reads other topics too, because it would lose
+        its place in all.
+        """
         native = await self._existing(queue, topic, group)
         read = (await self.look_up(native)).topics - {topic.native}
         sides = f"{queue}.oms-"  # the queues of its emulated priorities

@@ -41,7 +41,10 @@ class Member:
     async def join(
         cls, proxy: Proxy, topics: Topics, groups: Groups | None, spec: SubscriptionSpec, expression: Any
     ) -> Member:
-        """Join a group, creating it if needed. Raises 1418 if the topic or the group cannot keep the order."""
+        """Join a group, creating it if needed.
+
+        Raises `Code.BAD_PARAMETER` if the topic or the group cannot keep the order.
+        """
         by_key = spec.config.order == "key"
         topic = await topics.use(spec.destination, FIFO if by_key else NORMAL)
         if by_key:
@@ -125,7 +128,7 @@ class Member:
 
 
 async def native_group(groups: Groups | None, group: str) -> str:
-    """The name of a group in RocketMQ. Raises OMSRuntimeException 1418 if it is too long."""
+    """The name of a group in RocketMQ. Raises `Code.BAD_PARAMETER` if it is too long."""
     if groups is not None:
         native = await groups.native(group)
     else:  # a proxy cannot tell which groups exist, and those of 0.1.0 and 0.2.0 must keep their place
@@ -141,7 +144,7 @@ async def native_group(groups: Groups | None, group: str) -> str:
 
 
 def check_order(queue: str, topic: Topic) -> None:
-    """Raise OMSRuntimeException 1418 if a topic does not keep the messages of a key together."""
+    """Raise `Code.BAD_PARAMETER` if a topic does not keep the messages of a key together."""
     if not topic.ordered and len(topic.queues) > 1:
         what = f"{queue} of type {topic.kind} spreads each key over {len(topic.queues)} message queues"
         step = f"mqadmin updateTopic -t {topic.native} -a +message.type=FIFO, then send with keys; or leave out order"

@@ -56,8 +56,8 @@ class Brokers:
     """The brokers that the name servers know, each over one connection.
 
     `host` and `port` are those of a name server, `others` the addresses of further ones. With `cluster`, the brokers of
-    other clusters are left out. All requests raise OMSRuntimeException for a code that is not in `accept`, and 1503
-    after `patience`.
+    other clusters are left out. All requests raise OMSRuntimeException for a code that is not in `accept`, and
+    `Code.SERVICE_NOT_AVAILABLE` after `patience`.
     """
 
     def __init__(

@@ -227,7 +227,7 @@ class Sender:
 def native_for(types: Any, topic: Topic, record: Record, group: str, kind: str = "") -> Any:
     """Convert a record to a message that the topic's type accepts. `kind`: TRANSACTION for a prepared message.
 
-    Raises OMSRuntimeException 1418 if there is no such message.
+    Raises `Code.BAD_PARAMETER` if there is no such message.
     """
     message = to_native(types, topic.native, record, group, repeat_key=topic.by_crc or not group)
     if topic.kind == MIXED:

@@ -151,7 +151,7 @@ class RocketmqSource:
             self._restart_idle_timer()
 
     async def probe(self) -> None:
-        """Raise OMSRuntimeException 1503 unless the route has a master whose proxy answers."""
+        """Raise `Code.SERVICE_NOT_AVAILABLE` unless the route has a master whose proxy answers."""
         reason = "none of its masters is running"
         for proxy in dict.fromkeys(client.proxy for client in self._member.brokers.values()):
             try:

@@ -34,7 +34,7 @@ class RocketmqSubscription(ForeignSubscription):
         super().__init__(source, spec, self._store, redelivers=False)
 
     def nack(self, lease_id: int, offsets: Sequence[int] | None, delay: float | None, reason: str) -> None:
-        """Nack messages. Raises OMSRuntimeException 1418 for a delay that proxies refuse."""
+        """Nack messages. Raises `Code.BAD_PARAMETER` for a delay that proxies refuse."""
         if delay is not None and delay > LONGEST_LEASE and not self._pop.fifo:
             step = "Give a shorter one, or send the message again with a delay"
             raise bad_argument(

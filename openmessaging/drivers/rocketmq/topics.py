@@ -60,15 +60,18 @@ class Topics:
         return topic if time.monotonic() < until else None
 
     async def use(self, queue: str, kind: str = NORMAL) -> Topic:
-        """Return a queue's topic (full name), auto-creating it for messages of type `kind` if possible. Raises 1404."""
+        """Return a queue's topic (full name), auto-creating it for messages of type `kind` if possible.
+
+        Raises `Code.DESTINATION_NOT_FOUND`.
+        """
         return self.recent(queue) or await self._load(queue, MIXED if self.mixed else kind)
 
     async def current(self, queue: str) -> Topic:
-        """Return a queue's topic without creating it. Raises 1404."""
+        """Return a queue's topic without creating it. Raises `Code.DESTINATION_NOT_FOUND`."""
         return self.recent(queue) or await self._load(queue, None)
 
     async def find(self, queue: str) -> Topic:
-        """The topic of an existing queue. Raises 1404."""
+        """The topic of an existing queue. Raises `Code.DESTINATION_NOT_FOUND`."""
         if not await self.exists(await self.native(queue)):
             self.forget(queue)
             raise self.missing(queue)
@@ -162,7 +165,7 @@ class Topics:
         return 1
 
     async def native(self, queue: str) -> str:
-        """The name of a queue's topic. Raises OMSRuntimeException 1418 if it is too long for RocketMQ."""
+        """The name of a queue's topic. Raises `Code.BAD_PARAMETER` if it is too long for RocketMQ."""
         known = self._known.get(queue)
         native = known[0].native if known else await in_use(NAMES.spellings(queue), self._is_visible)
         if len(native) > LONGEST_TOPIC and not native.startswith(DLQ):
@@ -184,7 +187,7 @@ class Topics:
         return bool(await self._proxy.retry(native, lambda: self._route(native)))
 
     async def create(self, queue: str, count: int, settings: TopicSettings) -> None:
-        """Create a topic with `count` message queues. Raises 1406 if it exists."""
+        """Create a topic with `count` message queues. Raises `Code.DESTINATION_ALREADY_EXISTS` if it exists."""
         async with self._locks.setdefault(queue, asyncio.Lock()):
             native = await self.native(queue)
             if await self.exists(native):
@@ -196,7 +199,7 @@ class Topics:
             )
 
     async def delete(self, queue: str) -> None:
-        """Delete a topic. Raises 1404 when missing."""
+        """Delete a topic. Raises `Code.DESTINATION_NOT_FOUND` when missing."""
         native = await self.native(queue)
         if not await self.exists(native):
             raise self.missing(queue)

@@ -28,7 +28,7 @@ class Admin:
         self._groups = groups
 
     def create_queue(self, name: str, partitions: int, config: dict[str, Any]) -> None:
-        """Create a queue. Raises OMSRuntimeException 1406 if it exists."""
+        """Create a queue. Raises `Code.DESTINATION_ALREADY_EXISTS` if it exists."""
         if partitions != 1:
             raise bad_argument(f"partitions: {partitions} is not 1", next_step="Leave it out", field="partitions")
 

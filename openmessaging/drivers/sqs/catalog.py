@@ -122,7 +122,7 @@ class Catalog:
         self._account = settings.account
 
     def find(self, name: str) -> Queue:
-        """Look a queue up in SQS. Raises OMSRuntimeException 1403, 1404."""
+        """Look a queue up in SQS. Raises `Code.FORBIDDEN` or `Code.DESTINATION_NOT_FOUND`."""
         url = self._url_of(self.names.native(name))
         if url is None:
             self.known.pop(name, None)

@@ -75,7 +75,10 @@ class Client:
 
     @classmethod
     def connect(cls, settings: Settings) -> Self:
-        """Create a client, and try its endpoint and credentials. Raises OMSRuntimeException 1401, 10000."""
+        """Create a client, and try its endpoint and credentials.
+
+        Raises `Code.UNAUTHORIZED` or `Code.CANNOT_BUILD_AN_ACCESS_POINT`.
+        """
         with translating("creating a client", "SQS"):
             client = cls(settings)
 

@@ -15,11 +15,14 @@ class SqsFactory(FactoryDefaults):
     """Opens drivers on Amazon SQS."""
 
     def parse_url(self, url: str) -> AccessPoint:
-        """Parse a URL with a region, an endpoint or neither. Raises OMSRuntimeException 10001."""
+        """Parse a URL with a region, an endpoint or neither. Raises `Code.ACCESS_POINT_URL_ILLEGAL`."""
         return parse_url(url)
 
     async def open(self, access_point: AccessPoint, attributes: dict[str, Any]) -> Driver:
-        """Find the credentials, and try them. Raises OMSRuntimeException 1401, 1418, 10000."""
+        """Find the credentials, and try them.
+
+        Raises `Code.UNAUTHORIZED`, `Code.BAD_PARAMETER` or `Code.CANNOT_BUILD_AN_ACCESS_POINT`.
+        """
         with requires(access_point, "boto3", "sqs"):
             from openmessaging.drivers.sqs.client import Client, in_thread
             from openmessaging.drivers.sqs.driver import SqsDriver

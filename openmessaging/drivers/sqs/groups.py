@@ -56,7 +56,7 @@ class Groups:
         return source
 
     def find(self, name: str, group: str) -> Queue:
-        """Return the SQS queue from which a group receives. Raises OMSRuntimeException 1404."""
+        """Return the SQS queue from which a group receives. Raises `Code.DESTINATION_NOT_FOUND`."""
         queue = self._catalog.find(name)
         queue.read_tags()
         takes_any_group = reads_dead_letters(name, group) or not queue.is_ours

@@ -37,7 +37,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def settings_of(access_point: AccessPoint, attributes: Mapping[str, Any]) -> Settings:
-    """Read the settings. Raises OMSRuntimeException 1418."""
+    """Read the settings. Raises `Code.BAD_PARAMETER`."""
     prefix = _text(attributes, "prefix") or ""
     if not _PREFIX.fullmatch(prefix):
         step = "Use up to 40 letters, digits, hyphens and underscores"

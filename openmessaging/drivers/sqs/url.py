@@ -14,7 +14,7 @@ _AWS_DOMAINS = (".amazonaws.com", ".amazonaws.com.cn", ".amazonaws.eu", ".api.aw
 
 
 def parse_url(url: str) -> AccessPoint:
-    """Parse a URL, of which every part is optional. Raises OMSRuntimeException 10001."""
+    """Parse a URL, of which every part is optional. Raises `Code.ACCESS_POINT_URL_ILLEGAL`."""
     scheme, _, rest = url.partition("://")
     login, _, address = rest.rpartition("@")  # A secret may hold a `/`, which people forget to encode.
     key_id, _, secret = login.partition(":")

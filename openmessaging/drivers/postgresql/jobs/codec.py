@@ -73,7 +73,10 @@ class _Update(msgspec.Struct, omit_defaults=True):
 def to_enqueue(
     queue: str, group: str, writes: Sequence[JobWrites], conditions: JobConditions, create: int | None = None
 ) -> str:
-    """Encode the arguments of `JobTable.enqueue`. A missing queue gets `create` partitions. Raises 1413."""
+    """Encode the arguments of `JobTable.enqueue`. A missing queue gets `create` partitions.
+
+    Raises `Code.MESSAGE_BODY_TOO_LARGE`.
+    """
     request = _Request(queue, group, _to_writes(writes, create), _queues_to_lock(writes, group))
 
     if conditions.ids:
@@ -109,7 +112,10 @@ def to_plain_job(writes: Sequence[JobWrites], conditions: JobConditions) -> tupl
 
 
 def to_updates(updates: Sequence[JobUpdate], group: str, create: int | None) -> tuple[str, str, str]:
-    """Encode a worker's updates: the ordinary ones, the plain successes, and the queues to lock. Raises 1413."""
+    """Encode a worker's updates: the ordinary ones, the plain successes, and the queues to lock.
+
+    Raises `Code.MESSAGE_BODY_TOO_LARGE`.
+    """
     others = []
     other_writes = []
     successes: dict[str, _Update] = {}
@@ -146,7 +152,8 @@ def to_limits(limits: TaskLimits) -> str:
 def to_conflict(text: str | None) -> Conflict | None:
     """Decode the answer to an enqueue.
 
-    Raises OMSRuntimeException 1418 if its conditions could not be checked, and 1502 if a burst cannot end yet.
+    Raises `Code.BAD_PARAMETER` if its conditions could not be checked, and `Code.STORAGE_SERVICE_BUSY` if a burst
+    cannot end yet.
     """
     answer = msgspec.json.decode(text or "null")
     if answer is None:

@@ -108,7 +108,7 @@ class RedisJobSource:
         self._limits_epoch = await self._importer.ask(scripts.DECLARE, self._queue, group=self._group, limits=limits)
 
     async def claim(self, limit: int, worker: str) -> list[LeasedJob]:
-        """See `JobSource.claim`. Raises OMSDestinationException 1404 if the group was deleted."""
+        """See `JobSource.claim`. Raises `Code.DESTINATION_NOT_FOUND` if the group was deleted."""
         if not self._tasks:
             await self._start()
 
