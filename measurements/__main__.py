@@ -16,7 +16,7 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-from measurements import page, tables
+from measurements import chart, page, tables
 from measurements.common import MIN_SECONDS
 from measurements.sections import PROGRAMS, QUICK_SCALE, RUNS, SYSTEMS, Runs, Section
 from openmessaging.benchmark.results.series import files_of
@@ -30,7 +30,7 @@ class Output(NamedTuple):
     """The places that are written to."""
 
     results: Path
-    readme: Path
+    chart: Path
     raw: Path
     """The directory that keeps the results of each `oms bench run`."""
 
@@ -72,7 +72,7 @@ def measure_runs(runs: Runs, output: Output, *, quick: bool) -> bool:
 
 
 def write_systems(output: Output, *, quick: bool) -> bool:
-    """Write the six systems and the README's table from stored results. Returns whether all runs are there and good."""
+    """Write the section on the six systems from stored results. Returns whether all runs are there and good."""
     if missing := [runs.name for runs in RUNS if not files_of(output.raw / runs.name)]:
         print(f"{SYSTEMS.name} is not written: {output.raw} lacks {', '.join(missing)}; measure those", file=sys.stderr)
         return False
@@ -80,8 +80,19 @@ def write_systems(output: Output, *, quick: bool) -> bool:
     commands = "\n".join(f"oms {' '.join(runs.arguments(quick=quick))}" for runs in RUNS)
     machine = page.described(found.host) if found.host else page.this_machine()
     output.write(SYSTEMS, "\n\n".join((*found.parts(), f"```sh\n{commands}\n```")), found.date, machine)
-    output.readme.write_text(page.with_headline(output.readme.read_text(), f"On {machine}.\n{found.headline()}"))
     return not found.failures
+
+
+def draw_chart(output: Output) -> bool:
+    """Draw the README's chart from the results. Returns whether all of its figures were clean."""
+    try:
+        picture = chart.draw(output.results.read_text())
+    except chart.NotCleanError as cause:
+        print(f"the chart is not drawn, because {cause}; measure that again", file=sys.stderr)
+        return False
+
+    output.chart.write_text(picture)
+    return True
 
 
 def steps(names: Sequence[str], *, stored: bool) -> Iterator[tuple[str, Callable[..., bool]]]:
@@ -104,14 +115,18 @@ def main() -> int:
         parser.error("--stored takes no section")
     if unknown := [name for name in given.sections if name not in names]:
         parser.error(f"there is no section {unknown[0]}; choose from {', '.join(names)}")
-    results, readme, raw = ROOT / "measurements" / "results.md", ROOT / "README.md", ROOT / "build" / "bench"
+
+    output = Output(
+        ROOT / "measurements" / "results.md", ROOT / "docs/images/performance.svg", ROOT / "build" / "bench"
+    )
     if given.quick:
         raw = Path(given.quick).absolute() / "bench"
         try:
             raw.mkdir(parents=True, exist_ok=True)
         except OSError as cause:
             parser.error(f"{given.quick}: {cause.strerror}")
-        results, readme = raw / results.name, Path(shutil.copyfile(readme, raw / readme.name))
+        output = Output(raw / output.results.name, raw / output.chart.name, raw)
+
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # or each process that is started compiles its modules
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     failures = []
@@ -120,16 +135,20 @@ def main() -> int:
             print(f"== {name}", flush=True)
             began = time.monotonic()
             try:
-                failed = not step(Output(results, readme, raw), quick=bool(given.quick))
+                failed = not step(output, quick=bool(given.quick))
             except Exception:  # the remaining sections can still be measured
                 traceback.print_exc()
                 failed = True
             failures += [name] * failed
             print(f"== {name}: {'FAILED after ' * failed}{time.monotonic() - began:.0f} s", flush=True)
     except KeyboardInterrupt:
-        print(f"interrupted; the sections that were finished are in {results}", file=sys.stderr)
+        print(f"interrupted; the sections that were finished are in {output.results}", file=sys.stderr)
         return 130
-    print(f"see {results}" + (f"; failures in {', '.join(failures)}" if failures else ""))
+
+    if not given.quick and not draw_chart(output):
+        failures.append("the chart")
+
+    print(f"see {output.results}" + (f"; failures in {', '.join(failures)}" if failures else ""))
     return 1 if failures else 0
 
 

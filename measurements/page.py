@@ -1,4 +1,4 @@
-"""The text of results.md, and the table of the README that is taken from it."""
+"""The text of results.md."""
 
 from __future__ import annotations
 
@@ -19,7 +19,6 @@ Clients and servers share the machine, whose speed can change within minutes, so
 *Synced*: a send is acknowledged only after the sync that covers it."""
 MACHINE = re.compile(r"^Machine: (.*)\.$", re.MULTILINE)
 ELSEWHERE = "Measured on another machine: "
-HEADLINE = re.compile(r"(?<=<!-- make bench: begin -->\n).*(?=<!-- make bench: end -->)", re.DOTALL)
 
 
 def this_machine() -> str:
@@ -53,8 +52,3 @@ def updated(page: str, measured: Mapping[str, str], here: str) -> str:
     texts = {**kept, **measured}
     sections = (f"## {each.title}\n\n{texts.get(each.title, 'Not measured.')}" for each in SECTIONS)
     return "\n\n".join((HEAD.format(machine=here), *sections)) + "\n"
-
-
-def with_headline(readme: str, text: str) -> str:
-    """A README with another text between its markers."""
-    return HEADLINE.sub(lambda _: f"{text}\n\n", readme)

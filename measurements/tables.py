@@ -1,8 +1,7 @@
-"""The tables of results.md and the README for the stored results of `oms bench run`."""
+"""The tables of results.md for the stored results of `oms bench run`."""
 
 from __future__ import annotations
 
-import re
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
@@ -42,17 +41,11 @@ class Systems:
         self.host = next((worker.host for each in self._details for worker in each.workers), None)
         self.date = max(each.started[:10] for each in self._details)
 
-    def headline(self) -> str:
-        """The README's table, with its footnote."""
-        table = str(self._side_by_side(_median, ""))
-        note = f"\n\n{FLAG} A run had a warning, failed or is missing; see the results."
-        return table + note * (FLAG in table)
-
     def parts(self) -> Iterator[str]:
         """The Markdown of the section."""
         if self.failures:
             yield _list([f"Failed and left out: {each}" for each in self.failures])
-        yield str(self._side_by_side(_with_range, " Ranges stand below the medians."))
+        yield str(self._side_by_side())
         if warnings := list(self._warnings()):
             yield _list(warnings)
         yield str(self._syncs())
@@ -69,16 +62,17 @@ class Systems:
         found = (self._found.get((workload, system)) for system in COLUMNS)
         return [show(each, *arguments) if each else "not run" for each in found]
 
-    def _side_by_side(self, show: Callable[[Series, Figure], str], note: str) -> Table:
+    def _side_by_side(self) -> Table:
         rows = []
         for each in self._workloads:
             figures = {each.name: "consume_rate" if each.subscriptions else "publish_rate"}
             if each.producer_rate < FLAT_OUT:
                 figures = {f"{each.name}, p50, ms": "delivery_p50", "the same, p99, ms": "delivery_p99"}
-            rows += [[name, *self._row(each.name, show, FIGURES[key])] for name, key in figures.items()]
+            rows += [[name, *self._row(each.name, _with_range, FIGURES[key])] for name, key in figures.items()]
         caption = (
             f"Messages a second, or milliseconds where the row says so: medians of {REPEATS} runs of "
-            f"{self._seconds:.0f} s.{note} Runs that differ more than twofold have only their range.\n"
+            f"{self._seconds:.0f} s, with their range below. "
+            "Where the runs varied by more than a factor of two, the range replaces the median.\n"
             f"Every send is synced, except on *kafka{UNFLUSHED}*: Kafka is usually run so, and relies on replicas."
         )
         return Table(caption, HEADINGS, rows)
@@ -134,16 +128,15 @@ class Systems:
         ]
 
     def _warnings(self) -> Iterator[str]:
-        """The footnotes: one per kind of warning, with the number of affected runs on each system."""
-        kinds: defaultdict[str, Counter[str]] = defaultdict(Counter)
+        """The footnotes: one for each marked cell, with the warnings of its runs."""
         for each in self._series:
-            for text in (text for run in each.runs for text in run.warnings):
-                kind = re.sub(r"(?<!\S)\d[\d,.]*", "…", text.partition(":")[0])
-                kinds[f'Runs with the warning "{kind}"'][each.system] += 1
+            summaries = Counter(text.partition(":")[0] for run in each.runs for text in run.warnings)
             if len(each.runs) < REPEATS:
-                kinds["Failed or missing runs"][each.system] += REPEATS - len(each.runs)
-        for kind, systems in kinds.items():
-            yield f"{FLAG} {kind}: {'; '.join(f'{count} on {name}' for name, count in systems.items())}"
+                summaries["failed or missing"] = REPEATS - len(each.runs)
+
+            if summaries:
+                counted = (f"{summary} ({count} of {REPEATS} runs)" for summary, count in summaries.items())
+                yield f"{FLAG} {each.system}, {each.workload}: {'; '.join(counted)}"
 
 
 def _seconds(run: Result) -> float:

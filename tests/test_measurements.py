@@ -1,21 +1,20 @@
 """Tests of the benchmark runner (`python -m measurements`) and of the result pages that it generates."""
 
-import re
 import subprocess
 import sys
 from pathlib import Path
+from xml.etree import ElementTree
 
 import pytest
 
 from measurements import __main__ as command
-from measurements import page
+from measurements import chart, page
 from measurements.common import Table
 from measurements.sections import PROGRAMS, Runs, Section
 from tests.benchmark import made
 
 ROOT = Path(__file__).parent.parent
 RESULTS = (ROOT / "measurements" / "results.md").read_text("utf-8")
-README = (ROOT / "README.md").read_text("utf-8")
 ONE, OTHER = (each.title for each in PROGRAMS[:2])
 SENDER, BOTH = "one sender, 1 KiB", "produce and consume batches, 1 KiB"
 BY_HAND = [
@@ -40,12 +39,6 @@ BY_HAND = [
     "transactions",
 ]
 """The programs outside the results that are quick at a small scale."""
-FIGURE = re.compile(r"\d[\d,]*(?:\.\d+)?")
-
-
-def figures_of_headline(readme: str) -> list[str]:
-    rows = [line.split("|")[2:] for line in page.HEADLINE.search(readme)[0].splitlines() if line.startswith("|")]
-    return [figure for row in rows[2:] for cell in row for figure in FIGURE.findall(cell)]
 
 
 def test_a_section_that_is_kept_names_its_machine_if_that_was_another() -> None:
@@ -62,9 +55,8 @@ def test_numbers_have_three_digits_or_their_whole_part() -> None:
 
 @pytest.fixture
 def output(tmp_path: Path) -> command.Output:
-    places = command.Output(tmp_path / "results.md", tmp_path / "README.md", tmp_path)
+    places = command.Output(tmp_path / "results.md", tmp_path / "chart.svg", tmp_path)
     places.results.write_text(page.updated("", {OTHER: "kept"}, page.this_machine()))
-    places.readme.write_text(README)
     return places
 
 
@@ -80,16 +72,18 @@ def store(output: command.Output, synced: list) -> None:
     made.written(output.raw / "unsynced", runs("kafka", SENDER, (0.5, 0.5, 0.5), durability=made.LATER))
 
 
-def test_stored_results_give_both_pages_with_marks_and_without_medians_of_noise(output) -> None:
+def test_stored_results_are_written_with_marks_and_without_medians_of_noise(output) -> None:
     flagged = runs("oms", SENDER)
-    flagged[2].warnings = ["generator-bound: late"]
+    flagged[2].warnings = ["other programs used 12% of the CPU: stop them"]
     store(output, [*runs("embedded", SENDER), *flagged, *runs("kafka", SENDER, (1, 2, 5)), *runs("nats", SENDER, [1])])
     assert command.write_systems(output, quick=False)
-    row = f"| {SENDER} | 50,000 | 50,000† | 10,000\N{EN DASH}50,000 | 100,000 | not run | 50,000† | not run |"
-    assert row in output.readme.read_text("utf-8")
-    assert "† A run had a warning" in output.readme.read_text("utf-8")
+
     results = output.results.read_text("utf-8")
-    for words in ("| 50,000†<br>40,000", '"generator-bound": 1 on oms', "| 0.50 |", "kept", "2026-01-02", "A CPU"):
+    cells = "50,000<br>40,000-50,000 | 50,000†<br>40,000-50,000 | 10,000-50,000 | 100,000<br>100,000-100,000"
+    assert f"| {SENDER} | {cells} | not run | 50,000† | not run |" in results.replace("\N{EN DASH}", "-")
+    assert f"† oms, {SENDER}: other programs used 12% of the CPU (1 of 3 runs)." in results
+    assert f"† nats, {SENDER}: failed or missing (2 of 3 runs)." in results
+    for words in ("| 0.50 |", "kept", "2026-01-02", "A CPU"):
         assert words in results
 
 
@@ -97,14 +91,46 @@ def test_stored_results_give_both_pages_with_marks_and_without_medians_of_noise(
 def test_a_run_or_drain_of_less_than_ten_seconds_is_not_published(output, changed) -> None:
     store(output, runs("embedded", "64 senders, 100 B", **changed))
     assert not command.write_systems(output, quick=False)
-    assert "| 64 senders, 100 B | **failed** |" in output.readme.read_text("utf-8")
+    assert "| 64 senders, 100 B | **failed** |" in output.results.read_text("utf-8")
     assert "a published run needs 10 s" in output.results.read_text("utf-8")
 
 
-def test_without_stored_results_the_pages_stay(output) -> None:
+def test_without_stored_results_the_page_stays(output) -> None:
     before = output.results.read_text("utf-8")
     assert not command.write_systems(output, quick=False)
-    assert (output.results.read_text("utf-8"), output.readme.read_text("utf-8")) == (before, README)
+    assert output.results.read_text("utf-8") == before
+
+
+def with_cell(row: str, column: int, text: str) -> str:
+    """The results with another text in one cell of the first row that begins so."""
+    line = next(line for line in RESULTS.splitlines() if line.startswith(f"| {row} |"))
+    cells = line.split(" | ")
+    cells[column] = text
+    return RESULTS.replace(line, " | ".join(cells))
+
+
+def test_the_chart_shows_the_figures_of_the_results(output) -> None:
+    output.results.write_text(with_cell(SENDER, 5, "987,654<br>900,000\N{EN DASH}999,999"))
+    assert command.draw_chart(output)
+
+    shapes = list(ElementTree.parse(output.chart).getroot())
+    place = [shape.text for shape in shapes].index("987,654")
+    label, bar = shapes[place - 2 : place]
+    assert label.text == "Redis"
+    assert bar.get("width") == str(chart.LONGEST_BAR)
+
+
+@pytest.mark.parametrize("text", ["2,101†<br>1,737", "1,000\N{EN DASH}5,000", "**failed**", "not run"])
+def test_the_chart_refuses_a_figure_that_is_not_clean(output, text, capsys) -> None:
+    output.results.write_text(with_cell(SENDER, 5, text))
+    assert not command.draw_chart(output)
+    assert "no clean figure for Redis" in capsys.readouterr().err
+    assert not output.chart.exists()
+
+
+def test_the_chart_refuses_figures_of_another_machine() -> None:
+    with pytest.raises(chart.NotCleanError, match="another machine"):
+        chart.draw(page.updated(RESULTS, {}, "a larger one"))
 
 
 def test_the_failure_of_a_program_is_written_down(output) -> None:

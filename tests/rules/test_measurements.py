@@ -2,19 +2,17 @@
 
 import re
 
-from measurements import sections
+from measurements import chart, sections
 from measurements.common import MIN_SECONDS
 from openmessaging.benchmark import read_workloads
 from tests.rules.test_docs_names import mistake
-from tests.test_measurements import FIGURE, README, RESULTS, ROOT, figures_of_headline
+from tests.test_measurements import RESULTS, ROOT
 
 PROGRAMS = [section.name for section in sections.PROGRAMS]
 
 
-def test_the_figures_of_the_readme_stand_in_the_results() -> None:
-    figures = figures_of_headline(README)
-    assert figures
-    assert set(figures) <= set(FIGURE.findall(RESULTS))
+def test_the_chart_of_the_readme_is_drawn_from_the_results() -> None:
+    assert (ROOT / "docs/images/performance.svg").read_text("utf-8") == chart.draw(RESULTS)
 
 
 def test_every_program_is_a_section_or_is_listed_as_run_by_hand() -> None:
