@@ -1,0 +1,46 @@
+"""Shows the options behind `**options: Unpack[SomeTypedDict]` in `help()` and `inspect.signature`.
+
+Type checkers expand such a `TypedDict` by themselves, but Python does not.
+"""
+
+import inspect
+from collections.abc import Callable
+from typing import Any, TypeVar
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+
+class _NotGiven:
+    def __repr__(self) -> str:
+        return "..."
+
+
+NOT_GIVEN = _NotGiven()
+"""The default that a signature shows for an option. The function never receives it."""
+
+
+def shows_options(options: type) -> Callable[[F], F]:
+    """Decorate a function so that its signature lists the fields of a `TypedDict` as keyword parameters.
+
+    The function is not wrapped, so its calls cost the same. It still receives the options in its `**` parameter,
+    which stays at the end of the signature. A field that the function already names is skipped.
+    """
+
+    def decorate(function: F) -> F:
+        signature = inspect.signature(function)
+        *named, rest = signature.parameters.values()
+        added = [
+            _keyword_parameter(name, annotation)
+            for name, annotation in options.__annotations__.items()
+            if name not in signature.parameters
+        ]
+        function.__signature__ = signature.replace(parameters=[*named, *added, rest])  # type: ignore[attr-defined]
+        return function
+
+    return decorate
+
+
+def _keyword_parameter(name: str, annotation: object) -> inspect.Parameter:
+    # A `TypedDict` wraps a postponed annotation in a `ForwardRef`, whose repr is hard to read.
+    annotation = getattr(annotation, "__forward_arg__", annotation)
+    return inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=NOT_GIVEN, annotation=annotation)
