@@ -162,11 +162,11 @@ class _JobInstruments:
 
 
 def instrument(tracer_provider: TracerProvider | None = None, *, meter_provider: MeterProvider | None = None) -> None:
-    """Trace every producer, consumer, service and app created from now on. Calling it twice is harmless.
+    """Trace every producer, consumer, service and app that is created from now on. Calling this twice is harmless.
 
     Args:
-        tracer_provider: receives the spans; None: the global provider.
-        meter_provider: receives the metrics of jobs; None: the global provider.
+        tracer_provider: The provider that receives the spans. Default: the global provider.
+        meter_provider: The provider that receives the metrics of jobs. Default: the global provider.
     """
     for_producers[:] = [partial(ProducerTracing, tracer_provider)]
     for_consumers[:] = [partial(ConsumerTracing, tracer_provider, meter_provider=meter_provider)]
@@ -191,7 +191,7 @@ def processing(
 
 
 def context_of(message: Message) -> Context:
-    """The context that a message carries; an empty one when it carries none."""
+    """Return the trace context that a message carries, or an empty context if it carries none."""
     return context_in(message.record.properties)
 
 

@@ -54,50 +54,79 @@ ASGIApp = Callable[[Any, Any, Any], Any]
 
 @explains_attributes("app")
 class App(Declared, Declarations):
-    """An app of tasks and listeners. Run it with `oms run`, `app.run_sync()`, `await app.run()` or `async with`.
+    """An application of background tasks and message listeners.
 
-    A listener's parameters are filled by type: `oms.Message` gets the message, `oms.ListenerContext` its context,
-    `oms.App` this app, `oms.jobs.KeyState` the value of its key, and `Annotated[T, oms.Depends(function)]` a
-    dependency. One remaining parameter gets the decoded body, or its only field if that has the parameter's name;
-    several get its fields. A plain function runs in a thread and may block.
+    ```python
+    app = oms.App("./store")
 
-    A message is acknowledged when the listener returns, and redelivered after a back-off if it raises. A body that
-    cannot be decoded is dead-lettered at once, with the invalid field as the reason.
+    @app.task
+    def greet(name: str) -> None: ...
 
-    A returned `oms.Message`, or a list of them (see `App.message`), goes to its own queue; any other value goes to
-    `sends_to`. If the system has transactions, it is sent atomically with the acknowledgement; otherwise just before.
+    greet.enqueue("Ann")
+    ```
+
+    Start a worker with `oms run module:app`. In your own program, use `app.run_sync()`, `await app.run()` or
+    `async with app`. A process that only enqueues or sends does not need to start the app.
+
+    A **task** is a function that you enqueue with its arguments; see `task`. A **listener** is a function that is
+    called for each message of a queue; see `listener`. A listener's parameters are filled by their types:
+
+    - `oms.Message` gets the message, `oms.ListenerContext` its context, and `oms.App` this app.
+    - `oms.jobs.KeyState` gets the value that is stored for the message's key.
+    - `Annotated[T, oms.Depends(function)]` gets a dependency.
+    - A single remaining parameter gets the decoded body. If the body has only one field, and that field has the
+      parameter's name, the parameter gets the field.
+    - Several remaining parameters get the body's fields.
+
+    A listener that is a plain `def` runs in a thread, and may block. Its message is acknowledged when it returns, and
+    redelivered after a back-off if it raises. A body that cannot be decoded is dead-lettered at once, with the invalid
+    field as the reason.
+
+    If a listener returns an `oms.Message` or a list of them (see `message`), each goes to its own queue. Any other
+    return value goes to the listener's `sends_to`. Results are sent atomically with the acknowledgement if the system
+    has transactions, and otherwise just before it.
 
     Args:
-        url: a directory or URL as for `connect`; opened when the app starts. With `django://ALIAS`, the queues
-            are in that database of Django, and sends and jobs join its current transaction.
-        attributes: connection options, see `connect`.
-        namespace: the namespace of bare queue names.
-        requires: required capabilities, see `connect`.
-        emulate: capabilities that may be emulated, see `connect`.
-        state_url: a second system that keeps job states, results and schedules, for a broker that cannot, such as
-            SQS or RabbitMQ. It is not used on a directory, `oms serve`, PostgreSQL or Redis.
-        title: the app's name in logs and in its AsyncAPI document. It also tells whose schedules are whose.
-        version: its version in that document.
-        description: its description in that document.
-        group: the default consumer group of its listeners.
-        codec: the default encoding of bodies; None: JSON.
-        lifespan: an async context manager, entered before the listeners start and left after they stop. Each
-            child process enters it too.
-        middleware: wraps every task and listener; the first is outermost.
-        before_enqueue: functions as for the decorator `before_enqueue`.
-        on_error: exception rules for all listeners.
-        grace: seconds that `stop` waits for running listeners.
-        schemas: register the body types at the start, which fails if one has changed incompatibly. True: in the
-            registry of the app's own store. Or a registry's URL, or a client from `openmessaging.schemas.connect`.
-        tasks: the defaults for the options of `task`, such as `{"max_processing": 60}`.
-        eager: run each job inside its `enqueue`, for development and tests; see `eager`.
-        restrict_tasks: run each task only in the queues that it declares, and keep steps within one queue. Set it
-            if accounts have different rights on these queues. By default, any of them can run any task.
-        concurrency: the most calls of tasks, listeners and cron functions that a worker runs at once. None: one for
-            each CPU (2 to 16) in the queues that use child processes, 32 in the other queues of tasks, and other
-            listeners as their own `concurrency` says.
-        max_jobs: replace a child process after this many jobs; None: never.
-        max_memory: replace a child process that holds more bytes than this after a job; None: never.
+        url: Where the queues are: a directory or a URL, as for `connect`. It is opened when the app starts or first
+            sends. With `django://ALIAS`, the queues are in that Django database, and sends and jobs join its current
+            transaction.
+        attributes: Connection options, such as `{"OPERATION_TIMEOUT": 3000}`. See `connect`.
+        namespace: The namespace of queue names that do not include one. Default: `"default"`.
+        requires: The capabilities that the system must have. See `connect`.
+        emulate: The capabilities that may be emulated if the system lacks them. See `connect`.
+        state_url: The URL of a second system that keeps job states, results and schedules, for a broker that cannot,
+            such as SQS or RabbitMQ. It is not used with a directory, `oms serve`, PostgreSQL or Redis.
+        title: The app's name in logs and in its AsyncAPI document. It also marks the schedules that the app declares,
+            so apps that share a store need different titles. Default: `"app"`.
+        version: The app's version in its AsyncAPI document. Default: `"1"`.
+        description: The app's description in its AsyncAPI document.
+        group: The consumer group of the app's tasks, and the default for its listeners. Default: `"default"`.
+        codec: The default encoding of message bodies. Default: JSON.
+        lifespan: A function that takes the app and returns an async context manager. It is entered before the tasks and
+            listeners start, and left after they stop. Each child process enters it too.
+        middleware: Functions that wrap every task and listener. The first is the outermost.
+        before_enqueue: Functions that are called with each new job. See the decorator `before_enqueue`.
+        on_error: What to do when a task or a listener raises an exception of a given class. For example,
+            `{ValueError: oms.Reject}` gives up without a retry. Default: every exception is retried.
+        grace: The seconds that `stop` waits for running jobs and listeners. Default: 30.
+        schemas: Whether to register the types of bodies when the app starts. The start fails if a type has changed
+            incompatibly. True uses the registry in the app's own store. For another registry, give its URL or a client
+            from `openmessaging.schemas.connect`. Default: False.
+        tasks: Defaults for the options of `task`, such as `{"max_processing": 60}`.
+        eager: Whether to run each job inside its `enqueue`, for development and tests. See the property `eager`.
+            Default: False.
+        restrict_tasks: With True, each task runs only in the queues that it declares, and the steps of a chain must
+            stay in one queue. Set this if accounts have different rights on the app's queues, since otherwise any of
+            the queues can run any task. Default: False.
+        concurrency: The maximum number of tasks, listeners and cron functions that a worker runs at once. By default,
+            queues that use child processes share one call per CPU, at least 2 and at most 16. The other queues of tasks
+            share 32 calls, and other listeners follow their own `concurrency`.
+        max_jobs: A child process is replaced after this many jobs. Default: never.
+        max_memory: A child process is replaced if it uses more than this many bytes after a job. Default: never.
+
+    Raises:
+        TypeError: A keyword, or an option in `tasks`, is unknown.
+        OMSRuntimeException: An argument has an invalid value (`ErrorKind.BAD_ARGUMENT`).
     """
 
     @explains_keywords
@@ -130,7 +159,7 @@ class App(Declared, Declarations):
     ) -> None:
         if not isinstance(tasks, Mapping | None):
             raise bad_argument(
-                "tasks: a dict of options is wanted", next_step='Write tasks={"queue": "shop"}', field="tasks"
+                "tasks must be a dict of options", next_step='Write tasks={"queue": "shop"}', field="tasks"
             )
         defaults = Options(**checked("App(tasks=…)", tasks or {}, TaskOptions.__annotations__))
         super().__init__(TaskRegistry(defaults, restricted=convert(restrict_tasks, bool, "restrict_tasks")))
@@ -150,9 +179,9 @@ class App(Declared, Declarations):
         self.codec = codec or JsonCodec()
         self.lifespan = lifespan
         self.middlewares = list(middleware)
-        """Middleware around every listener; the first in the list runs first. Read when the app starts."""
+        """The middleware around every task and listener, outermost first. It is read when the app starts."""
         self.rules = dict(on_error or {})
-        """Exception rules for all listeners; read when a listener raises."""
+        """The exception rules of all tasks and listeners. They are read when one of them raises."""
         self.grace = seconds(grace, "grace")
         self.schemas = schemas
         self.concurrency, self.max_jobs, self.max_memory = concurrency, max_jobs, max_memory
@@ -173,9 +202,10 @@ class App(Declared, Declarations):
 
     @property
     def eager(self) -> bool:
-        """Whether `enqueue` runs jobs at once, without a worker or a store. A test may change it at any time.
+        """Whether `enqueue` runs jobs at once, without a worker or a store. A test may change this at any time.
 
-        `enqueue` then raises the exception of a job that fails. Only `oms.Retry` is retried, and nothing is delayed.
+        In eager mode, `enqueue` raises the exception of a job that fails. Only `oms.Retry` causes a retry, and delays
+        are skipped.
         """
         return self.tasks.is_eager
 
@@ -191,7 +221,15 @@ class App(Declared, Declarations):
         vars(self)["eager"] = is_eager  # Otherwise `mock.patch.object` would end by deleting the property.
 
     def include(self, *modules: Module) -> None:
-        """Add what modules declare, now and later. Raises as their decorators would on the app."""
+        """Add the tasks, listeners and other declarations of modules, including those that they declare later.
+
+        Args:
+            *modules: The `oms.jobs.Module` objects to include.
+
+        Raises:
+            OMSRuntimeException: An argument is not a module, or one of its declarations is invalid in this app
+                (`ErrorKind.BAD_ARGUMENT`).
+        """
         for module in modules:
             if not isinstance(module, Module):
                 step = "Write `jobs = oms.jobs.Module()` and @jobs.listener(…) in that file, and include `jobs`"
@@ -199,13 +237,16 @@ class App(Declared, Declarations):
             module._join(self)
 
     def relay(self, outbox: Outbox, *, name: str = "outbox", interval: float = 0.5, batch: int = 100) -> Relay:
-        """Relay a transactional outbox while the app runs: each committed row becomes one message.
+        """Relay a transactional outbox while the app runs, so that each committed row becomes one message.
 
         Args:
-            outbox: a `SqlOutbox`, a `DjangoOutbox`, or another `Outbox`.
-            name: the relay's name. Of several relays with the same name, one is active.
-            interval: seconds between database polls; `relay.wake()` after a commit polls at once.
-            batch: maximum rows per transaction.
+            outbox: The table to relay: a `SqlOutbox`, a `DjangoOutbox`, or another `Outbox`.
+            name: The relay's name. Only one of several relays with the same name is active. Default: `"outbox"`.
+            interval: The seconds between two polls of the database. Default: 0.5.
+            batch: The maximum number of rows to send in one transaction. Default: 100.
+
+        Returns:
+            The relay. Call its `wake()` after a commit to poll at once.
         """
         from openmessaging.app.outbox.relay import Relay
 
@@ -215,7 +256,20 @@ class App(Declared, Declarations):
         return made
 
     def middleware(self, function: Middleware) -> Middleware:
-        """Decorate a function that wraps every listener, inside the middleware added earlier."""
+        """Decorate a function that wraps every task and listener, inside the middleware that was added earlier.
+
+        ```python
+        @app.middleware
+        def logged(handler):
+            async def handle(message, context):
+                print("handling", message.message_id)
+                return await handler(message, context)
+
+            return handle
+        ```
+
+        Add middleware before the app starts.
+        """
         if self._is_worker() and self.running.ready:
             logger.warning("middleware that is added after the start may be left out. Add it before the app starts")
         self.middlewares.append(function)
@@ -224,8 +278,17 @@ class App(Declared, Declarations):
     def before_enqueue(self, function: EnqueueHook) -> EnqueueHook:
         """Decorate a function that `enqueue` calls with each new `Job`, in the caller's thread and context.
 
-        It may return a dict of texts, which middleware finds in `message.properties` at each attempt. A value of None
-        is left out. If it raises, nothing is enqueued. Raises TypeError unless it is a plain function.
+        ```python
+        @app.before_enqueue
+        def add_tenant(job):
+            return {"tenant": current_tenant.get()}
+        ```
+
+        The function may return a dict of strings, which middleware finds in `message.properties` at each attempt. An
+        entry whose value is None is left out. If the function raises, nothing is enqueued.
+
+        Raises:
+            TypeError: The function is an `async def`, or is not callable.
         """
         if not callable(function) or inspect.iscoroutinefunction(function_of(function)):
             raise TypeError(f"before_enqueue takes a plain function, not {function!r}. Write `def hook(job):`")
@@ -234,9 +297,16 @@ class App(Declared, Declarations):
         return function
 
     def exception_handler(self, kind: type[Exception] | tuple[type[Exception], ...]) -> Callable[[F], F]:
-        """Decorate a function to be called with `(exception, message)` when a listener raises such an exception.
+        """Decorate a function that is called with `(exception, message)` when a task or a listener raises.
 
-        Its return value replaces the listener's. It may raise `oms.Reject` or `oms.Retry`.
+        The function's return value replaces that of the failed call. It may raise `oms.Reject` to give up, or
+        `oms.Retry` to try again.
+
+        Args:
+            kind: The exception class to handle, or a tuple of classes.
+
+        Raises:
+            OMSRuntimeException: `kind` is not a class (`ErrorKind.BAD_ARGUMENT`).
         """
         kinds = kind if isinstance(kind, tuple) else (kind,)
         if not all(isinstance(each, type) for each in kinds):
@@ -251,16 +321,19 @@ class App(Declared, Declarations):
         return add
 
     async def start(self, *, only: Names = None, exclude: Names = None) -> None:
-        """Connect, enter the lifespan and start the listeners, unless already started.
+        """Connect, enter the lifespan, and start the tasks and listeners. A running app is left as it is.
+
+        The problems that `check` would find are logged, or named in the error if the app cannot start.
 
         Args:
-            only: run only these: names of functions, of the queues that they consume, or of relays and windows.
-                None: all. The queues, schedules and routes of the others are still created.
-            exclude: do not run these.
+            only: Run only these parts of the app. Name queues, the functions of listeners, relays or windows. Tasks are
+                chosen by their queue. The queues, schedules and routes of the other parts are still created.
+                Default: all parts run.
+            exclude: Do not run these parts, which are named as for `only`.
 
-        What `check` finds is logged, or named in the error if the app cannot start.
-
-        Raises OMSRuntimeException 1418 for an unknown name, with the known ones.
+        Raises:
+            OMSRuntimeException: A name is unknown, or nothing is left to run (`ErrorKind.BAD_ARGUMENT`). The errors of
+                connecting can occur too.
         """
         access_point = allow_ordered_runs(self, self._connect())
         chosen = select(self, only, exclude)
@@ -269,10 +342,12 @@ class App(Declared, Declarations):
         await self._launch(access_point, self._watch, self.schemas, chosen)
 
     async def check(self) -> list[Problem]:
-        """List all that the app lacks on its system: features, rights and guarantees. Nothing is started or changed.
+        """List the features, rights and guarantees that the app needs and its system lacks.
 
-        What could not be looked at is listed too, with a reason that begins with `not checked:`. Raises the errors of
-        connecting.
+        Nothing is started or changed. This raises the errors of connecting.
+
+        Returns:
+            The problems. A check that could not be made is listed with a reason that begins with `not checked:`.
         """
         from openmessaging.app.describe import checking
 
@@ -287,9 +362,13 @@ class App(Declared, Declarations):
             return missing + list(dict.fromkeys(asked + await checking.of_patterns(chosen, access_point)))
 
     async def launch(self, access_point: AccessPoint, watch: Watch) -> None:
-        """Like `start`, but with the given access point and a wrapper around each call; for test kits.
+        """Start the app on a given access point. This is for test kits; applications call `start`.
 
-        Window jobs do nothing until their `step` is called, and no child process is started.
+        No child process is started, and window jobs do nothing until their `step` is called.
+
+        Args:
+            access_point: The connection to use instead of the app's URL.
+            watch: A function that wraps each call of a task or a listener.
         """
         self._borrowed |= self._running is None
         # A test must not write to the real registry.
@@ -317,11 +396,18 @@ class App(Declared, Declarations):
 
     @asynccontextmanager
     async def sending(self, framework: Any = None) -> AsyncIterator[None]:
-        """Keep a connection for sending and for asking about jobs: `FastAPI(lifespan=app.sending)`.
+        """Keep a connection open for enqueuing, sending and looking up jobs, without running a worker.
 
-        It creates the declared queues. No listener runs, and the app's lifespan is not entered. Sending also works
-        without this, but then a wrong URL shows only at the first send. If the app runs already, as under `TestApp`,
-        or is eager, this does nothing.
+        ```python
+        api = FastAPI(lifespan=app.sending)
+        ```
+
+        This creates the declared queues. No task or listener runs, and the app's lifespan is not entered. Sending also
+        works without it, but then a wrong URL is noticed only at the first send. It does nothing if the app is eager or
+        already running, as under `TestApp`.
+
+        Args:
+            framework: The web application, which FastAPI and Starlette pass to a lifespan. It is ignored.
         """
         del framework
         if self._running is not None or self._child is not None or self.eager:
@@ -353,8 +439,11 @@ class App(Declared, Declarations):
                 self._running, self._started_in, self._borrowed = before
 
     async def stop(self) -> None:
-        """Stop receiving, wait up to `grace` for running calls, release the remaining messages and leave the
-        lifespan."""
+        """Stop the app gracefully.
+
+        It stops receiving, waits up to `grace` seconds for running calls, releases the remaining messages to other
+        workers, and leaves the lifespan.
+        """
         running = self._running
         if running is not None:
             try:
@@ -369,16 +458,20 @@ class App(Declared, Declarations):
 
     @runs_if_discarded
     async def run(self, *, once: bool = False, only: Names = None, exclude: Names = None) -> None:
-        """Start, run until SIGTERM or SIGINT, then stop.
+        """Start the app, run it until SIGTERM or SIGINT, and then stop it gracefully.
 
-        A second signal ends the process at once, and so does an event loop that is still blocked after `grace`.
-        If the app can no longer work, as after the deletion of its queue, it stops and raises OMSRuntimeException 1503.
-        If the directory of its store is deleted or replaced, the process exits at once with code 1.
+        A second signal ends the process at once, and so does an event loop that is still blocked after `grace`. If the
+        store's directory is deleted or replaced, the process exits at once with code 1.
 
         Args:
-            once: also stop when no message is due. Those that wait for a retry, a `Limit` or a paused group stay.
-            only: as for `start`.
-            exclude: as for `start`.
+            once: With True, also stop as soon as no job or message is due. Those that wait for a retry, a `Limit` or a
+                paused group are left for the next run. Default: False.
+            only: Run only these parts of the app, as for `start`. Default: all parts run.
+            exclude: Do not run these parts, as for `start`.
+
+        Raises:
+            OMSRuntimeException: The app has stopped because it could not go on, for example after its queue was deleted
+                (`ErrorKind.UNAVAILABLE`). The errors of `start` can occur too.
         """
         from openmessaging.app.run.restarting import RestartCheck
         from openmessaging.system.signals import StopSignals
@@ -412,7 +505,12 @@ class App(Declared, Declarations):
         return [] if running is None else running.job_stats()
 
     def run_sync(self, *, once: bool = False, only: Names = None, exclude: Names = None) -> None:
-        """`run` for a script. It blocks, and raises OMSRuntimeException 1418 where an event loop runs."""
+        """Run the app from a script, and block until it stops. The arguments are those of `run`.
+
+        Raises:
+            OMSRuntimeException: An event loop is running in this thread (`ErrorKind.BAD_ARGUMENT`). The errors of `run`
+                can occur too.
+        """
         if asyncio._get_running_loop() is not None:
             raise bad_argument("run_sync would block the running event loop", next_step="Write `await app.run()`")
         asyncio.run(self.run(once=once, only=only, exclude=exclude))
@@ -428,21 +526,25 @@ class App(Declared, Declarations):
 
     @asynccontextmanager
     async def asgi_lifespan(self, framework: Any) -> AsyncIterator[None]:
-        """Run this app, listeners included, for the lifespan of an ASGI application; see also `sending`."""
+        """Run this app, including its tasks and listeners, for the lifespan of an ASGI application.
+
+        Write `FastAPI(lifespan=app.asgi_lifespan)`. If the workers run in other processes, use `sending` instead.
+        """
         del framework
         async with self:
             yield
 
     def health(self) -> Health:
-        """Return liveness and readiness; cheap enough for every probe."""
+        """Return whether the app is live and ready, with the reasons if it is not. Every probe can afford this call."""
         from openmessaging.app.run.runner import check
 
         return check(self._running)
 
     def asgi(self) -> ASGIApp:
-        """An ASGI application with `/health/live`, `/health/ready`, `/docs` and `/asyncapi.json`.
+        """Return an ASGI application that serves `/health/live`, `/health/ready`, `/docs` and `/asyncapi.json`.
 
-        Mount it in another application, or serve it by itself: then the app starts and stops with the server.
+        Mount it in another application, or serve it by itself. Served by itself, it starts and stops this app with the
+        server.
         """
         from openmessaging.app.asgi import asgi
 
@@ -450,27 +552,39 @@ class App(Declared, Declarations):
 
     @property
     def running(self) -> AppResources:
-        """The state of the running app. Raises OMSRuntimeException 1503 unless started."""
+        """The resources of the running app.
+
+        Raises:
+            OMSRuntimeException: The app is not started (`ErrorKind.CLOSED`).
+        """
         if self._running is None:
             raise not_started("app", ServiceState.INITIALIZED)
         return self._running
 
     @property
     def access_point(self) -> AccessPoint:
-        """The open access point. Raises OMSRuntimeException 1503 unless the app runs or its lifespan has begun."""
+        """The app's open connection. It is available while the app runs, and inside its lifespan.
+
+        Raises:
+            OMSRuntimeException: The app is not started (`ErrorKind.CLOSED`).
+        """
         return (self._child or self.running).access_point
 
     @property
     def producer(self) -> Producer:
-        """The app's producer. Raises as `access_point`."""
+        """The app's producer. It is available while the app runs, and inside its lifespan.
+
+        Raises:
+            OMSRuntimeException: The app is not started (`ErrorKind.CLOSED`).
+        """
         return (self._child or self._running or self.running).producer
 
     async def provide(self, access_point: AccessPoint) -> None:
-        """Create the declared queues, schedules and routes."""
+        """Create the declared queues, schedules and routes on an access point. Starting the app does this too."""
         await provide(self, access_point)
 
     async def create_queues(self, access_point: AccessPoint) -> None:
-        """Create the declared queues, or update their settings."""
+        """Create the declared queues on an access point, or update their settings. Starting the app does this too."""
         await create_queues(self, access_point)
 
     def _connect(self) -> AccessPoint:
@@ -510,7 +624,9 @@ class App(Declared, Declarations):
                 raise error(Code.SERVICE_NOT_AVAILABLE, "the app has stopped", next_step=step)
         if self._child_imports == "script":
             step = 'Put that under `if __name__ == "__main__":`'
-            raise bad_argument("the script sends when it is imported, as each child process does", next_step=step)
+            raise bad_argument(
+                "the script sends when it is imported, and each child process imports it", next_step=step
+            )
         if pid not in self._standalone:
             access_point = self._connect()
             self._standalone.setdefault(

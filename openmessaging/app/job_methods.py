@@ -41,15 +41,19 @@ class JobMethods(Sender):
     def handle(
         self, job_id: str | UUID, kind: Any = Any, *, queue: str | None = None, group: str | None = None
     ) -> JobHandle[Any]:
-        """Return the handle of a job of any task, cron function or listener. It does no I/O.
+        """Return the handle of a job of any task, cron function or listener. This does no I/O.
 
-        For an id that comes from a user, prefer `Task.handle`, which finds only that task's jobs.
+        ```python
+        print(app.handle(job_id).job().state)
+        ```
+
+        For an id that comes from a user, prefer `Task.handle`, which finds only the jobs of that task.
 
         Args:
-            job_id: `id` of a task's handle, or `message_id` of a send.
-            kind: the type of the result; by default, the one that its task returns.
-            queue: its queue; None: any of this app. It may be another app's.
-            group: its group, if several that keep results consume the queue.
+            job_id: The job's id: `JobHandle.id` for a task, or the `message_id` of a send for a listener.
+            kind: The type to which the result is converted. Default: the return type of the job's task.
+            queue: The job's queue, which may belong to another app. Default: all queues of this app are searched.
+            group: The job's consumer group. It is needed only if several groups keep results for the queue.
         """
         from openmessaging.app.any_job import AnyJobHandle  # A process that only enqueues needs none of it.
 
@@ -68,20 +72,25 @@ class JobMethods(Sender):
     async def job(
         self, job_id: str, kind: Any = Any, *, wait: Seconds = 0, queue: str | None = None, group: str | None = None
     ) -> Job[Any]:
-        """Return a job's state, progress and result. Any process may ask, without starting the app.
+        """Return a job's state, progress and result. Any process may call this, without starting the app.
 
-        In new code, prefer `handle(job_id)`, whose methods are named like all other calls about jobs.
+        In new code, prefer `handle(job_id).ajob()`, which is named like all other calls about jobs.
 
         Args:
-            job_id: `id` of a task's handle, or `message_id` of a send. Any other text gives the state `unknown`.
-            kind: the type of the result.
-            wait: seconds to wait for the job to end. It is then returned as it is, and earlier if the caller is a job
-                that holds the slot which it needs.
-            queue: its queue; None: those of all tasks and listeners with `keep_results`. It may be another app's.
-            group: its group, if several that keep results consume the queue.
+            job_id: The job's id: `JobHandle.id` for a task, or the `message_id` of a send for a listener. Any other
+                string gives the state `unknown`.
+            kind: The type to which the result is converted. A result of another type raises the codec's error.
+                Default: any type.
+            wait: The seconds to wait for the job to end. After that time, the job is returned as it is. The wait ends
+                early if the caller is itself a job, and holds the slot that the awaited job needs. Default: 0.
+            queue: The job's queue, which may belong to another app. Default: the queues of all tasks and listeners that
+                keep results are searched.
+            group: The job's consumer group. It is needed only if several groups keep results for the queue.
 
-        Raises OMSRuntimeException 1418 if no listener keeps results or the group is not clear; OMSDestinationException
-        1404 for a queue without results; the codec's error for a result of another type.
+        Raises:
+            OMSRuntimeException: No task or listener keeps results, or several groups have the job and none is named
+                (`ErrorKind.BAD_ARGUMENT`).
+            OMSDestinationException: The queue keeps no results (`ErrorKind.NOT_FOUND`).
         """
         job_id = _checked(job_id)
         timeout = seconds(wait, "wait")
@@ -115,7 +124,7 @@ class JobMethods(Sender):
     def job_sync(
         self, job_id: str, kind: Any = Any, *, wait: Seconds = 0, queue: str | None = None, group: str | None = None
     ) -> Job[Any]:
-        """`job` for sync code. It blocks, and raises as `job` and `send_sync`."""
+        """Return a job's state from sync code. It blocks, and raises the errors of `job` and `send_sync`."""
         return self._block(lambda: self.job(job_id, kind, wait=wait, queue=queue, group=group))
 
     @overload
@@ -135,10 +144,21 @@ class JobMethods(Sender):
         queue: str | None = None,
         group: str | None = None,
     ) -> Any:
-        """Wait up to `timeout` seconds for a job to be done, and return its result. Other arguments as `job`.
+        """Wait for a job to finish, and return its result.
 
-        Raises OMSRemoteException 1500 if it has failed or was cancelled; OMSTimeOutException 1410, after which the job
-        goes on; OMSDestinationException 1404 if it is unknown; otherwise as `job`.
+        In new code, prefer `handle(job_id).aresult()`.
+
+        Args:
+            job_id: The job's id, as for `job`.
+            kind: The type to which the result is converted. Default: any type.
+            timeout: The seconds to wait. Default: 30.
+            queue: The job's queue, as for `job`.
+            group: The job's consumer group, as for `job`.
+
+        Raises:
+            OMSRemoteException: The job has failed for good, or was cancelled (`ErrorKind.INTERNAL`).
+            OMSTimeOutException: The job has not ended in time (`ErrorKind.TIMEOUT`). It is not cancelled.
+            OMSDestinationException: The job is unknown (`ErrorKind.NOT_FOUND`). The errors of `job` can occur too.
         """
         length = seconds(timeout, "timeout")
         return self._result_of(await self.job(job_id, kind, wait=length, queue=queue, group=group), length)
@@ -160,17 +180,26 @@ class JobMethods(Sender):
         queue: str | None = None,
         group: str | None = None,
     ) -> Any:
-        """`job_result` for sync code. It blocks, and raises as `job_result` and `send_sync`."""
+        """Wait for a job's result from sync code. It blocks, and raises the errors of `job_result` and `send_sync`."""
         return self._block(lambda: self.job_result(job_id, kind, timeout=timeout, queue=queue, group=group))
 
     async def cancel_job(self, job_id: str, *, queue: str | None = None, group: str | None = None) -> bool:
-        """Cancel a job, in every group unless one is named. Returns False if it is done, failed or unknown.
+        """Cancel a job. In new code, prefer `handle(job_id).acancel()`.
 
-        A job that has not begun never will, also if no worker runs now. A running coroutine is cancelled. A plain
-        function goes on until it looks at `JobContext.cancelled`, and its result is dropped. A running job that
-        finishes before its worker has heard of this is done, and so is a running batch.
+        A waiting job never starts, even if no worker is running now. Of a running job, the child process is ended or
+        the coroutine is cancelled. A function in a thread goes on until it checks `JobContext.cancelled`, and its
+        result is dropped. A job that finishes before its worker learns of the cancellation counts as done, and so does
+        a running batch.
 
-        Arguments and errors as `job`.
+        This raises the same errors as `job`.
+
+        Args:
+            job_id: The job's id, as for `job`.
+            queue: The job's queue, as for `job`.
+            group: The consumer group in which to cancel the job. Default: every group that has it.
+
+        Returns:
+            False if the job is already done, has failed or is unknown, and otherwise True.
         """
         job_id = _checked(job_id)
         if history := self._eager_history_for(job_id, queue):
@@ -180,7 +209,7 @@ class JobMethods(Sender):
         return await self._run_connected(lambda client: client.cancel(queues, job_id))
 
     def cancel_job_sync(self, job_id: str, *, queue: str | None = None, group: str | None = None) -> bool:
-        """`cancel_job` for sync code. It blocks, and raises as `cancel_job` and `send_sync`."""
+        """Cancel a job from sync code. It blocks, and raises the errors of `cancel_job` and `send_sync`."""
         return self._block(lambda: self.cancel_job(job_id, queue=queue, group=group))
 
     def _eager_history_for(self, job_id: str, queue: str | None) -> JobHistory | None:

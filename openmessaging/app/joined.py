@@ -26,14 +26,14 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
-async def run(app: Sender, connection: object, exchange: Exchange[T]) -> T:
+async def run(app: Sender, connection: object, statements: Exchange[T]) -> T:
     """Run a series of SQL statements on an async database connection."""
-    return await run_awaiting(exchange, connection, partial(_call_producer, app))
+    return await run_awaiting(statements, connection, partial(_call_producer, app))
 
 
-def run_sync(app: Sender, connection: object, exchange: Exchange[T]) -> T:
+def run_sync(app: Sender, connection: object, statements: Exchange[T]) -> T:
     """Run a series of SQL statements on a blocking database connection."""
-    return run_blocking(exchange, connection, partial(_call_producer_sync, app))
+    return run_blocking(statements, connection, partial(_call_producer_sync, app))
 
 
 def sending(app: Sender, messages: Sequence[Message]) -> Exchange[Sequence[SendResult]]:

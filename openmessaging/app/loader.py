@@ -22,7 +22,7 @@ def load(target: str) -> App:
     With `module:function()`, the app is what that function returns.
     Where DJANGO_SETTINGS_MODULE names a project's settings, Django is set up first.
 
-    Raises OMSRuntimeException 1418 when there is none, and with the file and line where importing it failed.
+    Raises `ErrorKind.BAD_ARGUMENT` when there is none, and with the file and line where importing it failed.
     """
     if path := re.fullmatch(r".*[/\\]([^/\\:]+?)(?:\.py|[/\\])?(:[\w.]*)?", target):
         step = f"Name it as in an import: in its directory, write `{path[1]}{path[2] or ''}`"

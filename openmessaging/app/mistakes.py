@@ -25,14 +25,16 @@ def refuse_function(queue: object) -> None:
     """Raise TypeError for a task, a step or a listener in the place of a queue."""
     if hasattr(type(queue), "aenqueue"):
         name, arguments = (name_of(queue), "…") if callable(queue) else ("step", "")
-        raise TypeError(f"a task is no queue. Write {name}.enqueue({arguments}), or await {name}.aenqueue({arguments})")
+        raise TypeError(
+            f"a task is not a queue. Write {name}.enqueue({arguments}), or await {name}.aenqueue({arguments})"
+        )
     if callable(queue) and not isinstance(queue, str):
         step = f"Give the name of its queue; or decorate it with @app.task, and write {name_of(queue)}.enqueue(…)"
-        raise TypeError(f"a function is no queue. {step}")
+        raise TypeError(f"a function is not a queue. {step}")
 
 
 def check_message(app: Declared, namespace: str, message: Message, value: Any, headers: Mapping[str, Any]) -> None:
-    """Check a message that was made of a value. Raises OMSRuntimeException 1418 if it could only be a dead letter."""
+    """Check a message that was made of a value. Raises `ErrorKind.BAD_ARGUMENT` if it could only be a dead letter."""
     if not isinstance(queue := message.destination, str):  # the send converts or refuses it
         return
     if (
@@ -49,7 +51,9 @@ def check_message(app: Declared, namespace: str, message: Message, value: Any, h
         for each in app.listeners:
             is_its_body = queue in each.queues and len(each.bodies) == 1 and isinstance(each.codec, JsonCodec)
             if is_its_body and each.body is Any:
-                text = f'{each.name} reads its untyped parameter as JSON, so a text such as "1.10" arrives as a number'
+                text = (
+                    f'{each.name} reads its untyped parameter as JSON, so a string such as "1.10" arrives as a number'
+                )
                 warn_once(f"{text}. Annotate it with str, or use @app.task")
 
 

@@ -19,11 +19,22 @@ if TYPE_CHECKING:
 
 @explains_attributes("app")
 class Module(Declarations):
-    """Tasks, listeners, services, cron functions, queues and schedules for `App.include`.
+    """A part of an app, which declares tasks and listeners without importing the app.
 
-    It has the app's methods for declaring, sending and asking for jobs. Declarations are checked when it is included,
-    and take the app's group, codec, middleware and rules. Calls go through the app that included it last, and raise
-    OMSRuntimeException 1503 before that.
+    ```python
+    mails = oms.jobs.Module()  # in mails.py
+
+    @mails.task
+    def welcome(user_id: int) -> None: ...
+
+    app.include(mails)  # in the app's file
+    ```
+
+    A module has the app's methods for declaring, sending and looking up jobs. Its declarations are checked when an app
+    includes it, and they take that app's group, codec, middleware and exception rules.
+
+    Calls such as `enqueue` and `send` go through the app that included the module last. Until an app has included it,
+    they raise `OMSRuntimeException` (`ErrorKind.UNAVAILABLE`).
     """
 
     def __init__(self) -> None:
@@ -32,7 +43,7 @@ class Module(Declarations):
 
     @property
     def codec(self) -> Codec:  # type: ignore[override] # an app's can be set
-        """The app's codec."""
+        """The codec of the app that includes this module."""
         return self._app.codec
 
     @property

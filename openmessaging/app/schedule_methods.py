@@ -11,6 +11,7 @@ from openmessaging.app.run.providing import store_schedule
 from openmessaging.app.sender import Sender
 from openmessaging.model.arguments.keywords import ScheduleSettings
 from openmessaging.model.arguments.other_words import unknown_keyword
+from openmessaging.model.arguments.signatures import shows_options
 from openmessaging.model.destination import check_name
 from openmessaging.model.driver.schedule import ScheduleInfo
 from openmessaging.model.errors import OMSDestinationException, bad_argument
@@ -33,22 +34,38 @@ class ScheduleDefinition(NamedTuple):
 class ScheduleMethods(Sender):
     """The methods of `App` for schedules that are data rather than code. Any process may call them."""
 
+    @shows_options(ScheduleSettings)
     def add_schedule(self, name: str, step: Step[Any], **settings: Unpack[ScheduleSettings]) -> ScheduleInfo:
-        """Store a schedule that enqueues a task, or replace the one of this name. It blocks.
+        """Store a schedule that enqueues a task periodically, and block until it is stored.
 
-        The schedule stays until it is removed, whatever the app declares. Adding an identical one changes nothing.
+        ```python
+        app.add_schedule(f"digest-{user.id}", digest.step(user.id), cron="0 7 * * *", zone=user.zone)
+        ```
+
+        Use this for schedules that your program creates while it runs, and `schedule` for fixed ones. An existing
+        schedule of the same name is replaced, and adding an identical one changes nothing. The schedule stays until you
+        call `remove_schedule`.
 
         Args:
-            name: the schedule's name, which is unique in the store.
-            step: the call of a task, `task.step(…)`.
-            **settings: `cron` or `every` (seconds), and other arguments of `ResourceManager.create_schedule`.
+            name: The schedule's name, which is unique in the store.
+            step: The call of a single task, as in `task.step(…)`.
+            **settings: Either `cron`, a cron expression, or `every`, an interval in seconds. The other settings of
+                `ResourceManager.create_schedule` are optional, such as `zone`, `start`, `end` and `catch_up`.
 
-        Raises OMSRuntimeException 1418 for a name that the app declares, and as `create_schedule`.
+        Returns:
+            The stored schedule, with the time of its next run.
+
+        Raises:
+            TypeError: `step` is not a step, or a setting is unknown.
+            OMSRuntimeException: The app declares a schedule of this name, the step is a chain or a group, or its task
+                has an option that a schedule cannot apply, such as `unique` (`ErrorKind.BAD_ARGUMENT`). The errors of
+                `ResourceManager.create_schedule` can occur too.
         """
         return self._block(lambda: self.aadd_schedule(name, step, **settings))
 
+    @shows_options(ScheduleSettings)
     async def aadd_schedule(self, name: str, step: Step[Any], **settings: Unpack[ScheduleSettings]) -> ScheduleInfo:
-        """`add_schedule` for asyncio."""
+        """Store a schedule from asyncio. See `add_schedule`."""
         self._require_undeclared(name)
         check_settings("App.add_schedule", settings)
         if not isinstance(step, Step):
@@ -58,22 +75,27 @@ class ScheduleMethods(Sender):
         return await self._connection().run(lambda its: store_schedule(name, schedule, its.access_point))
 
     def list_schedules(self) -> list[ScheduleInfo]:
-        """Return all schedules of the store by name, including declared and finished ones. It blocks."""
+        """Return all schedules in the store, sorted by name, including declared and finished ones. This blocks."""
         return self._block(self.alist_schedules)
 
     async def alist_schedules(self) -> list[ScheduleInfo]:
-        """`list_schedules` for asyncio."""
+        """Return all schedules from asyncio. See `list_schedules`."""
         return await self._connection().run(lambda its: its.access_point.resource_manager().list_schedules())
 
     def remove_schedule(self, name: str) -> bool:
-        """Remove a schedule, but not the jobs that it has enqueued. It blocks, and returns False if there is none.
+        """Remove a schedule, and block until it is gone. The jobs that it has already enqueued stay.
 
-        Raises OMSRuntimeException 1418 for a name that the app declares.
+        Returns:
+            False if there is no schedule of this name, and otherwise True.
+
+        Raises:
+            OMSRuntimeException: The app declares this schedule, so its next start would create it again
+                (`ErrorKind.BAD_ARGUMENT`).
         """
         return self._block(lambda: self.aremove_schedule(name))
 
     async def aremove_schedule(self, name: str) -> bool:
-        """`remove_schedule` for asyncio."""
+        """Remove a schedule from asyncio. See `remove_schedule`."""
         self._require_undeclared(name)
         try:
             await self._connection().run(lambda its: its.access_point.resource_manager().delete_schedule(name))
@@ -95,7 +117,7 @@ def check_settings(call: str, settings: Mapping[str, Any]) -> None:
 
 
 def task_schedule(name: str, step: Step[Any], settings: Mapping[str, Any]) -> ScheduleDefinition:
-    """Define a schedule that enqueues a task. Raises OMSRuntimeException 1418 for a step that it cannot send."""
+    """Define a schedule that enqueues a task. Raises `ErrorKind.BAD_ARGUMENT` for a step that it cannot send."""
     first, *more = step._parts
     if more or not isinstance(first, Invocation):
         raise bad_argument("a schedule sends a single task", next_step="Schedule a task that enqueues these steps")

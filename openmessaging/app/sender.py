@@ -20,6 +20,7 @@ from openmessaging.app.compat.call_site import (
 )
 from openmessaging.app.mistakes import check_message, refuse_function
 from openmessaging.model.arguments.keywords import MessageFields, Properties, SendHeaders
+from openmessaging.model.arguments.signatures import shows_options
 from openmessaging.model.errors import bad_argument
 from openmessaging.model.formats.codec import Codec, decoder, encode
 from openmessaging.model.message import Message
@@ -197,6 +198,7 @@ class Sender:
     @overload
     async def send(self, queue: Sequence[Message], /, *, connection: object = None) -> Sequence[SendResult]: ...
     @await_optional
+    @shows_options(SendHeaders)
     async def send(
         self,
         queue: Any,
@@ -208,24 +210,36 @@ class Sender:
         connection: object = None,
         **headers: Unpack[SendHeaders],
     ) -> SendResult | Sequence[SendResult]:
-        """Send a value and return when it is stored.
+        """Send a message to a queue, and return when it is stored.
 
-        `send(message)` takes a result of `message`, and `send([…])` stores a list of them atomically.
+        ```python
+        await app.send("orders", {"id": 7}, key="customer-1")
+        ```
 
-        In a process that has never started the app, such as a script or a web server, the first call opens a
-        connection of its own and keeps it. No listeners run there.
+        You can also pass a single argument that `message` has made: one message, or a list that is stored atomically.
+        In sync code, call `send_sync`. To start a task, call its `enqueue`.
+
+        The app need not be started. In a script or a web server, the first call opens a connection and keeps it, and no
+        listener runs there.
 
         Args:
-            queue: the queue's name.
-            value: the body. Bytes and str are sent as they are, other values through the codec.
-            key: messages with the same key stay in order.
-            properties: your own fields.
-            codec: None: the app's.
-            connection: a database connection or session whose transaction the send joins; see `Producer.send`.
-                With a `django://` URL, it defaults to that database's.
-            **headers: as in `Producer.create_message`, such as `correlation_id` or `delay`.
+            queue: The queue's name. The queue is created on first use.
+            value: The body. Bytes and strings are sent as they are, and other values go through the codec.
+            key: The message key. Messages with the same key stay in order.
+            properties: Your own fields of the message, as a dict.
+            codec: The encoding of `value`. Default: the app's codec.
+            connection: A database connection or session whose transaction the send joins. See `Producer.send`. With a
+                `django://` URL, the default is the connection to that database.
+            **headers: The header fields of `Producer.create_message`, such as `delay`, `ttl`, `priority` and
+                `correlation_id`.
 
-        Raises as `Producer.send`, and TypeError for a value that the codec cannot encode.
+        Returns:
+            The result with the message's id, or a list of results for a list of messages.
+
+        Raises:
+            TypeError: The codec cannot encode the value.
+            OMSRuntimeException: The queue belongs to tasks (`ErrorKind.BAD_ARGUMENT`), or the app has stopped
+                (`ErrorKind.UNAVAILABLE`). The errors of `Producer.send` can occur too.
         """
         queue = self._outgoing(queue, value, key, properties, codec, headers)
         if connection is not None:
@@ -255,6 +269,7 @@ class Sender:
     def send_sync(self, queue: Message, /, *, connection: object = None) -> SendResult: ...
     @overload
     def send_sync(self, queue: Sequence[Message], /, *, connection: object = None) -> Sequence[SendResult]: ...
+    @shows_options(SendHeaders)
     def send_sync(
         self,
         queue: Any,
@@ -266,9 +281,13 @@ class Sender:
         connection: object = None,
         **headers: Unpack[SendHeaders],
     ) -> SendResult | Sequence[SendResult]:
-        """`send` for sync code, such as a plain listener, a script or a Django view. It blocks.
+        """Send a message from sync code, such as a script, a Django view or a `def` listener. It blocks.
 
-        Raises as `send`, and OMSRuntimeException 1418 in the thread of the app's event loop, which it would block.
+        The arguments and the result are those of `send`.
+
+        Raises:
+            OMSRuntimeException: The call would block the app's event loop (`ErrorKind.BAD_ARGUMENT`). The errors of
+                `send` can occur too.
         """
         if connection is None:
             connection = self._django_connection()
@@ -281,23 +300,33 @@ class Sender:
         body = self._body(value, codec)
         return self._block(lambda: self.send(queue, body, key=key, properties=properties, codec=codec, **headers))
 
+    @shows_options(MessageFields)
     async def send_once(
         self, queue: str, value: Any, *, once_key: str, codec: Codec | None = None, **fields: Unpack[MessageFields]
     ) -> SendResult:
-        """Send a value unless one with the same `once_key` was sent within the queue's `deduplication_window`.
+        """Send a message, unless one with the same `once_key` was sent within the queue's deduplication window.
 
-        The result of a duplicate describes the original, so its `message_id` is that job's, and has `duplicate` set.
-        Declare the window with `app.queue(queue, deduplication_window=3600)`. Other arguments as `send`.
+        Declare the window with `app.queue(queue, deduplication_window=3600)`. This raises the errors of `send` and
+        `Producer.send_once`.
 
-        Raises as `send` and `Producer.send_once`.
+        Args:
+            queue: The queue's name.
+            value: The body, as for `send`.
+            once_key: The idempotency key by which duplicates are recognised.
+            codec: The encoding of `value`. Default: the app's codec.
+            **fields: `key`, `properties` and header fields, as for `send`.
+
+        Returns:
+            The result of the send. For a duplicate, it has `duplicate` set and the `message_id` of the original.
         """
         message = self.message(queue, value, codec=codec, **fields)
         return await self._connection().run(lambda its: its.producer.send_once(message, once_key=once_key))
 
+    @shows_options(MessageFields)
     def send_once_sync(
         self, queue: str, value: Any, *, once_key: str, codec: Codec | None = None, **fields: Unpack[MessageFields]
     ) -> SendResult:
-        """`send_once` for sync code. It blocks, and raises as `send_once` and `send_sync`."""
+        """Call `send_once` from sync code. It blocks, and raises the errors of `send_once` and `send_sync`."""
         body = self._body(value, codec)
         return self._block(lambda: self.send_once(queue, body, once_key=once_key, codec=codec, **fields))
 
@@ -328,6 +357,7 @@ class Sender:
         **fields: Unpack[MessageFields],
     ) -> Any: ...
     @await_optional
+    @shows_options(MessageFields)
     async def request(
         self,
         queue: str,
@@ -340,20 +370,27 @@ class Sender:
         codec: Codec | None = None,
         **fields: Unpack[MessageFields],
     ) -> Any:
-        """Send a request to a service and return the decoded reply.
+        """Send a request to a service, and return the decoded reply.
+
+        ```python
+        price = await app.request("prices", 7, float, timeout=5)
+        ```
 
         Args:
-            queue: the service's queue.
-            value: the request body, as for `send`.
-            kind: the type of the reply; `bytes` returns the raw body.
-            timeout: seconds to wait for the reply; None: OPERATION_TIMEOUT.
-            idempotent: allow redelivery if a service crashes while handling it.
-            call_id: makes the call durable, see `Producer.request`.
-            codec: the encoding of both bodies; None: the app's.
+            queue: The service's queue.
+            value: The body of the request, as for `send`.
+            kind: The type of the reply. With `bytes`, the raw body is returned. A reply of another type raises the
+                codec's error. Default: any type.
+            timeout: The seconds to wait for the reply. Default: the connection's `OPERATION_TIMEOUT`.
+            idempotent: Whether the request may be redelivered if a service crashes while handling it. Default: False.
+            call_id: An id that makes the call durable, so that `resume` can fetch its reply. See `Producer.request`.
+            codec: The encoding of the request and the reply. Default: the app's codec.
             **fields: `key`, `properties` and header fields, as for `send`.
 
-        Raises as `Producer.request`: OMSRemoteException if the service raised. A reply of another type raises the
-        codec's error.
+        Raises:
+            OMSRemoteException: The service raised an exception.
+            OMSTimeOutException: No reply came in time (`ErrorKind.TIMEOUT`). The other errors of `Producer.request` can
+                occur too.
         """
         codec = codec or self.codec
         message = self.message(queue, value, codec=codec, **fields)
@@ -388,6 +425,7 @@ class Sender:
         codec: Codec | None = None,
         **fields: Unpack[MessageFields],
     ) -> Any: ...
+    @shows_options(MessageFields)
     def request_sync(
         self,
         queue: str,
@@ -400,7 +438,7 @@ class Sender:
         codec: Codec | None = None,
         **fields: Unpack[MessageFields],
     ) -> Any:
-        """`request` for sync code. It blocks, and raises as `request` and `send_sync`."""
+        """Call `request` from sync code. It blocks, and raises the errors of `request` and `send_sync`."""
         body = self._body(value, codec)
         return self._block(
             lambda: self.request(
@@ -412,9 +450,9 @@ class Sender:
     async def resume(
         self, queue: str, call_id: str, kind: Any = Any, *, timeout: float | None = None, codec: Codec | None = None
     ) -> Any:
-        """Return the decoded reply to an earlier request with a `call_id`, made by any process.
+        """Return the decoded reply to an earlier request with a `call_id`, which any process may have made.
 
-        Arguments as `request`. Raises what `Producer.resume` raises.
+        The arguments are those of `request`. This raises the errors of `Producer.resume`.
         """
         answer = await self._connection().run(lambda its: its.producer.resume(queue, call_id, timeout))
         return decoder(codec or self.codec, kind)(answer.data)
@@ -422,10 +460,11 @@ class Sender:
     def resume_sync(
         self, queue: str, call_id: str, kind: Any = Any, *, timeout: float | None = None, codec: Codec | None = None
     ) -> Any:
-        """`resume` for sync code. It blocks, and raises as `resume` and `send_sync`."""
+        """Call `resume` from sync code. It blocks, and raises the errors of `resume` and `send_sync`."""
         return self._block(lambda: self.resume(queue, call_id, kind, timeout=timeout, codec=codec))
 
     @asynccontextmanager
+    @shows_options(MessageFields)
     async def request_stream(
         self,
         queue: str,
@@ -437,10 +476,27 @@ class Sender:
         codec: Codec | None = None,
         **fields: Unpack[MessageFields],
     ) -> AsyncIterator[AsyncIterator[Any]]:
-        """Request a stream of replies. Enter the result with `async with` and iterate over the values.
+        """Send a request to a service that replies with a stream of values.
 
-        Takes the arguments of `request`. `timeout` applies to each item, and at most `window` items are unread. Leaving
-        early cancels the request. Raises OMSRuntimeException 1503 unless the app runs or is in `sending`.
+        ```python
+        async with app.request_stream("search", "lamp") as results:
+            async for result in results:
+                print(result)
+        ```
+
+        Leaving the block early cancels the request.
+
+        Args:
+            queue: The service's queue.
+            value: The body of the request, as for `send`.
+            kind: The type of each value. Default: any type.
+            timeout: The seconds to wait for each value. Default: the connection's `OPERATION_TIMEOUT`.
+            window: The maximum number of values that the service may send ahead of the reader. Default: 64.
+            codec: The encoding of the request and the replies. Default: the app's codec.
+            **fields: `key`, `properties` and header fields, as for `send`.
+
+        Raises:
+            OMSRuntimeException: The app is neither running nor inside `sending` (`ErrorKind.CLOSED`).
         """
         if self._own_loop() is None:
             raise not_started("app", ServiceState.INITIALIZED)
@@ -450,6 +506,7 @@ class Sender:
         async with self._connection().producer.request_stream(message, timeout, window=window) as replies:
             yield (decode(reply.data) async for reply in replies)
 
+    @shows_options(SendHeaders)
     def message(
         self,
         queue: str,
@@ -462,8 +519,14 @@ class Sender:
     ) -> Message:
         """Create a message without sending it, for a listener's return value, a transaction or a batch.
 
-        Arguments as `send`. Raises OMSRuntimeException 1503 after the app has stopped, 1418 for a queue of tasks;
-        OMSMessageFormatException 1400, 1413; TypeError for a value that the codec cannot write.
+        The arguments are those of `send`.
+
+        Raises:
+            TypeError: The codec cannot encode the value.
+            OMSMessageFormatException: A header or a property is invalid (`ErrorKind.BAD_MESSAGE`), or the body is too
+                large (`ErrorKind.TOO_LARGE`).
+            OMSRuntimeException: The queue belongs to tasks (`ErrorKind.BAD_ARGUMENT`), or the app has stopped
+                (`ErrorKind.UNAVAILABLE`).
         """
         if type(queue) is not str:
             refuse_function(queue)
@@ -486,7 +549,7 @@ class Sender:
             return self.message(queue, value, key=key, properties=properties, codec=codec, **headers)
         refuse_function(queue)
         if isinstance(queue, str):
-            raise TypeError(f"send() needs a value for the queue {queue!r}; None is one")
+            raise TypeError(f"send() needs a value for the queue {queue!r}. To send an empty value, pass None")
         if key is not None or properties or codec or headers:
             raise TypeError("send() takes no options with messages; give them to app.message()")
         return queue if isinstance(queue, Message) else messages_of(queue)
@@ -500,7 +563,7 @@ class Sender:
         raise NotImplementedError
 
     def _connection(self, *, reopen: bool = False) -> Connection:
-        """This process's connection. Raises OMSRuntimeException 1503 after the app has stopped, unless `reopen`."""
+        """Return this process's connection. After the app has stopped, this raises unless `reopen` is set."""
         raise NotImplementedError
 
     def _own_loop(self) -> asyncio.AbstractEventLoop | None:
@@ -542,7 +605,7 @@ class Sender:
         if runs_here(loop):
             step = f"{_advice_for_asyncio()}, or call this code with `await asyncio.to_thread(…)`"
             if is_patched():
-                step = "gevent has made all threads part of that loop's. Run listeners in a process without its patches"
+                step = "Under gevent, all code runs in that thread. Run listeners in a process without gevent's patches"
             raise bad_argument("a blocking call in the app's event loop would wait for itself", next_step=step)
         if loop.is_closed():
             raise not_started("app", ServiceState.STOPPED)
@@ -584,6 +647,7 @@ class Publisher(Generic[T]):
         self._app = app
 
     @await_optional
+    @shows_options(SendHeaders)
     async def send(
         self,
         value: T,
@@ -593,11 +657,12 @@ class Publisher(Generic[T]):
         connection: object = None,
         **headers: Unpack[SendHeaders],
     ) -> SendResult:
-        """As `App.send`, to this queue."""
+        """Send a value to this publisher's queue. See `App.send`."""
         return await self._app.send(
             self.queue, value, key=key, properties=properties, codec=self.codec, connection=connection, **headers
         )
 
+    @shows_options(SendHeaders)
     def send_sync(
         self,
         value: T,
@@ -607,13 +672,14 @@ class Publisher(Generic[T]):
         connection: object = None,
         **headers: Unpack[SendHeaders],
     ) -> SendResult:
-        """As `App.send_sync`, to this queue."""
+        """Send a value to this publisher's queue from sync code. See `App.send_sync`."""
         return self._app.send_sync(
             self.queue, value, key=key, properties=properties, codec=self.codec, connection=connection, **headers
         )
 
+    @shows_options(SendHeaders)
     def message(
         self, value: T, *, key: str | None = None, properties: Properties | None = None, **headers: Unpack[SendHeaders]
     ) -> Message:
-        """As `App.message`, for this queue."""
+        """Create a message for this publisher's queue without sending it. See `App.message`."""
         return self._app.message(self.queue, value, key=key, properties=properties, codec=self.codec, **headers)

@@ -18,10 +18,16 @@ ATTRIBUTE = "openmessaging.state"
 
 
 class KeyState(Generic[T]):
-    """The value that a listener keeps with `state=` for the key of its message: `count: oms.jobs.KeyState[int]`.
+    """The value that a listener with `state=` keeps for the key of its message.
 
-    It is read before the call, so no method waits, and plain functions use it as coroutines do. A change is committed
-    with the acknowledgement and the listener's results, and dropped if the call raises.
+    ```python
+    @app.listener("clicks", order="key", state="click-counts")
+    def count(click: Click, total: oms.jobs.KeyState[int]) -> None:
+        total.put(total.get(0) + 1)
+    ```
+
+    The value is read before the call, so no method blocks or needs `await`. A change is committed together with the
+    acknowledgement and the listener's results. It is dropped if the call raises.
     """
 
     def __init__(self, key: str, body: bytes, write: Callable[[Any], bytes], read: Decode) -> None:
@@ -36,17 +42,23 @@ class KeyState(Generic[T]):
     @overload
     def get(self, default: D) -> T | D: ...
     def get(self, default: Any = None) -> Any:
-        """Return a copy of the key's current value, or `default` if it has none. To change it, call `put`.
+        """Return a copy of the key's current value, or `default` if the key has none.
 
-        Raises the codec's error for a stored value of another type.
+        Changing the copy has no effect until you call `put`. A stored value of another type raises the codec's error.
         """
         return self._read(self._body) if self._body else default
 
     def put(self, value: T) -> None:
-        """Replace the value. Bytes and str are stored as they are, other values through the listener's codec.
+        """Replace the key's value.
 
-        Raises OMSRuntimeException 1418 for a value that is empty, not of the declared type or changed by storing, and
-        after the call; TypeError for one that the codec cannot encode.
+        Args:
+            value: The new value. Bytes and strings are stored as they are, and other values go through the listener's
+                codec.
+
+        Raises:
+            TypeError: The codec cannot encode the value.
+            OMSRuntimeException: The value is empty, is not of the declared type or would not be read back unchanged, or
+                the listener has already returned (`ErrorKind.BAD_ARGUMENT`).
         """
         body = self._write(value)
         if not body:
@@ -56,19 +68,26 @@ class KeyState(Generic[T]):
             again = self._read(body)
         except Exception as failure:  # once stored, it would fail every later call for the key
             step = "Put a value of the type in oms.jobs.KeyState[…], or change that type"
-            raise bad_argument(f"the value could not be read again: {failure}", next_step=step, field="value") from None
+            raise bad_argument(f"the value could not be read back: {failure}", next_step=step, field="value") from None
         if (again is None and value is not None) or (isinstance(value, str) and again != value):
             step = "Declare its type, as in oms.jobs.KeyState[str]. JSON has no infinity and no NaN"
-            raise bad_argument(f"{shown(value)} would be read again as {shown(again)}", next_step=step, field="value")
+            raise bad_argument(f"{shown(value)} would be read back as {shown(again)}", next_step=step, field="value")
         self._change(body)
 
     def delete(self) -> None:
-        """Remove the value, if there is one. Raises OMSRuntimeException 1418 after the call."""
+        """Remove the key's value, if it has one.
+
+        Raises:
+            OMSRuntimeException: The listener has already returned (`ErrorKind.BAD_ARGUMENT`).
+        """
         self._change(b"")
 
     def _change(self, body: bytes) -> None:
         if self._has_ended:
-            raise bad_argument("the call of this state has ended", next_step="Change it before the listener returns")
+            raise bad_argument(
+                "this KeyState cannot be changed, because the listener's call has ended",
+                next_step="Change it before the listener returns",
+            )
         self._body, self._is_changed = body, True
 
 

@@ -11,18 +11,26 @@ from openmessaging.model.errors import bad_argument
 
 
 class Dashboard:
-    """The dashboard of an app's jobs, for a site in FastAPI, Starlette or Django.
+    """The dashboard of an app's jobs, to mount in a FastAPI, Starlette or Django site.
 
-    Mount it with `site.mount("/jobs", dashboard)`, or in Django with `path("jobs/", dashboard.urls)`. It uses the app's
-    connection, and visitors see all queues that the app's account can. It refuses requests from other sites' pages.
+    ```python
+    dashboard = Dashboard(app, allow=lambda request: request.user.is_staff)
+    urlpatterns = [path("jobs/", dashboard.urls)]  # In FastAPI: site.mount("/jobs", dashboard)
+    ```
+
+    The dashboard uses the app's connection, so visitors see all queues that the app's account can see. It refuses
+    cross-site requests.
 
     Args:
-        app: the app. It need not run in this process.
-        allow: is called with the framework's request, for every request, and returns True to let it in. It may be
-            async, and may raise the framework's own exceptions. Any other true value is refused as a mistake.
-        read_only: whether changes are refused and their buttons hidden. A function decides that for each request.
+        app: The app whose jobs are shown. It does not need to run in this process.
+        allow: A function that gets the framework's request, and returns True to let it in. It is called for every
+            request, may be async, and may raise the framework's own exceptions. A true value other than True is refused
+            as a mistake.
+        read_only: Whether changes are refused and their buttons hidden. Give a function to decide that for each
+            request. Default: False.
 
-    Raises OMSRuntimeException 1418 for an argument of another type.
+    Raises:
+        OMSRuntimeException: An argument has the wrong type (`ErrorKind.BAD_ARGUMENT`).
     """
 
     def __init__(

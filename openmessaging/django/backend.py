@@ -137,7 +137,7 @@ class Backend(BaseTaskBackend):
         if job.state is JobState.UNKNOWN:
             raise TaskResultDoesNotExist(job.id)
         if (adapter := self._registry.adapters.get(job.task or "")) is None:
-            raise TaskResultDoesNotExist(f"{job.id} is a job of {job.task}, which is no task of this project")
+            raise TaskResultDoesNotExist(f"{job.id} is a job of {job.task}, which is not a task of this project")
         return adapter.result(job)
 
     def _has(self, capability: Capability) -> bool:

@@ -47,13 +47,13 @@ class Registry:
                     '"url" is missing. Give "django://default", a directory such as BASE_DIR / "store", or a URL'
                 )
             if isinstance(self._imports, str):
-                raise TypeError(f'"imports" is a list. Write [{self._imports!r}]')
+                raise TypeError(f'"imports" must be a list. Write [{self._imports!r}]')
             for each in (self._defaults, *self._overrides.values()):
                 for name in set(each) - set(TASK_OPTIONS):
                     raise TypeError(f"tasks have no option {name!r} here. Choose from {', '.join(TASK_OPTIONS)}")
                 checked("tasks", each, TASK_OPTIONS)
                 if (database := each.get("connection")) not in (None, *settings.DATABASES):
-                    raise TypeError(f'"connection" is a key of DATABASES, such as "default", not {database!r}')
+                    raise TypeError(f'"connection" must be a key of DATABASES, such as "default", not {database!r}')
             options["tasks"] = {name: value for name, value in self._defaults.items() if name != "connection"}
             self.app = App(**options)
         except (TypeError, OMSRuntimeException) as cause:
@@ -107,7 +107,7 @@ class Registry:
                     self.declare(value)
         for name in self._overrides.keys() - self.adapters.keys():
             step = 'Write its whole path, and list its module in "imports"'
-            raise InvalidTaskBackend(f'"overrides" of TASKS[{self._alias!r}] names {name}, which is no task. {step}')
+            raise InvalidTaskBackend(f'"overrides" of TASKS[{self._alias!r}] names {name}, which is not a task. {step}')
         self.is_complete = True
 
 

@@ -27,8 +27,14 @@ T = TypeVar("T")
 def enqueued(task: Any) -> list[tuple[tuple[Any, ...], dict[str, Any]]]:
     """Return the `(args, kwargs)` of each job of a task in the test database, the oldest first.
 
-    The task is one of `@app.task` or of `django.tasks`. Its jobs may be delayed, wait or have run. A later step counts
-    once the one before it is done. Raises OMSRuntimeException 1418 unless the app has a `django://` URL.
+    The list has delayed, waiting and finished jobs. A later step of a chain appears once the step before it is done.
+
+    Args:
+        task: A task of `@app.task` or of `django.tasks`.
+
+    Raises:
+        TypeError: The argument is not a task.
+        OMSRuntimeException: The app does not have a `django://` URL (`ErrorKind.BAD_ARGUMENT`).
     """
     if isinstance(task, Task):
         return _calls_of(task)
@@ -49,7 +55,8 @@ def run_jobs(app: App) -> None:
     Plain functions and the async ORM run in the test's thread, one call at a time, so they see its transaction. A job's
     exception is logged and stored, not raised. Delays and back-offs are not skipped, and no schedule fires.
 
-    Raises OMSRuntimeException 1418 unless the app has a `django://` URL.
+    Raises:
+        OMSRuntimeException: The app does not have a `django://` URL (`ErrorKind.BAD_ARGUMENT`).
     """
     connection = _connection_of(app)
     connection.cursor().close()  # Django refuses this in a test that may not use the database.
@@ -69,15 +76,15 @@ def _calls_of(task: Task[..., Any]) -> list[tuple[tuple[Any, ...], dict[str, Any
     connection = _connection_of(app)
     access_point = app._connection().access_point
 
-    exchange = access_point._joined_database.calls_of(task.name, access_point.namespace)
-    return [task._parameters.read(read_call(body or b"{}")) for body in joined.run_sync(app, connection, exchange)]
+    statements = access_point._joined_database.calls_of(task.name, access_point.namespace)
+    return [task._parameters.read(read_call(body or b"{}")) for body in joined.run_sync(app, connection, statements)]
 
 
 def _connection_of(app: App) -> Any:
     connection = app._django_connection()
     if connection is None:
         step = "Give it the URL django://default. Under SyncTestApp, call test.enqueued() and test.settle()"
-        raise bad_argument("the app's jobs are not in a database of Django", next_step=step, field="url")
+        raise bad_argument("the app's jobs are not in a Django database", next_step=step, field="url")
     return connection
 
 

@@ -193,7 +193,7 @@ class Catalog:
         return holder or request.steps[0].id, holder is None
 
     async def cancel(self, job_id: str, queue: str | None, group: str | None) -> bool:
-        """Cancel a job, as `App.cancel_job` does. Raises OMSRuntimeException 1418 if its group is not known."""
+        """Cancel a job, as `App.cancel_job` does. Raises `ErrorKind.BAD_ARGUMENT` if its group is not known."""
         store = await self.store()
         for candidate in await self.queues(queue, group, job_id):
             if candidate.group is None and await store.get([candidate], job_id):
@@ -223,7 +223,7 @@ class Catalog:
     async def queues(self, queue: str | None = None, group: str | None = None, job_id: str = "") -> list[JobQueue]:
         """Return the queues with jobs, or those that may have a certain job.
 
-        Raises OMSUnsupportException, and OMSDestinationException 1404 for a queue without any.
+        Raises OMSUnsupportException, and `ErrorKind.NOT_FOUND` for a queue without any.
         """
         store = await self.store()
         name = None if queue is None else self.access_point.full(queue)
@@ -248,7 +248,7 @@ class Catalog:
         return queues
 
     async def _group_of(self, queue: str, group: str | None) -> str:
-        """Return the group to write to. It is never guessed, since no worker would read that. Raises 1418."""
+        """Return the group to write to. It is never guessed, since no worker would read a wrong one."""
         try:
             known = [each.group for each in await self.queues(queue) if each.group]
         except OMSDestinationException:

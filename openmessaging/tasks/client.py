@@ -1,4 +1,12 @@
-"""`JobClient`: enqueues, finds and cancels jobs through the job store of one connection."""
+"""`JobClient`: enqueues, finds and cancels jobs over one connection.
+
+The client checks that the system supports a request, has a `Workflow` turn the request into `Changes`, and gives those
+to the system's `JobStore`. There are three ways to enqueue:
+
+- `enqueue` runs in the connection's event loop, and handles every request.
+- `enqueue_directly` is a shortcut for sync code, which stays in the caller's thread.
+- `enqueue_joined` writes through the caller's own database connection, inside its transaction.
+"""
 
 from __future__ import annotations
 
@@ -39,7 +47,7 @@ if TYPE_CHECKING:
 
 
 class JobClient:
-    """The jobs of one connection. Its coroutines belong to that connection's event loop."""
+    """The access to jobs over one connection. Its coroutines must run in that connection's event loop."""
 
     def __init__(self, access_point: AccessPoint, producer: Producer) -> None:
         self.access_point = access_point
@@ -54,15 +62,16 @@ class JobClient:
         self._store: JobStore | None = None
 
     async def store(self) -> JobStore:
-        """Return the system's job store: its own if it has one, and otherwise the emulation."""
+        """Return the job store, and open it on first use. A system without a store of its own gets the emulation."""
         if self._store is None:
             driver = await self.access_point.get_driver()
             self._driver = driver
             self.traits = driver.traits
             self.capabilities = task_capabilities(driver.capabilities, has_job_table=driver.job_table is not None)
             self._is_emulated = driver.job_table is None and not has_job_store(self.access_point, driver)
+
             store = await self._open_store(driver)
-            self._store = self._store or store
+            self._store = self._store or store  # Another call may have opened it in the meantime.
         return self._store
 
     async def _open_store(self, driver: Driver) -> JobStore:
@@ -86,30 +95,31 @@ class JobClient:
         return StateConnection(access_point, driver.state_driver, producer)
 
     def queue(self, tasks: TaskRegistry, name: str) -> JobQueue:
-        """Return one of an app's queues of tasks."""
+        """Describe one of an app's task queues for the store, with its full name and its consumer group."""
         return JobQueue(self.full_name(name), tasks.group, tasks.retention)
 
     def workflow(self, tasks: TaskRegistry) -> Workflow:
-        """Return an empty workflow."""
+        """Return a new `Workflow`, which has no changes yet."""
         return Workflow(tasks, self.full_name, now_ms())
 
     # ---- enqueuing ---------------------------------------------------------------------------------------------------
 
     async def enqueue(self, tasks: TaskRegistry, request: EnqueueRequest) -> str | None:
-        """Store the jobs of a request. Returns None, or else the id of the job that holds its unique key.
+        """Store the jobs of a request.
 
-        Raises OMSDestinationException 1406 for an id in use, and as `Producer.send`.
+        Returns None if they were stored, or the id of the existing job that holds the request's unique key. Raises
+        `ErrorKind.ALREADY_EXISTS` if a chosen id is in use, and the errors of `Producer.send`.
         """
         store = await self.store()
-        queue, changes = self._begin(tasks, request)
+        queue, changes = self._checked_changes_of(tasks, request)
         return await store.enqueue(queue, changes, self._conditions(tasks, request, changes))
 
     def enqueue_directly(self, tasks: TaskRegistry, request: EnqueueRequest) -> bool:
-        """Store the jobs of a request on this thread. Returns False if that takes the event loop."""
+        """Store a request's jobs on this thread. Returns False, having done nothing, if the event loop is needed."""
         if self._store is None or request.unique or request.chosen_ids:
             return False
 
-        queue, changes = self._begin(tasks, request)
+        queue, changes = self._checked_changes_of(tasks, request)
         return self._store.enqueue_directly(queue, changes)
 
     def enqueue_joined(
@@ -119,9 +129,9 @@ class JobClient:
         request: EnqueueRequest,
         declared: Mapping[str, Declaration],
     ) -> Exchange[str | None]:
-        """Return the SQL statements that enqueue jobs on an application's connection. Any thread may run them.
+        """Return a generator of the SQL statements that enqueue jobs on an application's database connection.
 
-        `declared` has the app's queues, by their full names.
+        Any thread may run the statements. `declared` has the app's declared queues, by their full names.
         """
         from openmessaging.runtime.joined import intercepted
         from openmessaging.tasks.store.native.writes import holder_of, refusal_for, writes_of
@@ -143,7 +153,7 @@ class JobClient:
         return intercepted(self._producer._interceptors, draft.messages, store(), partial(refusal_for, conditions))
 
     def check_unconnected(self, tasks: TaskRegistry, request: EnqueueRequest) -> bool:
-        """Check a request without a connection, of which a pooler may have none. Returns False if it takes one."""
+        """Validate a request without a connection, as a pooler may have none free. Returns False if one is needed."""
         database = self.access_point._joined_database
         if database is None or request.chosen_ids:
             return False
@@ -155,9 +165,9 @@ class JobClient:
         return True
 
     async def messages(self, tasks: TaskRegistry, request: EnqueueRequest) -> list[Message] | None:
-        """Check a request without storing anything, and return as `JobStore.messages`. Raises as `enqueue`."""
+        """Validate a request without storing it, and return what `JobStore.messages` returns. Raises like `enqueue`."""
         store = await self.store()
-        queue, changes = self._begin(tasks, request)
+        queue, changes = self._checked_changes_of(tasks, request)
         if request.chosen_ids:
             await store.enqueue(queue, Changes(), self._conditions(tasks, replace(request, unique=""), changes))
         return await store.messages(queue, changes)
@@ -165,24 +175,27 @@ class JobClient:
     async def enqueue_once(
         self, tasks: TaskRegistry, request: EnqueueRequest, token: str
     ) -> Callable[[], Awaitable[object]]:
-        """Store the jobs of a request unless an earlier call with this token has. Raises as `enqueue`.
+        """Store the jobs of a request, unless an earlier call with the same token has. Raises like `enqueue`.
 
-        A mark that is stored with them tells that. Call the returned function to delete it, once no repeat can come.
+        A marker for the token is stored together with the jobs. Call the returned function to delete the marker, once
+        the call can no longer be repeated.
         """
         store = await self.store()
-        queue, changes = self._begin(tasks, request)
+        queue, changes = self._checked_changes_of(tasks, request)
         *_, last_job = jobs_in(request.steps)
         mark = f"group:once-{token}{MARK}"  # The entry of a group without a plan stays until it is deleted.
 
         found = await store.completed_group(queue, mark)
-        if not (found and found.keys):
+        is_already_stored = found is not None and found.keys
+        if not is_already_stored:
             changes.group_entries.append(GroupEntry(queue.name, mark, StepOutcome(JobState.DONE)))
             request = replace(request, chosen_ids=request.chosen_ids | {last_job.id})  # This refuses a concurrent call.
             await store.enqueue(queue, changes, self._conditions(tasks, request, changes))
 
         return partial(store.enqueue, queue, Changes(freed=[(queue.name, mark)]), JobConditions())
 
-    def _begin(self, tasks: TaskRegistry, request: EnqueueRequest) -> tuple[JobQueue, Changes]:
+    def _checked_changes_of(self, tasks: TaskRegistry, request: EnqueueRequest) -> tuple[JobQueue, Changes]:
+        """Return the result of `_changes_of`, after checking that the system supports the request."""
         if request.is_debounced and self._is_emulated:
             raise needs_job_store("debounce")
 
@@ -190,6 +203,7 @@ class JobClient:
         return self._changes_of(tasks, request)
 
     def _changes_of(self, tasks: TaskRegistry, request: EnqueueRequest) -> tuple[JobQueue, Changes]:
+        """Return the queue of a request's first step, and the changes that the store must make."""
         first, *later = request.steps
         if request.unique and isinstance(first, TaskStep):
             first = with_lock(first, request, now_ms())
@@ -199,16 +213,18 @@ class JobClient:
         return self.queue(tasks, first.queue), workflow.changes
 
     def _require_features(self, steps: Steps) -> None:
-        """Refuse now what the system would refuse when a step is taken. Raises OMSUnsupportException."""
+        """Raise OMSUnsupportException now for any step that the system would refuse later, when that step starts."""
         for step in steps:
             if isinstance(step, GroupStep):
                 for member in step.members:
                     self._require_features(member)
             elif isinstance(step, TaskStep):
-                if step.delay or (step.call.due_ms and step.call.due_ms > now_ms()):
+                is_delayed = step.delay or (step.call.due_ms and step.call.due_ms > now_ms())
+                if is_delayed:
                     self._require(Capability.DELAY)
                     delay = step.delay or ((step.call.due_ms or 0) - now_ms()) / 1000
                     check_max_delay(delay, self.traits.max_delay)
+
                 if step.call.retry is not None:
                     check_backoff(step.call.retry, self.traits.max_lease)
                 if step.priority not in (None, DEFAULT_PRIORITY):
@@ -219,6 +235,7 @@ class JobClient:
             require(self.capabilities, capability)
 
     def _conditions(self, tasks: TaskRegistry, request: EnqueueRequest, changes: Changes) -> JobConditions:
+        """Return what the store must check atomically with the write: the unique key, and the chosen ids."""
         if request.is_debounced:
             return JobConditions(request.unique, newest_call=msgspec.json.encode(changes.jobs[0].call))
         if not request.chosen_ids:
@@ -229,17 +246,18 @@ class JobClient:
         queues = sorted({self.full_name(name) for name in names})
         return JobConditions(request.unique, [job.id for job in jobs], queues)
 
-    # ---- asking ------------------------------------------------------------------------------------------------------
+    # ---- finding and cancelling --------------------------------------------------------------------------------------
 
     async def find(
         self, queues: Sequence[JobQueue], job_id: str, wait: float = 0.0
     ) -> tuple[JobQueue | None, JobRecord]:
-        """Return a job and its queue, after up to `wait` seconds for its end. An unknown job has no queue.
+        """Return a job's queue and record, after waiting up to `wait` seconds for the job to end.
 
-        Raises OMSRuntimeException 1418 if several groups run the job.
+        The queue is None for an unknown job. Raises `ErrorKind.BAD_ARGUMENT` if several groups run the job.
         """
-        has_choice = len(queues) > 1
-        found = await self._locate(queues, job_id, 0.0 if has_choice else wait)
+        # A store can wait in only one queue, so with several the job is located first.
+        has_several_queues = len(queues) > 1
+        found = await self._locate(queues, job_id, 0.0 if has_several_queues else wait)
         if not found:
             return None, JobRecord(job_id, JobState.UNKNOWN)
 
@@ -248,12 +266,12 @@ class JobClient:
             raise bad_argument(f"the groups {names} each run the job {job_id}", next_step="Name one", field="group")
 
         [(queue, job)] = found.items()
-        if has_choice and wait and job.state not in ENDED:
+        if has_several_queues and wait and job.state not in ENDED:
             return await self.find([queue], job_id, wait)
         return queue, job
 
     def find_directly(self, queue: JobQueue, job_id: str, wait: float) -> JobRecord | None:
-        """Look a job up on this thread, as `JobStore.get_directly` does."""
+        """Look a job up on this thread. Returns None if the event loop is needed."""
         if self._store is None:
             return None
 
@@ -271,7 +289,7 @@ class JobClient:
         return cancelled
 
     async def _locate(self, queues: Sequence[JobQueue], job_id: str, wait: float) -> dict[JobQueue, JobRecord]:
-        """Return a job from each queue that has it, following it to the queue to which a worker has moved it."""
+        """Return a job's record from each queue that has it. A job that a worker has moved is followed there."""
         store = await self.store()
         loop = asyncio.get_running_loop()
         deadline = loop.time() + wait
@@ -279,6 +297,7 @@ class JobClient:
         found = await store.get(queues, job_id, wait)
         for queue, job in list(found.items()):
             if job.moved_to:
-                found |= await store.get([queue.beside(job.moved_to)], job_id, max(deadline - loop.time(), 0.0))
+                time_left = max(deadline - loop.time(), 0.0)
+                found |= await store.get([queue.sibling(job.moved_to)], job_id, time_left)
 
         return {queue: job for queue, job in found.items() if job.state is not JobState.UNKNOWN}

@@ -69,9 +69,10 @@ def needs_kept_state(task: str | None) -> Refusal:
 
 
 class JobContext:
-    """The running job. Any thread may use it.
+    """The running job, as its own code sees it: its id, progress reports, cancellation and checkpoints.
 
-    A task gets it from `current_job`, and a listener with `keep_results` in a parameter of this type.
+    A task gets it from `current_job`. A listener with `keep_results` gets it in a parameter of this type. Any thread
+    may use it.
     """
 
     _link = WorkerLink()
@@ -82,28 +83,37 @@ class JobContext:
         self.id: str = job_id_of(message)
         """The job's id."""
         self.attempt: int = message.delivery_count or 1
-        """The number of this attempt, from 1."""
+        """The number of this attempt, counting from 1."""
         self._context = context
         self._report = report
 
     @property
     def cancelled(self) -> bool:
-        """Whether the job was cancelled, has passed its time limit or has lost its lease. It should then return."""
+        """Whether the job was cancelled, has passed its time limit or has lost its lease.
+
+        A job in a thread cannot be stopped from outside, so it should check this now and then, and return.
+        """
         return self._context.cancelled
 
     @property
     def stopping(self) -> bool:
         """Whether the job should save a checkpoint and suspend itself.
 
-        This is true once its worker shuts down, in the last fifth of its time limit, and when it is `cancelled`.
+        This is true when its worker is shutting down, in the last fifth of its time limit, and when it is `cancelled`.
         """
         return self.cancelled or self._link.is_stopping()
 
     def progress(self, value: Any) -> None:
-        """Set `Job.progress` to a value for JSON, such as `0.5` or `{"rows": 120}`. It does not wait, and may be called
-        in a tight loop: the newest value is stored a few times a second. Secrets in it are masked.
+        """Report the job's progress, which other processes can read as `Job.progress`.
 
-        Raises TypeError for another value, OMSMessageFormatException 1413 for one over 64 KiB.
+        This does not block, and may be called in a tight loop. The newest value is stored a few times a second.
+
+        Args:
+            value: Any value that can be encoded as JSON, such as `0.5` or `{"rows": 120}`. Secrets in it are masked.
+
+        Raises:
+            TypeError: The value cannot be encoded as JSON.
+            OMSMessageFormatException: The encoded value is over 64 KiB (`ErrorKind.TOO_LARGE`).
         """
         encoded = encode_value(PROGRESS, without_secrets(value))
         if len(encoded.data) > MAX_PROGRESS_BYTES:
@@ -116,10 +126,16 @@ class JobContext:
     @overload
     def load_checkpoint(self, default: T) -> T: ...
     def load_checkpoint(self, default: Any = None) -> Any:
-        """Return the value that this job has last saved, in this run or an earlier one, or else `default`.
+        """Return the value that this job last saved with `save_checkpoint`, in this run or an earlier one.
 
-        If `default` is an object such as a dataclass or a model, the value is read as one of its class.
-        Raises ValueError if it does not fit that class, and otherwise as `save_checkpoint`.
+        Args:
+            default: The value to return if there is no checkpoint. If it is an object such as a dataclass or a model,
+                the checkpoint is converted to its class. Default: None.
+
+        Raises:
+            ValueError: The checkpoint does not fit the class of `default`.
+            asyncio.CancelledError: The job is `cancelled`.
+            Reject: The caller is a listener, the task has `keep_results=None`, or the system has no checkpoints.
         """
         return self._decode_checkpoint(self._link.call("load_checkpoint"), default)
 
@@ -128,29 +144,44 @@ class JobContext:
     @overload
     async def aload_checkpoint(self, default: T) -> T: ...
     async def aload_checkpoint(self, default: Any = None) -> Any:
-        """`load_checkpoint` for asyncio."""
+        """Return the job's checkpoint from asyncio. See `load_checkpoint`."""
         return self._decode_checkpoint(await self._link.acall("load_checkpoint"), default)
 
     def save_checkpoint(self, value: Any) -> None:
-        """Store a value from which the job's next run can continue. It may be anything that an argument may be.
+        """Store a value from which the job's next run can continue, after a retry, a crash or `suspend`.
 
-        This returns once the value is durable, and so waits through an outage of the store.
+        ```python
+        job = current_job()
+        for page in range(job.load_checkpoint(0), pages):
+            export(page)
+            job.save_checkpoint(page + 1)
+        ```
 
-        Raises TypeError for a value that would not be loaded as it is; OMSMessageFormatException 1413 for one over
-        64 KiB; asyncio.CancelledError if the job is `cancelled`; Reject in a listener, with `keep_results=None`, and on
-        a system without checkpoints.
+        This returns once the value is durable, so it waits through an outage of the store.
+
+        Args:
+            value: Any value that could be the argument of a task.
+
+        Raises:
+            TypeError: The value would not be loaded unchanged.
+            OMSMessageFormatException: The encoded value is over 64 KiB (`ErrorKind.TOO_LARGE`).
+            asyncio.CancelledError: The job is `cancelled`.
+            Reject: The caller is a listener, the task has `keep_results=None`, or the system has no checkpoints.
         """
         self._link.call("save_checkpoint", self._encode_checkpoint(value))
 
     async def asave_checkpoint(self, value: Any) -> None:
-        """`save_checkpoint` for asyncio."""
+        """Store a checkpoint from asyncio. See `save_checkpoint`."""
         await self._link.acall("save_checkpoint", self._encode_checkpoint(value))
 
     def suspend(self) -> NoReturn:
         """End this run, and have the task called again with a new time limit, without using up an attempt.
 
-        It raises an exception that `except Exception` does not catch. If the run has saved no new checkpoint and its
-        worker is not shutting down, the attempt fails instead. Raises Reject in a listener.
+        Call `save_checkpoint` first. If the run has saved no new checkpoint and its worker is not shutting down, the
+        attempt fails instead. This method works by raising an exception, which `except Exception` does not catch.
+
+        Raises:
+            Reject: The caller is a listener. Only the jobs of tasks can be suspended.
         """
         if type(self._link) is WorkerLink:
             raise only_for_tasks("suspend")
@@ -198,9 +229,17 @@ current: ContextVar[JobContext] = ContextVar("job")
 
 
 def current_job() -> JobContext:
-    """Return the job that the calling task runs.
+    """Return the context of the job that the calling task is running.
 
-    In a task that was called directly, its `id` is empty, it is never cancelled, and its progress is dropped.
+    ```python
+    @app.task
+    def export(pages: int) -> None:
+        for page in range(pages):
+            current_job().progress({"page": page + 1})
+    ```
+
+    This also works in a task that is called directly, without a worker. The job's `id` is then empty, it is never
+    cancelled, and its progress is dropped.
     """
     job = current.get(None)
     if job is None:

@@ -73,7 +73,7 @@ class TaskRegistry:
         """See `JobQueue.retention`."""
 
     def add(self, task: TaskDefinition) -> None:
-        """Add a task, or replace it if its module was loaded again. Raises OMSRuntimeException 1418."""
+        """Add a task, or replace it if its module was loaded again. Raises `ErrorKind.BAD_ARGUMENT`."""
         check_limits(task, task.options)
         for other in self.by_name.values():
             _check_compatible(task, other)
@@ -103,7 +103,7 @@ class TaskRegistry:
 
 
 def check_limits(task: TaskDefinition, options: Options) -> None:
-    """Raise OMSRuntimeException 1418 if a limit or a debounce does not fit a task, or its other options."""
+    """Raise `ErrorKind.BAD_ARGUMENT` if a limit or a debounce does not fit a task, or its other options."""
     if options.limit is not None:
         check_key(task.name, task.parameters, options.limit.key)
         if options.queue[0] != task.queues[0]:
@@ -139,7 +139,7 @@ def _check_compatible(task: TaskDefinition, other: TaskDefinition) -> None:
 
 
 def task_name(function: Callable[..., Any], given: object) -> str:
-    """The name of a task: the given one, or `module.function`. Raises OMSRuntimeException 1418."""
+    """The name of a task: the given one, or `module.function`. Raises `ErrorKind.BAD_ARGUMENT`."""
     name = f"{_module_of(function)}.{name_of(function)}" if given is None else given
     if not isinstance(name, str) or not 0 < len(name) <= 255 or not name.isprintable() or name.startswith("oms."):
         step = 'Give up to 255 characters that do not begin with "oms.", such as name="shop.welcome"'

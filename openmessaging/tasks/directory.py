@@ -66,7 +66,7 @@ class TaskDirectory:
     async def queue_of(self, task: str) -> str:
         """Return the full name of a task's queue, or that of the default queue if no other is known.
 
-        Raises OMSRuntimeException 1418 if several apps have the task in different queues.
+        Raises `ErrorKind.BAD_ARGUMENT` if several apps have the task in different queues.
         """
         apps = (await self.apps()).values()
         owners = [app for app in apps if task in app.queues]

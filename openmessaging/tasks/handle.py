@@ -1,4 +1,7 @@
-"""`JobHandle`: what enqueuing a task returns."""
+"""`JobHandle`: what enqueuing a task returns. It looks the job up, waits for its result, or cancels it.
+
+A handle holds only the job's id and queue. Each call asks the store, through the app that owns the task.
+"""
 
 from __future__ import annotations
 
@@ -22,47 +25,68 @@ R_co = TypeVar("R_co", covariant=True)
 
 @explains_attributes("handle")
 class JobHandle(Generic[R_co]):
-    """A job of a task. `Task.enqueue` returns it, and `Task.handle` makes it again from its id in any process.
+    """A reference to a job, with which you can get its state, wait for its result or cancel it.
 
-    Each method blocks, and has a twin for asyncio whose name begins with `a`. All raise OMSRuntimeException 1418 if the
-    task has `keep_results=None`.
+    ```python
+    handle = add.enqueue(2, 3)
+    print(handle.job().state)
+    print(handle.result(timeout=10))
+    ```
+
+    `Task.enqueue` returns a handle. In another process, get one from the job's id with `Task.handle` or `App.handle`.
+    Each method blocks, and has a version for asyncio whose name begins with `a`.
+
+    If the task has `keep_results=None`, nothing is stored about its jobs, and the methods raise `OMSRuntimeException`
+    (`ErrorKind.BAD_ARGUMENT`).
     """
 
     id: str
-    """The id of the job; with steps, of the last."""
+    """The job's id. For a chain or a group, this is the id of the last step."""
     _app: TaskOwner
     _queue: str | None
-    _typed: Callable[[Any], R_co] | None
-    """Gives a result its type; None if none is kept."""
+    _convert_result: Callable[[Any], R_co] | None
+    """Converts a stored result to the task's return type. It is None if the task keeps no results."""
     _earlier: Sequence[tuple[str, str]]
-    """The ids and queues of the steps before it."""
+    """The id and queue of each step that was enqueued before this job, in the same chain or group."""
     _owns: Callable[[Job[Any]], bool] | None = None
-    """Tells whether a job belongs to its task, if the id came from the user."""
+    """Tells whether a job belongs to the handle's task. It is set if the id came from the user."""
     _is_uncommitted: Callable[[], bool] | None = None
-    """Tells whether the transaction of Django that has stored the job is still open."""
+    """Tells whether the Django transaction that has stored the job is still open."""
     _awaits_commit = False
+    """Whether the job has `on_commit`, and is not sent yet."""
     _is_withdrawn = False
+    """Whether the job was cancelled before that commit, so that it is never sent."""
 
     def __repr__(self) -> str:
         return f"<JobHandle {self.id}>"
 
     def job(self, wait: Seconds = 0) -> Job[R_co]:
-        """Return the job's state, after waiting up to `wait` seconds for its end."""
+        """Return the job's current state, with its progress, result, error and attempts.
+
+        Args:
+            wait: The seconds to wait for the job to end. After that time, the job is returned as it is. Default: 0.
+
+        Returns:
+            A snapshot of the job. Its state is `unknown` if the id was never used, or the job is no longer kept.
+        """
         timeout = seconds(wait, "wait")
         deadline = time.monotonic() + timeout
 
         job = self._find_directly(timeout)
-        if job is not None and (job.ended or job.state is JobState.UNKNOWN or time.monotonic() >= deadline):
-            return job
+        if job is not None:
+            is_final = job.ended or job.state is JobState.UNKNOWN
+            if is_final or time.monotonic() >= deadline:
+                return job
 
         time_left = max(deadline - time.monotonic(), 0.0)
         return self._app._block(lambda: self.ajob(time_left))
 
     async def ajob(self, wait: Seconds = 0) -> Job[R_co]:
-        """`job` for asyncio."""
-        self._kept()
+        """Return the job's current state from asyncio. See `job`."""
+        self._require_state()
         find = partial(self._app.job, self.id, queue=self._queue)
         timeout = seconds(wait, "wait")
+
         if self._is_uncommitted and self._is_uncommitted():  # A lookup could wait for that transaction's connection.
             return Job(self.id, JobState.UNKNOWN)
         if timeout and await self._is_of_another_task():
@@ -71,8 +95,8 @@ class JobHandle(Generic[R_co]):
         return self._own_and_typed(await self._app._await_job(find, timeout))
 
     def _find_directly(self, wait: float) -> Job[R_co] | None:
-        """Look the job up on this thread. Returns None if that takes the event loop."""
-        self._kept()
+        """Look the job up on this thread, which is faster. Returns None if the lookup needs the event loop."""
+        self._require_state()
         if self._queue is None or (self._is_uncommitted and self._is_uncommitted()):
             return None
         if wait and current.get(None) is not None:  # A job has to tell its worker that it waits.
@@ -90,35 +114,53 @@ class JobHandle(Generic[R_co]):
         return self._own_and_typed(decode_job(record, queue, PROGRESS))
 
     def _own_and_typed(self, job: Job[Any]) -> Job[R_co]:
+        """Hide a job of another task, and convert the result of a finished job to the task's return type."""
         if self._owns is not None and not self._owns(job):
             return Job(self.id, JobState.UNKNOWN)
         if job.state is JobState.DONE:
-            return replace(job, result=self._kept()(job.result))
+            convert_result = self._require_state()
+            return replace(job, result=convert_result(job.result))
         return job
 
     def result(self, timeout: Seconds = RESULT_TIMEOUT) -> R_co:
-        """Wait up to `timeout` seconds for the job to be done, and return its result.
+        """Wait for the job to finish, and return what its task returned.
 
-        Raises OMSRemoteException 1500 if it has failed or was cancelled; OMSTimeOutException 1410, after which the job
-        goes on; OMSDestinationException 1404 if it is unknown.
+        Args:
+            timeout: The seconds to wait. Default: 30.
+
+        Raises:
+            OMSRemoteException: The job has failed for good, or was cancelled (`ErrorKind.INTERNAL`). For a failed job,
+                the message has the task's error.
+            OMSTimeOutException: The job has not ended in time (`ErrorKind.TIMEOUT`). It is not cancelled, and you can
+                wait again.
+            OMSDestinationException: The job is unknown, for example because it ended more than `keep_results` seconds
+                ago (`ErrorKind.NOT_FOUND`).
         """
         length = seconds(timeout, "timeout")
         return cast(R_co, self._app._result_of(self.job(length), length, self._earlier))
 
     async def aresult(self, timeout: Seconds = RESULT_TIMEOUT) -> R_co:
-        """`result` for asyncio."""
+        """Wait for the job's result from asyncio. See `result`."""
         length = seconds(timeout, "timeout")
         return cast(R_co, self._app._result_of(await self.ajob(length), length, self._earlier))
 
     def cancel(self) -> bool:
-        """Cancel the job as `App.cancel_job` does, and the steps that were enqueued with it.
+        """Cancel the job, and all steps that were enqueued with it.
 
-        With a `django://` URL, it raises OMSRuntimeException 1418 until the job's `atomic` block has ended.
+        A waiting job never starts. A running job is stopped unless it finishes first: its child process is ended, or
+        its coroutine is cancelled. A job in a thread cannot be stopped, and should check `current_job().cancelled`.
+
+        Returns:
+            False if the job is already done, has failed or is unknown, and otherwise True.
+
+        Raises:
+            OMSRuntimeException: The app has a `django://` URL, and the `atomic` block that enqueued the job has not
+                ended (`ErrorKind.BAD_ARGUMENT`).
         """
         return self._app._block(self.acancel)
 
     async def acancel(self) -> bool:
-        """`cancel` for asyncio."""
+        """Cancel the job from asyncio. See `cancel`."""
         if self._awaits_commit or self._is_withdrawn:
             self._is_withdrawn = True
             return True
@@ -127,12 +169,13 @@ class JobHandle(Generic[R_co]):
             step = "Roll back the `atomic` block that has enqueued it, or cancel it after the commit"
             raise bad_argument(f"the job {self.id} cannot be cancelled before its commit", next_step=step)
 
-        self._kept()
+        self._require_state()
         if await self._is_of_another_task():
             return False
 
         cancelled = await self._app.cancel_job(self.id, queue=self._queue)
-        for job_id, queue in reversed(self._earlier):  # so that none begins because an earlier one ends meanwhile
+        # The last step is cancelled first, so that no step starts because an earlier one ends in the meantime.
+        for job_id, queue in reversed(self._earlier):
             await self._app.cancel_job(job_id, queue=queue)
         return cancelled
 
@@ -143,25 +186,27 @@ class JobHandle(Generic[R_co]):
         job = await self._app.job(self.id, bytes, queue=self._queue)
         return job.state is not JobState.UNKNOWN and not self._owns(job)
 
-    def _kept(self) -> Callable[[Any], R_co]:
-        if self._typed is None:
+    def _require_state(self) -> Callable[[Any], R_co]:
+        """Raise `ErrorKind.BAD_ARGUMENT` if the task stores nothing about its jobs. Returns `_convert_result`."""
+        if self._convert_result is None:
+            text = f"no state or result is stored for the job {self.id}"
             step = "Remove keep_results=None from the task or the app"
-            raise bad_argument(f"nothing is kept of the job {self.id}", next_step=step, field="keep_results")
-        return self._typed
+            raise bad_argument(text, next_step=step, field="keep_results")
+        return self._convert_result
 
 
 def new_handle(
     app: TaskOwner,
     job_id: str,
     queue: str | None,
-    typed: Callable[[Any], R_co] | None,
+    convert_result: Callable[[Any], R_co] | None,
     earlier: Sequence[tuple[str, str]] = (),
 ) -> JobHandle[R_co]:
-    """Make a handle. The class has no constructor, whose parameters would be public."""
+    """Make a handle. `JobHandle` has no constructor, because its parameters would become public."""
     handle: JobHandle[R_co] = JobHandle()
     handle.id = job_id
     handle._app = app
     handle._queue = queue
-    handle._typed = typed
+    handle._convert_result = convert_result
     handle._earlier = earlier
     return handle

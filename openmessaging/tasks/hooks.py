@@ -56,7 +56,7 @@ def _checked(returned: object, hook: Callable[..., object]) -> dict[str, str]:
     properties = {}
     for name, value in returned.items():
         if not isinstance(name, str) or not name or name.startswith(_RESERVED):
-            advice = f"Choose a text that does not begin with {' or '.join(map(repr, _RESERVED))}"
+            advice = f"Choose a name that does not begin with {' or '.join(map(repr, _RESERVED))}"
             raise TypeError(f"{subject} cannot name a property {name!r}. {advice}")
         if not isinstance(value, str | None):
             raise TypeError(f"{subject} returned {type(value).__name__} for {name!r}. Convert it with str()")

@@ -28,48 +28,58 @@ RESULT_TIMEOUT = 30.0
 
 
 class Attempt(msgspec.Struct, frozen=True):
-    """One attempt at a job. Times are in UTC."""
+    """One attempt to run a job, as listed in `Job.attempts`. Times are in UTC."""
 
     number: int
-    """From 1, and again from 1 after a redrive."""
+    """The attempt's number. It counts from 1, and starts again when a failed job is retried by hand."""
     worker: str
-    """`host:pid`."""
+    """The worker that ran the attempt, as `host:pid`."""
     started_at: datetime | None
+    """When the attempt started, or None if that is not recorded."""
     ended_at: datetime | None = None
-    """None while it runs, and if its worker has died."""
+    """When the attempt ended. It is None while the attempt runs, and if its worker has died."""
     error: str | None = None
+    """Why the attempt failed, or None if it did not."""
     exception: str | None = None
-    """The full name of the class of what it raised, such as `builtins.KeyError`."""
+    """The full class name of the exception that the task raised, such as `builtins.KeyError`."""
     traceback: str | None = None
+    """The formatted traceback of that exception."""
 
 
 class Job(msgspec.Struct, Generic[T], frozen=True):
-    """What is known of a job at one moment. `App.job` returns it."""
+    """A snapshot of a job: its state, progress, result and attempts. `JobHandle.job` returns one.
+
+    The snapshot does not change, so ask the handle again for newer values. Times are in UTC.
+    """
 
     id: str
-    """Of a listener's job, the id of its message."""
+    """The job's id. For a listener's job, this is the id of its message."""
     state: JobState
+    """The job's state, such as `waiting`, `running` or `done`."""
     attempt: int = 0
-    """The number of the latest attempt; 0 before the first."""
+    """The number of the latest attempt, or 0 before the first."""
     progress: Any = None
-    """What the running attempt last gave to `JobContext.progress`."""
+    """The value that the running attempt last gave to `JobContext.progress`. It is None in other states."""
     result: T | None = None
-    """What the function returned, once it is done."""
+    """What the function returned. It is None until the job is done."""
     error: str | None = None
-    """Why the latest attempt failed."""
+    """Why the latest attempt failed, or None if it did not."""
     task: str | None = None
-    """The name of its task. Of a listener's job, the function's name once it has begun."""
+    """The name of the job's task. For a listener's job, this is the function's name once the job has started."""
     queue: str | None = None
-    """The full name of its queue."""
+    """The full name of the job's queue, including the namespace."""
     args: tuple[Any, ...] = ()
-    """The arguments of its task, with a dict for each object."""
+    """The positional arguments of the task. An object, such as a dataclass, appears as a dict."""
     kwargs: dict[str, Any] = {}
+    """The keyword arguments of the task, in the same form as `args`."""
     enqueued_at: datetime | None = None
+    """When the job was enqueued."""
     due_at: datetime | None = None
-    """The time to which a task's job was delayed."""
+    """The time until which a task's job was delayed, or None if it was not."""
     ended_at: datetime | None = None
+    """When the job ended, or None if it has not."""
     attempts: tuple[Attempt, ...] = ()
-    """The first attempt and the latest 20, as far as their records are still kept."""
+    """The first attempt and the latest 20, as long as their records are kept."""
 
     def __eq__(self, other: object) -> bool:
         # Only the fields of 0.3.0 count, whose programs compare a job with one that they have made.
@@ -83,7 +93,7 @@ class Job(msgspec.Struct, Generic[T], frozen=True):
 
     @property
     def ended(self) -> bool:
-        """Whether it is done, failed or cancelled."""
+        """Whether the job is done, failed or cancelled."""
         return self.state in ENDED
 
 
@@ -208,13 +218,13 @@ def result_of(job: Job[T], waited: float) -> T | None:
         case JobState.DONE:
             return job.result
         case JobState.FAILED:
-            step = "Mend the cause, and send it back with `oms dead-letter redrive`"
+            step = "Fix the cause, and retry the job with `oms dead-letter redrive`"
             if EXPIRED in (job.error or ""):
-                step = "Mend the cause, and send it again"
+                step = "Fix the cause, and enqueue the job again"
             raise OMSRemoteException(Code.SERVER_ERROR, f"the job {job.id} has failed: {job.error}", next_step=step)
         case JobState.CANCELLED:
             raise OMSRemoteException(
-                Code.SERVER_ERROR, f"the job {job.id} was cancelled", next_step="Send it again if it is wanted"
+                Code.SERVER_ERROR, f"the job {job.id} was cancelled", next_step="Enqueue it again if you still need it"
             )
         case JobState.UNKNOWN:
             step = "Check the id; a job is forgotten keep_results seconds after its end"

@@ -25,20 +25,33 @@ _DEFAULT_MAX_DELAYS = 10
 
 
 class Limit(msgspec.Struct, frozen=True, kw_only=True, repr_omit_defaults=True):
-    """How many jobs of a task may run or start, across all workers. Give it to `App.task` as `limit`.
+    """A limit on how many jobs of a task may run or start, across all workers. Give it to `App.task` as `limit`.
 
-    Keys take turns, so the backlog of one does not delay the others. Raises OMSRuntimeException 1418 for a wrong value.
+    ```python
+    @app.task(limit=Limit(key="customer", concurrency=2, rate="100/h"))
+    def export(customer: str, month: int) -> None: ...
+    ```
+
+    Here each customer has at most two exports running, and starts at most 100 in an hour. Give at least one of `key`,
+    `concurrency` and `rate`. Keys take turns, so the backlog of one key does not delay the others. A job that is held
+    back stays `waiting`, and uses neither a worker's slot nor an attempt.
+
+    Raises:
+        OMSRuntimeException: No option is given, or a value is invalid (`ErrorKind.BAD_ARGUMENT`).
     """
 
     key: str | Callable[..., object] | None = None
-    """The name of a parameter, or a function of the task's arguments. Each of its values has the limit to itself.
+    """The name of one of the task's parameters, or a function that takes the task's arguments.
 
-    Without a key, all jobs of the task share the limit.
+    The limit applies separately to each value of the key. Default: all jobs of the task share one limit.
     """
     concurrency: int | None = None
-    """How many jobs may run at once. By default, any number may."""
+    """How many jobs of a key may run at once, from 1 to 1,000,000. Default: no limit."""
     rate: str | None = None
-    """How many attempts may start within a period, such as `"100/h"` or `"5/10s"`. By default, any number may."""
+    """How many attempts of a key may start within a period, such as `"100/h"` or `"5/10s"`.
+
+    The period is from a second to a year. Retries count too, and all the attempts may start at once. Default: no limit.
+    """
 
     def __post_init__(self) -> None:
         if self.key is None and self.concurrency is None and self.rate is None:
@@ -46,7 +59,7 @@ class Limit(msgspec.Struct, frozen=True, kw_only=True, repr_omit_defaults=True):
 
         is_count = type(self.concurrency) is int and 1 <= self.concurrency <= _MAX_CONCURRENCY
         if self.concurrency is not None and not is_count:
-            text = f"concurrency: {shown(self.concurrency)} is not a number of jobs"
+            text = f"concurrency: {shown(self.concurrency)} is not a valid number of jobs"
             raise bad_argument(text, next_step=f"Give 1 to {_MAX_CONCURRENCY:,}", field="concurrency")
 
         if self.rate is not None:
@@ -54,20 +67,30 @@ class Limit(msgspec.Struct, frozen=True, kw_only=True, repr_omit_defaults=True):
 
 
 class Debounce(msgspec.Struct, frozen=True, repr_omit_defaults=True):
-    """Turns a burst of enqueues into one job with the newest arguments. Give it to `App.task` as `debounce`.
+    """A rule that turns a burst of enqueues into one job. Give it to `App.task` as `debounce`.
 
-    An enqueue during a run causes one more run afterwards. Raises OMSRuntimeException 1418 for a wrong value.
+    ```python
+    @app.task(debounce=Debounce(5, key="page_id", max_wait=60))
+    def index(page_id: int, title: str) -> None: ...
+    ```
+
+    Here a page is indexed once it has not been enqueued for five seconds, or after a minute at the latest. The job runs
+    with the newest arguments. An enqueue while the job runs causes one more run afterwards, so the last change is never
+    missed.
+
+    Raises:
+        OMSRuntimeException: `delay` is out of range, or `max_wait` is shorter than it (`ErrorKind.BAD_ARGUMENT`).
     """
 
     delay: Seconds
-    """The job starts when there has been no further enqueue for this many seconds."""
+    """The job starts when there has been no further enqueue for this many seconds, from a millisecond to a year."""
     key: str | Callable[..., object] | None = None
-    """The name of a parameter, or a function of the task's arguments. Enqueues with the same value form a burst.
+    """The name of one of the task's parameters, or a function that takes the task's arguments.
 
-    Without a key, only enqueues with the same arguments do.
+    Enqueues with the same value of the key form a burst. Default: enqueues with the same arguments form a burst.
     """
     max_wait: Seconds | None = None
-    """The job is due at the latest this many seconds after the first enqueue. The default is ten times `delay`."""
+    """The job is due at the latest this many seconds after the first enqueue. Default: ten times `delay`."""
 
     def __post_init__(self) -> None:
         delay, max_wait = times_of(self)
@@ -96,7 +119,7 @@ def stored_limit(limit: Limit) -> TaskLimit:
 
 
 def check_key(task: str, parameters: Parameters, key: object) -> None:
-    """Check that a key is None, a parameter name or a sync function. Raises OMSRuntimeException 1418 otherwise."""
+    """Raise `ErrorKind.BAD_ARGUMENT` unless a key is None, the name of a parameter or a sync function."""
     is_function = callable(key) and not inspect.iscoroutinefunction(key)
     if key is None or is_function or key in parameters.names:
         return
@@ -107,7 +130,7 @@ def check_key(task: str, parameters: Parameters, key: object) -> None:
 
 
 def key_of(key: str | Callable[..., object], parameters: Parameters, call: TaskCall) -> str:
-    """Return a job's key as a short text. Raises what a key function raises, and TypeError for an unusable value."""
+    """Return a job's key as a short string. Raises what a key function raises, and TypeError for an unusable value."""
     arguments = parameters.bind(call)
     value = arguments.arguments[key] if isinstance(key, str) else key(*arguments.args, **arguments.kwargs)
 

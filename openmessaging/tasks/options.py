@@ -1,6 +1,7 @@
-"""The options of tasks. Those of a send take precedence over the task's, and those over the app's.
+"""The options of tasks. Those of `Task.using` take precedence over the task's, and those over the app's.
 
-`Options` declares each one with its check and its default. The typed dicts only tell where it may be given.
+`Options` declares each option with its check and its default. The typed dicts only say where it may be given. The
+docstrings of `App.task` and `Task.using` explain the options to users.
 """
 
 from __future__ import annotations
@@ -71,10 +72,10 @@ class Options(msgspec.Struct, frozen=True):
     """All options of a job. Each is annotated with the function that checks and converts what a user gives."""
 
     queue: Annotated[tuple[str, ...], _queues] = (DEFAULT_QUEUE,)
-    """It goes to the first."""
+    """The queues that workers read. Jobs go to the first."""
     delay: Annotated[float | None, _delay] = None
     deliver_at: Annotated[int | None, ms_of] = None
-    """In ms since 1970."""
+    """The time at which the job is due, in milliseconds since 1970."""
     ttl: Annotated[float | None, _length] = None
     priority: Annotated[int | None, _priority] = None
     retry: Annotated[Backoff, retry_of] = Backoff()
@@ -91,9 +92,9 @@ class Options(msgspec.Struct, frozen=True):
 
 
 def checked(call: str, given: Mapping[str, Any], known: Collection[str]) -> dict[str, Any]:
-    """Return options as fields of `Options`. `call` is what they were given to, and `known` what that takes.
+    """Validate the options that a user gave to `call`, which takes the `known` ones, and return them as fields.
 
-    Raises TypeError for an unknown option, and OMSRuntimeException 1418 for a wrong value.
+    Raises TypeError for an unknown option, and `ErrorKind.BAD_ARGUMENT` for an invalid value.
     """
     for name in given.keys() - known:
         if name in _DECLARED:
@@ -102,7 +103,7 @@ def checked(call: str, given: Mapping[str, Any], known: Collection[str]) -> dict
         raise unknown_keyword(call, name, known)
 
     if given.get("delay") is not None and given.get("deliver_at") is not None:
-        raise bad_argument("delay and deliver_at both say when the job begins", next_step="Give one", field="delay")
+        raise bad_argument("delay and deliver_at cannot be combined", next_step="Give one of them", field="delay")
 
     fields: dict[str, Any] = {}
     if "delay" in given or "deliver_at" in given:  # Either replaces the other.
@@ -116,7 +117,7 @@ def checked(call: str, given: Mapping[str, Any], known: Collection[str]) -> dict
 
 
 def kept_for(given: Seconds | None, field: str = "keep_results") -> float | None:
-    """Convert `keep_results`. Raises OMSRuntimeException 1418."""
+    """Convert `keep_results`. Raises `ErrorKind.BAD_ARGUMENT`."""
     if given is None:
         return None
     if isinstance(given, bool) or not 0 < (length := seconds(given, field)) <= _MAX_KEEP:
@@ -126,7 +127,7 @@ def kept_for(given: Seconds | None, field: str = "keep_results") -> float | None
 
 
 def retry_of(given: Any, field: str) -> Backoff:
-    """Check a task's retries, which no broker does. Raises OMSRuntimeException 1418."""
+    """Validate a task's `retry`. No broker does that, because workers apply it. Raises `ErrorKind.BAD_ARGUMENT`."""
     if given is None:
         _warn_of_retry_none()
 
@@ -152,7 +153,7 @@ def _limit(given: Any, field: str) -> Limit:
 
 def _debounce(given: Any, field: str) -> Debounce:
     if not isinstance(given, Debounce):
-        raise _wrong(field, given, "its seconds as oms.jobs.Debounce(5)")
+        raise _wrong(field, given, "a Debounce with the delay in seconds, such as oms.jobs.Debounce(5)")
     return given
 
 
@@ -171,19 +172,19 @@ def _length(given: Any, field: str) -> float | None:
 
 def _priority(given: Any, field: str) -> int:
     if isinstance(given, bool) or not isinstance(given, int) or not 1 <= given <= 10:
-        raise _wrong(field, given, "a number from 1 (lowest) to 10")
+        raise _wrong(field, given, "a whole number from 1 (lowest) to 10 (highest)")
     return int(given)
 
 
 def _flag_or_name(given: Any, field: str) -> bool | str:
     if not isinstance(given, bool | str) or given == "":
-        raise _wrong(field, given, "True, False or a text")
+        raise _wrong(field, given, "True, False or a string")
     return given
 
 
 def _job_id(given: Any, field: str) -> str:
     if not isinstance(given, str | UUID) or not _JOB_ID.fullmatch(str(given)):
-        raise _wrong(field, given, f"a UUID, or a text of up to {MAX_JOB_ID} letters, digits and _.:@=+-")
+        raise _wrong(field, given, f"a UUID, or a string of up to {MAX_JOB_ID} letters, digits and _.:@=+-")
     return str(given)
 
 

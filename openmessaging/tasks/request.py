@@ -1,4 +1,8 @@
-"""`EnqueueRequest`: what one `enqueue` asks for, and how calls of tasks become one. Nothing here does I/O."""
+"""`EnqueueRequest`: what one `enqueue` asks the store to do. Nothing here does I/O.
+
+These functions turn the call of a task and its options into a request. They give the job its id, and compute the keys
+for `unique`, `debounce` and `limit`.
+"""
 
 from __future__ import annotations
 
@@ -19,31 +23,32 @@ from openmessaging.tasks.options import Options, SendOptions, checked
 
 
 class EnqueueRequest(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Steps with the ids of all their jobs. Outboxes store this."""
+    """The steps to enqueue, with the ids of all their jobs. Outboxes store this, so its fields are a stored format."""
 
     steps: Steps
     chosen_ids: frozenset[str] = frozenset()
-    """The ids that the user has chosen, which may be in use."""
+    """The ids that the user has chosen. Unlike random ids, they must be checked for conflicts."""
     unique: str = ""
-    """The digest of a single job's unique key."""
+    """The digest of the job's unique key, if the request is a single job that is unique or debounced."""
     max_wait: float = 0.0
-    """If that job is debounced, the seconds after which its burst ends at the latest."""
+    """For a debounced job, the seconds after which its burst ends at the latest. Otherwise 0."""
 
     @property
     def is_debounced(self) -> bool:
-        """Whether its call replaces that of the job which holds its unique key."""
+        """Whether the request replaces the arguments of the job that holds its unique key, instead of being dropped."""
         return self.max_wait > 0
 
 
 def new_id(queue: str) -> str:
-    """A random id of 32 hex digits, which begins with `id_prefix`."""
+    """Return a random job id of 32 hex digits. Its prefix tells a lookup in which queue to search."""
     return id_prefix(queue) + os.urandom(12).hex()
 
 
 def task_step(task: str, arguments: TaskCall, options: Options, chosen: Container[str]) -> TaskStep:
-    """Return the step that enqueues a new job. `chosen` has the names of the options that the sender has set.
+    """Return the step that enqueues one new job. `chosen` has the names of the options that were given to `using`.
 
-    Retries and a time limit are sent only if they are chosen, so that a deploy can change those of waiting jobs.
+    The retry policy and the time limit are stored with the job only if they were chosen in that way. Otherwise the
+    worker takes them from the task, so that a deploy can change them for jobs that are already waiting.
     """
     call = replace(arguments, due_ms=options.deliver_at or 0, ttl=options.ttl)
     if "retry" in chosen:
@@ -56,7 +61,7 @@ def task_step(task: str, arguments: TaskCall, options: Options, chosen: Containe
 
 
 def unique_digest(task: str, parameters: Parameters, unique: bool | str, call: TaskCall) -> str:
-    """Return the digest of a job's unique key, or an empty text if it has none."""
+    """Return the digest of a job's unique key, or an empty string if the job is not unique."""
     if not unique:
         return ""
 
@@ -65,12 +70,13 @@ def unique_digest(task: str, parameters: Parameters, unique: bool | str, call: T
 
 
 def _digest(*parts: object) -> str:
+    """Hash values as JSON. Decoding them once more lets the keys of already encoded arguments be sorted too."""
     document = msgspec.json.decode(msgspec.json.encode(parts))
     return hashlib.sha256(msgspec.json.encode(document, order="sorted")).hexdigest()[:32]
 
 
 def with_key(call: TaskCall, parameters: Parameters, options: Options) -> TaskCall:
-    """Return a call with the key of its task's limit, if that has one. Raises as `key_of`."""
+    """Return the call with the key of its task's limit, if the limit has one. Raises the errors of `key_of`."""
     if options.limit is None or options.limit.key is None:
         return call
     return replace(call, key=key_of(options.limit.key, parameters, call))
@@ -89,37 +95,39 @@ def single_request(
 
 
 def debounced_request(step: TaskStep, parameters: Parameters, debounce: Debounce) -> EnqueueRequest:
-    """Return the request that begins a burst with a job, or adds to the burst of an earlier one."""
+    """Return the request for a debounced job, which either starts a burst or joins the burst of an earlier job."""
     call = step.call
     key = parameters.by_name(call) if debounce.key is None else key_of(debounce.key, parameters, call)
 
-    # A waiting job cannot change the key of its limit, so that belongs to the key of its burst.
+    # The key of a job's limit cannot change while it waits, so enqueues with different ones are separate bursts.
     digest = _digest(step.task, key, call.key)
     delay, max_wait = times_of(debounce)
     return EnqueueRequest([replace(step, delay=delay)], unique=digest, max_wait=max_wait)
 
 
 def with_lock(step: TaskStep, request: EnqueueRequest, now_ms: int) -> TaskStep:
-    """Return the job of a unique or debounced request, with the lock that its end frees."""
+    """Return the step of a unique or debounced request, with the key of the lock to release when its job ends."""
     if not request.is_debounced:
-        return replace(step, call=replace(step.call, notes=[unique_lock_key(request.unique, step.id)]))
+        lock = unique_lock_key(request.unique, step.id)
+        return replace(step, call=replace(step.call, notes=[lock]))
 
-    burst = Burst(request.unique, _digest(request.unique), now_ms + round(request.max_wait * 1000))
-    notes = [unique_lock_key(burst.run_key, step.id)]
-    return replace(step, call=replace(step.call, notes=notes, burst=burst, version=NEWEST_VERSION))
+    latest_due_ms = now_ms + round(request.max_wait * 1000)
+    burst = Burst(key=request.unique, run_key=_digest(request.unique), until_ms=latest_due_ms)
+    lock = unique_lock_key(burst.run_key, step.id)
+    return replace(step, call=replace(step.call, notes=[lock], burst=burst, version=NEWEST_VERSION))
 
 
 def request_by_name(tasks: TaskRegistry, name: str, call: TaskCall, given: Mapping[str, Any]) -> EnqueueRequest:
-    """Return the request for a task of which only the name is known. `tasks` gets a stand-in for it."""
-    task = TaskDefinition(task_name(_elsewhere, name), _elsewhere, _ANY_PARAMETERS, tasks.defaults)
+    """Return the request for a task that is known only by its name. This adds a placeholder for it to `tasks`."""
+    task = TaskDefinition(task_name(_placeholder, name), _placeholder, _ANY_PARAMETERS, tasks.defaults)
     tasks.add(task)
 
     options = replace(task.options, **checked("using", given, SendOptions.__annotations__))
     return single_request(name, task.parameters, call, options, given)
 
 
-def _elsewhere(*args: Any, **kwargs: Any) -> object:
-    """Stands for a function that only the workers have."""
+def _placeholder(*args: Any, **kwargs: Any) -> object:
+    """Stand in for a task's function, which only the workers have."""
 
 
-_ANY_PARAMETERS = Parameters(_elsewhere, {})
+_ANY_PARAMETERS = Parameters(_placeholder, {})

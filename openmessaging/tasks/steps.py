@@ -59,9 +59,13 @@ class Invocation(NamedTuple):
 
 @explains_attributes("step")
 class Step(Generic[R_co]):
-    """One or more calls of tasks that are not enqueued yet. `Task.step` and `group` make one.
+    """A call of a task, a chain or a group that is not enqueued yet. `Task.step` and `group` make one.
 
-    It never changes, and each `enqueue` makes new jobs.
+    ```python
+    download.step(url).then(resize, width=200).on_failure(alert).enqueue()
+    ```
+
+    A step is immutable: `then` and `on_failure` return a new step, and each `enqueue` makes new jobs.
     """
 
     _parts: tuple[Invocation | list[Step[Any]], ...]
@@ -71,10 +75,21 @@ class Step(Generic[R_co]):
     @overload
     def then(self, following: _TakesResult[R_co, P, T], /, *args: P.args, **kwargs: P.kwargs) -> Step[T]: ...
     def then(self, following: Any, /, *args: Any, **kwargs: Any) -> Step[Any]:
-        """Add a step that begins when this one is done.
+        """Return a chain in which another step starts when this one is done.
 
-        A task gets this step's result, followed by the given arguments. A step has all its arguments already.
-        Raises TypeError as `Task.enqueue`.
+        ```python
+        download.step(url).then(resize, width=200)  # resize(<result of download>, width=200)
+        download.step(url).then(notify.step("ready"))  # notify("ready")
+        ```
+
+        Args:
+            following: A task or a step. A task gets this step's result as its first argument. A step already has all
+                its arguments, and does not get the result.
+            *args: The task's further positional arguments.
+            **kwargs: The task's keyword arguments.
+
+        Raises:
+            TypeError: `following` is neither a task nor a step, or the arguments do not fit it.
         """
         return new_step(*self._parts, *_parts_of(following, args, kwargs, 1))
 
@@ -83,9 +98,18 @@ class Step(Generic[R_co]):
     @overload
     def on_failure(self, handler: _TakesFailure[P], /, *args: P.args, **kwargs: P.kwargs) -> Step[R_co]: ...
     def on_failure(self, handler: Any, /, *args: Any, **kwargs: Any) -> Step[R_co]:
-        """Add a job that is enqueued if any step before it has failed for good. The steps after that one fail too.
+        """Return a chain with a handler, which is enqueued if an earlier step fails for good.
 
-        A task gets the id and the error of the failed job, followed by the given arguments. Otherwise as `then`.
+        The steps after the failed one fail too, without running. No handler runs after a cancellation.
+
+        Args:
+            handler: A task, or a step with a single task. A task gets the id and the error of the failed job as its
+                first two arguments. A step already has all its arguments.
+            *args: The task's further positional arguments.
+            **kwargs: The task's keyword arguments.
+
+        Raises:
+            TypeError: `handler` is not a single task, or the arguments do not fit it.
         """
         first, *more = _parts_of(handler, args, kwargs, 2)
         if more or not isinstance(first, Invocation):
@@ -93,18 +117,27 @@ class Step(Generic[R_co]):
         return new_step(*self._parts, first._replace(on_failure=True))
 
     def enqueue(self) -> JobHandle[R_co]:
-        """Enqueue the steps, and return the handle of the last. Raises as `Task.enqueue`."""
+        """Enqueue all steps, and block until they are stored.
+
+        Returns:
+            The handle of the last step. Its `cancel` cancels all steps.
+
+        Raises:
+            OMSRuntimeException: The tasks belong to different apps, or one of them cannot be part of a chain or a group
+                because it is unique, is debounced or keeps no results (`ErrorKind.BAD_ARGUMENT`). The errors of
+                `Task.enqueue` can occur too.
+        """
         return self._submission().send()
 
     async def aenqueue(self) -> JobHandle[R_co]:
-        """`enqueue` for asyncio."""
+        """Enqueue all steps from asyncio. See `enqueue`."""
         return await self._submission().asend()
 
     def _submission(self) -> Submission[R_co]:
         """Check the steps, and give their jobs ids."""
         calls = list(self._invocations())
         if not calls:
-            raise bad_argument("an empty group has no task, and so no app", next_step="Add a step with then()")
+            raise bad_argument("an empty group cannot be enqueued by itself", next_step="Add a step with then()")
 
         first = calls[0].task
         options = [call.task._options for call in calls]
@@ -150,9 +183,23 @@ class Step(Generic[R_co]):
 
 
 def group(steps: Iterable[Step[T]]) -> Step[list[T]]:
-    """A step that runs several at once. Its result is the list of theirs, in the given order.
+    """Combine steps into one that runs them in parallel.
 
-    It ends when all have ended, and has failed if one of them has.
+    ```python
+    counts = group(count_words.step(page) for page in pages)
+    counts.then(report).enqueue()  # report([<first count>, <second count>, …])
+    ```
+
+    The group ends when all its members have ended. It fails if one of them has failed.
+
+    Args:
+        steps: The members. Each is the call of a task, a chain or another group.
+
+    Returns:
+        A step whose result is the list of the members' results, in the given order.
+
+    Raises:
+        TypeError: A member is not a step.
     """
     members = list(steps)
     for each in members:
@@ -174,13 +221,15 @@ def _parts_of(
     if isinstance(given, Step) and not args and not kwargs:
         return given._parts
     if not hasattr(given, "_parameters"):
-        raise TypeError(f"{shown(given)} cannot follow. Give a task and its further arguments, or task.step(…) alone")
+        raise TypeError(
+            f"{shown(given)} cannot be the next step. Give a task and its further arguments, or task.step(…) alone"
+        )
     arguments = given._parameters.write(args, kwargs, ahead)
     return (Invocation(given, arguments, takes_result=True),)
 
 
 def _check_steps(calls: list[Invocation], steps: Steps, *, is_one_job: bool) -> None:
-    """Raise OMSRuntimeException 1418 for calls that cannot be enqueued together."""
+    """Raise `ErrorKind.BAD_ARGUMENT` for calls that cannot be enqueued together."""
     first = calls[0].task
     if reason := forbidden_step(first._tasks, steps, first._options.queue[0]):
         next_step = "Keep the steps in one queue, or let a task enqueue the job in the other"
@@ -188,7 +237,7 @@ def _check_steps(calls: list[Invocation], steps: Steps, *, is_one_job: bool) -> 
 
     chosen_ids = [job_id for call in calls if (job_id := call.task._options.job_id)]
     if len(set(chosen_ids)) < len(chosen_ids):
-        raise bad_argument("two steps have the same job_id", next_step="Give each its own", field="job_id")
+        raise bad_argument("two steps have the same job_id", next_step="Give each step its own id", field="job_id")
 
     for call in calls:
         _check_as_step(call.task, first, may_be_unique=call is calls[0] and is_one_job)

@@ -50,9 +50,9 @@ class Submission(Generic[R_co]):
         """Enqueue the jobs from asyncio."""
         is_eager = self._tasks.is_eager
         if is_eager and not _database_of(self._options):
-            self._note_holder(await self._owner._arun_eagerly(self.request))
+            self._point_handle_at(await self._owner._arun_eagerly(self.request))
         elif self.connection is not None and not is_eager:
-            self._note_holder(await self._owner._enqueue_joined(self.connection, self.request))
+            self._point_handle_at(await self._owner._enqueue_joined(self.connection, self.request))
         elif _database_of(self._options) or self._owner._joins_django():
             from asgiref.sync import sync_to_async
 
@@ -63,7 +63,7 @@ class Submission(Generic[R_co]):
 
     def _store_blocking(self) -> None:
         if self._tasks.is_eager:
-            self._note_holder(self._owner._run_eagerly(self.request))
+            self._point_handle_at(self._owner._run_eagerly(self.request))
             return
 
         if (connection := self._owner._django_connection()) is not None:
@@ -76,7 +76,7 @@ class Submission(Generic[R_co]):
 
     def _store_joined(self, connection: object) -> None:
         holder = self._owner._enqueue_joined_sync(connection, self.request)
-        self._note_holder(holder)
+        self._point_handle_at(holder)
 
         if holder is None and self._owner._joins_django() and hasattr(connection, "in_atomic_block"):
             from openmessaging.drivers.django.isolation import watch_transaction
@@ -84,9 +84,11 @@ class Submission(Generic[R_co]):
             self.handle._is_uncommitted = watch_transaction(connection)
 
     async def _store(self) -> None:
-        self._note_holder(await self._owner._run_connected(lambda client: client.enqueue(self._tasks, self.request)))
+        self._point_handle_at(
+            await self._owner._run_connected(lambda client: client.enqueue(self._tasks, self.request))
+        )
 
-    def _note_holder(self, holder: str | None) -> None:
+    def _point_handle_at(self, holder: str | None) -> None:
         """Point the handle at the job that holds the unique key, if another does."""
         if holder is not None:
             self.handle.id = holder
@@ -142,5 +144,7 @@ def _database_of(options: Sequence[Options]) -> str | None:
         raise bad_argument(text, next_step="Choose one with task.using(on_commit=…)", field="on_commit")
     if "django.db" not in sys.modules:
         step = "Set Django up first. With another database library, use the outbox"
-        raise bad_argument("on_commit waits for a transaction of Django", next_step=step, field="on_commit")
+        raise bad_argument(
+            "on_commit needs a Django transaction, but Django is not set up", next_step=step, field="on_commit"
+        )
     return names[0]

@@ -1,4 +1,8 @@
-"""`Task`: a function that can be enqueued."""
+"""`Task`: a function that can be enqueued. `@app.task` returns one, and every job begins here.
+
+`Task.enqueue` checks and encodes the arguments, builds an `EnqueueRequest` (`request.py`), and hands it to a
+`Submission`, which decides when and on which connection it is stored.
+"""
 
 from __future__ import annotations
 
@@ -11,6 +15,7 @@ from uuid import UUID
 from msgspec.structs import replace
 
 from openmessaging.model.arguments.other_words import explains_attributes
+from openmessaging.model.arguments.signatures import shows_options
 from openmessaging.model.errors import bad_argument
 from openmessaging.tasks.arguments.parameters import Parameters
 from openmessaging.tasks.definition import TaskDefinition, TaskRegistry, check_limits
@@ -29,23 +34,31 @@ T = TypeVar("T")
 
 @explains_attributes("task")
 class Task(Generic[P, R_co]):
-    """A function that workers run. `App.task` makes it. Calling it runs the function here and now."""
+    """A function that workers run in the background. The decorator `App.task` makes one.
 
-    # The methods tell an `async def` apart. If the decorator did, it could not type a function that returns Any.
+    ```python
+    handle = welcome.enqueue(7)  # Run it in a worker.
+    welcome.using(delay=60).enqueue(7)  # The same, in a minute.
+    welcome(7)  # Run it here and now, like any function.
+    ```
+    """
+
+    # The overloads for `async def` are on the methods. On the decorator, they would mistype a function returning Any.
 
     name: str
-    """Its name in messages and in the state of its jobs."""
+    """The task's name, which identifies it in messages and in the state of its jobs."""
     __name__: str
     __wrapped__: Callable[P, R_co]
     _owner: TaskOwner
     """The app or module that has declared it."""
     _parameters: Parameters
     _using: Mapping[str, Any]
-    """The options of the send."""
+    """The options that were given to `using`."""
     _merged: tuple[TaskDefinition, Options] | None
+    """The cache of `_options`, with the definition from which they were computed."""
 
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R_co:
-        """Call the function."""
+        """Run the function here and now, without a worker."""
         from openmessaging.tasks.direct import DirectCall  # A process that only enqueues does not need it.
 
         result: R_co = DirectCall(partial(self.__wrapped__, *args, **kwargs)).run()
@@ -59,10 +72,27 @@ class Task(Generic[P, R_co]):
     @overload
     def enqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> JobHandle[R_co]: ...
     def enqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> JobHandle[Any]:
-        """Have a worker call the function with these arguments. It blocks until the job is stored.
+        """Enqueue a job that calls the task with these arguments, and block until the job is stored.
 
-        Raises TypeError for arguments that do not fit the function, or would not arrive as they are;
-        OMSDestinationException 1406 for a `job_id` in use; otherwise as `App.send_sync`.
+        ```python
+        handle = add.enqueue(2, 3)
+        print(handle.result())
+        ```
+
+        The arguments are checked against the function's signature and stored as JSON, so pass the id of a database row
+        rather than the object. To set options such as a delay, call `using` first. In an `async def`, await `aenqueue`
+        instead.
+
+        Returns:
+            The job's handle. If the task is unique or debounced, this may be the handle of an existing job.
+
+        Raises:
+            TypeError: The arguments do not fit the function, or would not arrive unchanged.
+            OMSDestinationException: The `job_id` given to `using` is in use (`ErrorKind.ALREADY_EXISTS`).
+            OMSMessageFormatException: The arguments are too large for a message (`ErrorKind.TOO_LARGE`).
+            OMSUnsupportException: The system lacks a feature that an option needs (`ErrorKind.UNSUPPORTED`).
+            OMSRuntimeException: The options contradict each other, or the call would block the app's event loop
+                (`ErrorKind.BAD_ARGUMENT`). The errors of `App.send` can occur too.
         """
         return self._submission(args, kwargs).send()
 
@@ -71,7 +101,7 @@ class Task(Generic[P, R_co]):
     @overload
     async def aenqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> JobHandle[R_co]: ...
     async def aenqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> JobHandle[Any]:
-        """`enqueue` for asyncio."""
+        """Enqueue a job from asyncio. The arguments, result and errors are those of `enqueue`."""
         return await self._submission(args, kwargs).asend()
 
     @overload
@@ -79,20 +109,52 @@ class Task(Generic[P, R_co]):
     @overload
     def step(self, /, *args: P.args, **kwargs: P.kwargs) -> Step[R_co]: ...
     def step(self, /, *args: P.args, **kwargs: P.kwargs) -> Step[Any]:
-        """Make a call without enqueuing it, for `Step.then`, `group` or `App.schedule`. Raises as `enqueue`."""
+        """Prepare a call of the task without enqueuing it, for a chain, a `group` or `App.schedule`.
+
+        ```python
+        download.step(url).then(resize, width=200).enqueue()
+        ```
+
+        Raises:
+            TypeError: The arguments do not fit the function, or would not arrive unchanged.
+        """
         return new_step(Invocation(self, self._parameters.write(args, kwargs)))
 
+    @shows_options(SendOptions)
     def using(self, **options: Unpack[SendOptions]) -> Self:
-        """Return this task with other options for its sends: `welcome.using(delay=60).enqueue(7)`.
+        """Return a copy of this task that enqueues its jobs with other options.
+
+        ```python
+        welcome.using(delay=60, priority=10).enqueue(7)
+        ```
+
+        An option that you leave out keeps the value from `App.task`. The original task does not change.
 
         Args:
-            **options: `queue`, `delay`, `ttl`, `priority`, `retry`, `max_processing`, `unique`, `debounce` and
-                `on_commit` as for `App.task`.
-                The queue must be one that a task of the app names; with `restrict_tasks`, this task.
-                Also `deliver_at`, a datetime in place of `delay`; `job_id`, a UUID or a text that no known job has;
-                and `connection`, a database connection or session whose transaction the job joins, as for `App.send`.
-                That holds for all steps that are enqueued with it, replaces `on_commit`, and cannot be combined with
-                `unique` or `job_id`.
+            queue: The queue for the job. It must be a queue that some task of the app declares, or with
+                `App(restrict_tasks=True)`, one that this task declares.
+            retry: How many attempts the job gets, and the back-off between them, as in `oms.Backoff(max_delivery=3)`.
+            max_processing: The time limit of one attempt, in seconds. None removes the limit.
+            priority: Higher priorities run first, from 1 to 10.
+            delay: The seconds that the job waits before its first attempt.
+            deliver_at: The time before which the job does not start, as a datetime or as seconds since 1970. Give
+                either this or `delay`.
+            ttl: The job expires this many seconds after it is first due. No attempt or retry starts later.
+            job_id: An id of your choice, which no known job may have. It is a UUID, or up to 128 ASCII letters, digits
+                and `_.:@=+-` that begin with a letter, a digit or `_`. Default: a random id.
+            unique: With True, `enqueue` returns the existing job while one with the same arguments is unfinished in the
+                same queue. With a string, that string identifies the job instead of the arguments.
+            debounce: Turns a burst of enqueues into one job, as in `oms.jobs.Debounce(5)`. None enqueues a separate job
+                although the task is debounced.
+            on_commit: With True, the job is sent when the current Django transaction commits. Pass a database alias to
+                use another Django connection.
+            connection: A database connection or session whose transaction the job joins, so that the job exists only if
+                that transaction commits. See `App.send`. It applies to all steps that are enqueued together, and takes
+                precedence over `on_commit`. Default: the job is stored at once.
+
+        Raises:
+            TypeError: An option is unknown, or can only be given to `App.task`.
+            OMSRuntimeException: An option has an invalid value (`ErrorKind.BAD_ARGUMENT`).
         """
         task = copy(self)
         task._using = {**self._using, **checked("using", options, SendOptions.__annotations__)}
@@ -104,12 +166,23 @@ class Task(Generic[P, R_co]):
     @overload
     def handle(self, job_id: str | UUID) -> JobHandle[R_co]: ...
     def handle(self, job_id: str | UUID) -> JobHandle[Any]:
-        """Return the handle of one of this task's jobs, which any process may have enqueued.
+        """Return the handle of one of this task's jobs, which any process may have enqueued. This does no I/O.
 
-        A job of another task is `unknown` to it, and cannot be cancelled. The id of a chain is that of its last task.
+        ```python
+        print(report.handle(job_id).job().state)
+        ```
+
+        The handle reports a job of another task as `unknown` and cannot cancel it, so this is the method to use for an
+        id that comes from a user.
+
+        Args:
+            job_id: The job's id, from `JobHandle.id`. The id of a chain belongs to its last task.
         """
-        typed = self._parameters.result if self._options.keep_results else None
-        handle = new_handle(self._owner, str(job_id) if isinstance(job_id, UUID) else job_id, None, typed)
+        if isinstance(job_id, UUID):
+            job_id = str(job_id)
+
+        convert_result = self._parameters.result if self._options.keep_results else None
+        handle = new_handle(self._owner, job_id, None, convert_result)
         handle._owns = self._owns
         return handle
 
@@ -120,14 +193,16 @@ class Task(Generic[P, R_co]):
         request = single_request(self.name, self._parameters, arguments, options, self._using)
 
         [job] = request.steps
-        typed = self._parameters.result if options.keep_results else None
-        return Submission(self._owner, request, new_handle(self._owner, job.id, job.queue, typed), [options])
+        convert_result = self._parameters.result if options.keep_results else None
+        handle = new_handle(self._owner, job.id, job.queue, convert_result)
+        return Submission(self._owner, request, handle, [options])
 
     def _owns(self, job: Job[Any]) -> bool:
+        """Return whether a job belongs to this task."""
         if job.task is not None or job.queue is None:
             return job.task == self.name
 
-        # Of a delayed message that was sent without a note, only the queue is known.
+        # Some stores know only the queue of a delayed job, and not its task.
         queues = (*self._tasks.by_name[self.name].queues, *self._options.queue)
         return job.queue in map(self._owner._job_client().access_point.full, queues)
 
@@ -137,7 +212,7 @@ class Task(Generic[P, R_co]):
 
     @property
     def _options(self) -> Options:
-        """The options of a send: the task's own, and those of `using`."""
+        """The options of a new job: the task's own, overridden by those of `using`."""
         definition = self._tasks.by_name[self.name]
         if self._merged is None or self._merged[0] is not definition:
             options = replace(definition.options, **self._using)
@@ -147,6 +222,7 @@ class Task(Generic[P, R_co]):
 
 
 def _check_options(tasks: TaskRegistry, task: TaskDefinition, options: Options) -> None:
+    """Raise `ErrorKind.BAD_ARGUMENT` if the options from `using` do not fit the task or its app."""
     queue = options.queue[0]
     declaration = f"@app.task(queue={[*task.queues, queue]})"
     if queue not in tasks.queues:
@@ -165,7 +241,7 @@ def _check_options(tasks: TaskRegistry, task: TaskDefinition, options: Options) 
 
 
 def new_task(owner: TaskOwner, function: Callable[P, R_co], name: str, parameters: Parameters) -> Task[P, R_co]:
-    """Make a task. The class has no constructor, whose parameters would be public."""
+    """Make a task. `Task` has no constructor, because its parameters would become public."""
     task: Task[P, R_co] = Task()
     update_wrapper(task, function, updated=())
     task.name = name

@@ -1,4 +1,14 @@
-"""Decides which jobs begin a list of steps, and which follow when one has ended. Nothing here does I/O."""
+"""`Workflow`: decides which jobs of a chain or a group start next. Nothing here does I/O.
+
+No process coordinates a chain. Each job carries the steps that follow it in `TaskCall.then`. When the job ends, its
+worker calls `Workflow.follow`, and stores the resulting `Changes` together with the job's outcome.
+
+Each member of a group is followed by a `JoinStep`. That step stores the member's outcome, and sends a message that
+makes a worker check whether the group is complete. For exactly one member it is, and the worker then calls
+`Workflow.end_group`.
+
+`TaskCall.notes` has the keys of the records to delete when a job ends: its unique lock and its pending job.
+"""
 
 from __future__ import annotations
 
@@ -37,10 +47,11 @@ from openmessaging.tasks.store.changes import (
 )
 
 _BEGINNING = StepOutcome(JobState.DONE)
+"""The outcome that a first step follows, since it has no predecessor."""
 
 
 class Workflow:
-    """Collects the `changes` that are to be stored together. `full_name` completes the name of a queue."""
+    """Collects the `changes` that must be stored together. `full_name` adds the namespace to a queue's name."""
 
     def __init__(self, tasks: TaskRegistry, full_name: Callable[[str], str], now_ms: int) -> None:
         self.changes = Changes()
@@ -49,11 +60,15 @@ class Workflow:
         self._now_ms = now_ms
 
     def begin(self, steps: Steps) -> None:
-        """Begin new steps. The later ones become pending jobs, so that they can be seen and cancelled."""
+        """Start the first of some new steps. The later ones become pending jobs, so they can be seen and cancelled."""
         self.follow(self._add_pending(steps, after=None), _BEGINNING)
 
     def follow(self, steps: Steps, outcome: StepOutcome) -> None:
-        """Go on with the steps that come after one that has ended."""
+        """Continue with the steps that come after a step that has ended with `outcome`.
+
+        After a success, the next step starts and takes the remaining steps with it. After a failure or a cancellation,
+        all remaining steps end in the same way. Failure handlers start only after a failure.
+        """
         for index, step in enumerate(steps):
             if isinstance(step, JoinStep):
                 self._end_member(step, outcome)
@@ -79,20 +94,21 @@ class Workflow:
         self.free(queue, group.keys)
 
     def revive(self, queue: str, job_id: str, call: TaskCall) -> None:
-        """Restore what was freed when a job failed: its unique lock, and its later steps."""
+        """Restore the records that were deleted when a job failed: its unique lock, and its later pending steps."""
         self._add_pending(call.then, after=JobAddress(job_id, queue))
         self.changes.locks += [(queue, key) for key in call.notes if key.startswith("unique:")]
 
     def free(self, queue: str, keys: Iterable[str]) -> None:
-        """Remove unique locks, pending jobs or group entries."""
+        """Delete unique locks, pending jobs or group entries, by their keys."""
         self.changes.freed += [(queue, key) for key in keys]
 
     def _add_pending(self, steps: Steps, *, after: JobAddress | None) -> Steps:
-        """Add a pending job for each step that comes after another. Returns the steps with the keys to free."""
+        """Add a pending job for each step that waits for another. Returns the steps, each with the key of that job."""
         marked: Steps = []
         for step in steps:
-            if marked and isinstance(marked[-1], TaskStep | GroupStep) and not is_failure_handler(marked[-1]):
-                after = self._address_of(marked[-1])
+            previous = marked[-1] if marked else None
+            if isinstance(previous, TaskStep | GroupStep) and not is_failure_handler(previous):
+                after = self._address_of(previous)
 
             if isinstance(step, GroupStep):
                 call = TaskCall(after=self._last_jobs_of(step))
@@ -107,6 +123,7 @@ class Workflow:
         return marked
 
     def _last_jobs_of(self, group: GroupStep) -> list[JobAddress]:
+        """Return the jobs that a group waits for, which is the last job of each of up to `MAX_AFTER` members."""
         members = [list(jobs_in(member)) for member in group.members[-MAX_AFTER:]]
         return [self._address_of(jobs[-1]) for jobs in members if jobs]
 
@@ -114,6 +131,7 @@ class Workflow:
         return JobAddress(step.id, self._full_name(step.queue))
 
     def _enqueue(self, step: TaskStep, previous: StepOutcome, then: Steps) -> None:
+        """Add the job of a step. It carries `then`, the steps that follow it."""
         queue = self._full_name(step.queue)
         call = replace(step.call, then=then) if then else step.call
         if step.takes_result:
@@ -123,6 +141,7 @@ class Workflow:
 
         delay_ms = max(call.due_ms - self._now_ms, 0)
         if delay_ms and self._tasks.options_of(step.task).keep_results:
+            # A delayed message is in no queue yet, so a pending job lets it be found and cancelled.
             self.changes.pending.append(PendingJob(queue, step.id, step.task, replace(call, then=[])))
             if waiting_key(step.id) not in call.notes:
                 call = replace(call, notes=[*call.notes, waiting_key(step.id)])
@@ -130,16 +149,18 @@ class Workflow:
         self.changes.jobs.append(NewJob(queue, step.id, step.task, call, step.priority, delay_ms or None))
 
     def _skip(self, step: TaskStep | GroupStep, outcome: StepOutcome) -> None:
-        """Let the jobs of a step fail or be cancelled, like the one before it."""
+        """End the jobs of a step without running them. They fail or are cancelled, like the step before them."""
         for job in jobs_in([step]):
             task = job.task if isinstance(job, TaskStep) else GROUP
             self._end(self._full_name(job.queue), job.id, task, outcome)
 
     def _end(self, queue: str, job_id: str, task: str, outcome: StepOutcome) -> None:
+        """Record the outcome of a job that no worker runs: a group, or a skipped step."""
         self.changes.ended.append(EndedJob(queue, job_id, task, outcome, self._tasks.keep_results or 0.0))
         self.free(queue, [waiting_key(job_id)])
 
     def _begin_group(self, group: GroupStep, then: Steps) -> None:
+        """Start all members of a group, and store the plan that says what follows when they have ended."""
         queue = self._full_name(group.queue)
         if not group.members:
             outcome = StepOutcome(JobState.DONE, msgspec.Raw(b"[]"))
@@ -166,6 +187,7 @@ class Workflow:
 
 
 def _outcome_of(group: CompletedGroup, plan: GroupPlan, error: str) -> StepOutcome:
+    """Return a group's outcome: that of its first failed or cancelled member, or else the list of all results."""
     if group.is_cancelled:
         return StepOutcome(JobState.CANCELLED, job_id=group.id)
     if error:
@@ -177,7 +199,7 @@ def _outcome_of(group: CompletedGroup, plan: GroupPlan, error: str) -> StepOutco
                 return outcome
 
     if len(group.outcomes) < plan.members:
-        return StepOutcome(JobState.FAILED, job_id=group.id, error="the notes with its results were removed")
+        return StepOutcome(JobState.FAILED, job_id=group.id, error="the stored results of its members were removed")
 
     results = msgspec.json.encode([outcome.result for outcome in group.outcomes])
     secrets = [[index, *path] for index, outcome in enumerate(group.outcomes) for path in outcome.secrets]
@@ -197,12 +219,12 @@ def _with_outcome(call: TaskCall, previous: StepOutcome) -> TaskCall:
 
 
 def is_failure_handler(step: object) -> TypeGuard[TaskStep]:
-    """Whether a step is taken only after a failure."""
+    """Return whether a step runs only after a failure."""
     return isinstance(step, TaskStep) and step.on_failure
 
 
 def jobs_in(steps: Steps) -> Iterator[TaskStep | GroupStep]:
-    """Yield the jobs that steps consist of if none fails. The last is the one whose result they have."""
+    """Yield the jobs that run if no step fails. The result of the last one is the result of the steps."""
     for step in steps:
         if isinstance(step, GroupStep):
             for member in step.members:

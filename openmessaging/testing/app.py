@@ -22,6 +22,7 @@ from openmessaging.broker.store import Store, StoreOptions, open_memory
 from openmessaging.drivers.embedded import driver
 from openmessaging.drivers.embedded.threads import BlockingEmbeddedDriver
 from openmessaging.model.arguments.keywords import Properties, SendHeaders
+from openmessaging.model.arguments.signatures import shows_options
 from openmessaging.model.destination import full_name
 from openmessaging.model.errors import OMSDestinationException
 from openmessaging.model.formats.codec import Codec, decoder
@@ -51,14 +52,16 @@ STUCK = 0.1
 
 
 class Call(msgspec.Struct, frozen=True):
-    """A finished call of a listener or a service."""
+    """A finished call of a task, a listener or a service, as `TestApp.calls` lists it."""
 
     body: Any
-    """The body it received, a list of bodies, or a task's `(args, kwargs)`."""
+    """The decoded body that the call received. This is a list for a batch, and `(args, kwargs)` for a task."""
     message: Any
-    """The message, or a list of them."""
+    """The message that the call received, or a list of messages for a batch."""
     result: Any = None
+    """What the function returned, or None if it raised."""
     error: BaseException | None = None
+    """The exception that the function raised, or None if it returned."""
 
 
 class _Running:
@@ -99,20 +102,24 @@ class Recording:
         self._kit = kit
 
     def calls(self, function: Callable[..., Any]) -> list[Call]:
-        """The calls of a task, a listener or a service that have ended, in order."""
+        """Return the finished calls of a task, a listener or a service, in order. Each retry is a call."""
         calls = list(self._kit._calls.get(function.__wrapped__ if isinstance(function, Task) else function, ()))
         if any(call.error is not None for call in calls):
             self._kit._failures.mark_seen()
         return calls
 
     def received(self, function: Callable[..., Any]) -> list[Any]:
-        """The bodies that a listener was called with, in order, redeliveries included."""
+        """Return the bodies with which a listener was called, in order, including redeliveries."""
         return [call.body for call in self.calls(function)]
 
     def enqueued(self, task: Task[..., Any]) -> list[tuple[tuple[Any, ...], dict[str, Any]]]:
-        """The `(args, kwargs)` of each job of a task so far, whether it is delayed, waits or has run.
+        """Return the `(args, kwargs)` of each job of a task so far.
 
-        A later step counts once the one before it is done.
+        The list has delayed, waiting and finished jobs. A later step of a chain appears once the step before it is
+        done.
+
+        Raises:
+            TypeError: The argument is not a task.
         """
         if not isinstance(task, Task):
             raise TypeError(f"enqueued() takes a task, not {task!r}. For a queue's messages, write test.sent(queue)")
@@ -123,7 +130,7 @@ class Recording:
         return [task._parameters.read(read_call(each.data or b"{}")) for each in jobs.values()]
 
     def messages(self, queue: str) -> list[Message]:
-        """All messages of a queue, consumed or not; none when there is no such queue."""
+        """Return all messages of a queue, including consumed ones. The list is empty if the queue does not exist."""
         self._kit._store.direct_requests.record()
         name = full_name(queue, self.app.access_point.namespace)
         try:
@@ -139,12 +146,22 @@ class Recording:
         return found
 
     def sent(self, queue: str, kind: Any = Any) -> list[Any]:
-        """The bodies of all messages of a queue as values of a type, consumed or not."""
+        """Return the decoded bodies of all messages of a queue, including consumed ones.
+
+        Args:
+            queue: The queue's name.
+            kind: The type to which each body is converted. Default: any type.
+        """
         decode = decoder(self.app.codec, kind)
         return [decode(message.data) for message in self.messages(queue)]
 
     def dead_letters(self, queue: str, group: str | None = None) -> list[Message]:
-        """The dead letters of a group of a queue; `properties["dead-letter.reason"]` says why."""
+        """Return the dead letters of a queue. Each has the reason in `properties["dead-letter.reason"]`.
+
+        Args:
+            queue: The queue from which the messages were consumed.
+            group: The consumer group that gave up on them. Default: the app's group.
+        """
         letters = self.messages(f"{queue}.{group or self.app.group}.dead-letter")
         if letters:
             self._kit._failures.mark_seen()
@@ -152,20 +169,30 @@ class Recording:
 
 
 class TestApp(Recording):
-    """Runs an app on a store of its own: `async with oms.testing.TestApp(app) as test:`.
+    """Runs an app in a test, on a store in memory and with a clock that the test controls.
 
-    Queues, leases, back-off, delays and dead letters are the engine's own. Time is frozen until `advance`. A send with
-    `connection=` is stored at once, whatever becomes of that transaction.
+    ```python
+    async with oms.testing.TestApp(app) as test:
+        await welcome.using(delay=60).aenqueue(7)
+        await test.advance(60)
+        assert len(test.calls(welcome)) == 1
+    ```
+
+    Queues, leases, retries, delays and dead letters work as they do in production, because the store is the real
+    engine. Time stands still until you call `advance`. For tests without `await`, use `SyncTestApp`.
+
+    A send with `connection=` is stored at once, even if that transaction is rolled back.
 
     Args:
-        app: the app as it is; its access point is not opened.
-        overrides: functions that stand in for dependencies while the test lasts.
-        chaos: a seed. With it, the deliveries to tasks and listeners are reordered, interrupted and repeated, as they
-            may be in production. What was done is logged, and added to the test's failure. Leaving raises
-            AssertionError if a call has succeeded and then failed when it was repeated.
-        raise_errors: with True, a task's exception is raised in the test, by the call that has let the job run, unless
-            it is an `oms.Retry` or a rule makes it one. With None, leaving warns of a failed job that the test has not
-            looked at. With False, it does not.
+        app: The app to test. Its URL is not opened.
+        overrides: Maps dependencies to the functions that replace them during the test.
+        chaos: A random seed that turns on fault injection. Deliveries to tasks and listeners are then reordered,
+            interrupted and repeated, as they may be in production. The faults are logged, and added to the test's
+            failure. Leaving the block raises `AssertionError` if a call succeeded and then failed when it was repeated.
+            Default: no faults.
+        raise_errors: With True, a task's exception is raised in the test, by the call that let the job run. This
+            excludes `oms.Retry`, and exceptions that a rule turns into it. With None, leaving the block warns of each
+            failed job that the test has not looked at. With False, failures are silent. Default: None.
     """
 
     def __init__(
@@ -178,7 +205,7 @@ class TestApp(Recording):
     ) -> None:
         super().__init__(app, self)
         if chaos is not None and type(chaos) is not int:
-            raise TypeError(f"chaos is a seed, not {chaos!r}. Write chaos=1, or None for no faults")
+            raise TypeError(f"chaos must be an integer seed, not {chaos!r}. Write chaos=1, or None for no faults")
         self._seed = chaos
         self._chaos: Chaos | None = None
         self._failure: BaseException | None = None
@@ -264,6 +291,7 @@ class TestApp(Recording):
             self._chaos.conclude(value or self._failure)
         self._failures.conclude()
 
+    @shows_options(SendHeaders)
     async def send(
         self,
         queue: str,
@@ -274,13 +302,19 @@ class TestApp(Recording):
         codec: Codec | None = None,
         **headers: Unpack[SendHeaders],
     ) -> SendResult:
-        """Like `App.send`, but returns once the listeners have handled all due messages."""
+        """Send a message like `App.send`, and return once the listeners have handled all due messages."""
         result = await self.app.send(queue, value, key=key, properties=properties, codec=codec, **headers)
         await self.settle()
         return result
 
     async def advance(self, seconds: float) -> None:
-        """Advance the clock, firing back-offs, delays, lease expiries, windows and event-loop timers in order."""
+        """Move the clock forward, and run everything that comes due on the way, in order.
+
+        That includes retries, delays, lease expiries, windows and the event loop's timers.
+
+        Args:
+            seconds: How far to move the clock.
+        """
         clock = self._time.clock
         end = clock.monotonic() + seconds
         await self.settle(stuck=STUCK / 10)
@@ -323,10 +357,14 @@ class TestApp(Recording):
                 wait -= self._time.clock.monotonic() - since
 
     async def settle(self, *, stuck: float = STUCK) -> None:
-        """Wait until the listeners and windows have handled all due messages. Raises what a window job raises.
+        """Wait until the tasks, listeners and windows have handled everything that is due.
 
-        A call that waits for the clock, or runs longer than ten real seconds, is left running. `advance` then takes
-        it to its time limit.
+        The clock does not move. A call that waits for the clock, or runs for more than ten real seconds, is left
+        running, and `advance` can take it to its time limit. An exception of a window job is raised here.
+
+        Args:
+            stuck: The real seconds after which a call that has set a timer is assumed to wait for the clock.
+                Default: 0.1.
         """
         await self._settle(stuck)
         self._failures.raise_first()

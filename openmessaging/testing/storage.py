@@ -10,7 +10,7 @@ from itertools import pairwise
 
 import pytest
 
-from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.model.errors import Code, OMSRuntimeException
 from openmessaging.model.limits import MAX_ENTRY_BYTES
 from openmessaging.storage.interface import AppendResult, EntryKind, LocalLog, Storage, StoredEntry
 
@@ -62,19 +62,19 @@ class StorageTests:
             assert [int(entry.body) for entry in storage.entries(first + start, first + stop)] == wanted
 
     def test_range_errors(self, storage: Storage) -> None:
-        """Reading outside the bounds is error 1418, never a short or empty result."""
+        """Reading outside the bounds raises `Code.BAD_PARAMETER`, never a short or empty result."""
         put = _fill(storage, 3)[-1]
-        _refused(1418, lambda: storage.get(-1))
-        _refused(1418, lambda: storage.get(put.index + 1))
-        _refused(1418, lambda: list(storage.entries(-1)))
+        _refused(Code.BAD_PARAMETER, lambda: storage.get(-1))
+        _refused(Code.BAD_PARAMETER, lambda: storage.get(put.index + 1))
+        _refused(Code.BAD_PARAMETER, lambda: list(storage.entries(-1)))
         for position, size in [(-1, 1), (storage.max_position(), 1), (put.body_position, 1 << 20), (0, -1)]:
-            _refused(1418, partial(storage.read, position, size))
-            _refused(1418, partial(storage.slice, position, size))
+            _refused(Code.BAD_PARAMETER, partial(storage.read, position, size))
+            _refused(Code.BAD_PARAMETER, partial(storage.slice, position, size))
 
     def test_too_large(self, storage: Storage) -> None:
-        """A body beyond the limit is error 1413, and takes no index."""
+        """A body beyond the limit raises `Code.MESSAGE_BODY_TOO_LARGE`, and takes no index."""
         last = storage.max_index()
-        _refused(1413, lambda: storage.append([bytes(MAX_ENTRY_BYTES + 1)]))
+        _refused(Code.MESSAGE_BODY_TOO_LARGE, lambda: storage.append([bytes(MAX_ENTRY_BYTES + 1)]))
         assert storage.append([b"next"]).index == last + 1
 
     def test_durability(self, storage: Storage) -> None:
@@ -111,7 +111,7 @@ class StorageTests:
         last = storage.max_index()
         with pytest.raises(IndexError):
             storage.append([b""], hook=lambda _, body: body[0])
-        _refused(1418, lambda: storage.append([b"body"], hook=lambda _, body: body.clear()))
+        _refused(Code.BAD_PARAMETER, lambda: storage.append([b"body"], hook=lambda _, body: body.clear()))
         assert storage.append([b"next"]).index == storage.flush() == last + 1
         assert _bodies(storage) == [b"next"]
 
@@ -144,10 +144,10 @@ class StorageTests:
         assert storage.drop_before(second.base_index - 1) == 0
         assert storage.drop_before(second.base_index) == 1
         assert (storage.min_index(), storage.min_position()) == (second.base_index, second.base_position)
-        _refused(1418, lambda: storage.get(second.base_index - 1))
-        _refused(1418, lambda: list(storage.entries(0)))
-        _refused(1418, lambda: storage.read(oldest.body_position, 1))
-        _refused(1418, lambda: storage.slice(second.base_position - 1, 2))
+        _refused(Code.BAD_PARAMETER, lambda: storage.get(second.base_index - 1))
+        _refused(Code.BAD_PARAMETER, lambda: list(storage.entries(0)))
+        _refused(Code.BAD_PARAMETER, lambda: storage.read(oldest.body_position, 1))
+        _refused(Code.BAD_PARAMETER, lambda: storage.slice(second.base_position - 1, 2))
         storage.drop_before(1 << 40)
         assert storage.get(results[-1].index).position == results[-1].position
 
@@ -182,7 +182,7 @@ class LocalLogTests(StorageTests):
         assert storage.history.memberships == ((1, b"members"),)
         assert [storage.get(index).kind for index in (2, 3, 1)] == list(EntryKind)
         assert _bodies(storage) == [b"single", b"two", b"five"]
-        _refused(1418, lambda: storage.append_control(EntryKind.TERM_START, 4))
+        _refused(Code.BAD_PARAMETER, lambda: storage.append_control(EntryKind.TERM_START, 4))
         assert (storage.max_index(), storage.term) == (4, 5)
 
     def test_history_outlives_retention(self, storage: LocalLog) -> None:
@@ -191,8 +191,8 @@ class LocalLogTests(StorageTests):
         history = storage.history
         storage.drop_before(_fill(storage, 5_000)[-1].index)
         first = storage.min_index()
-        _refused(1418, lambda: storage.read_batch(first - 1, first, 1))
-        _refused(1418, lambda: storage.truncate_after(first - 2))
+        _refused(Code.BAD_PARAMETER, lambda: storage.read_batch(first - 1, first, 1))
+        _refused(Code.BAD_PARAMETER, lambda: storage.truncate_after(first - 2))
         storage.truncate_after(max(first - 1, 4))
         assert (storage.history, storage.append([b"next"]).term) == (history, 5)
 
@@ -207,8 +207,8 @@ class LocalLogTests(StorageTests):
         assert (storage.max_index(), storage.durable_index(), storage.max_position()) == (index, index, gone.position)
         assert (storage.history, storage.term) == (history.up_to(index), history.term_at(index))
         assert _all(storage) == before[: index + 1]
-        _refused(1418, lambda: storage.get(index + 1))
-        _refused(1418, lambda: storage.read(gone.body_position, 1))
+        _refused(Code.BAD_PARAMETER, lambda: storage.get(index + 1))
+        _refused(Code.BAD_PARAMETER, lambda: storage.read(gone.body_position, 1))
         results = [storage.append([b"new"]) for _ in range(300)]
         storage.truncate_after(1 << 40)
         for put in (results[0], results[-1]):
@@ -233,10 +233,10 @@ class LocalLogTests(StorageTests):
         _fill(storage, 10)
         for first, last in [(0, 3), (0, 3), (2, 5), (1, 1)]:
             follower.append_batch(storage.read_batch(first, last, 1 << 20))
-        _refused(1418, lambda: follower.append_batch(storage.read_batch(7, 9, 1 << 20)))
+        _refused(Code.BAD_PARAMETER, lambda: follower.append_batch(storage.read_batch(7, 9, 1 << 20)))
         assert _all(follower) == _all(storage)[:6]
         follower.append([b"shorter"])
-        _refused(1418, lambda: follower.append_batch(storage.read_batch(7, 9, 1 << 20)))
+        _refused(Code.BAD_PARAMETER, lambda: follower.append_batch(storage.read_batch(7, 9, 1 << 20)))
 
 
 def _fill(storage: Storage, count: int) -> list[AppendResult]:

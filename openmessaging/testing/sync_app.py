@@ -13,6 +13,7 @@ from typing import Any, Self, TypeVar, Unpack
 
 from openmessaging.app.application import App
 from openmessaging.model.arguments.keywords import Properties, SendHeaders
+from openmessaging.model.arguments.signatures import shows_options
 from openmessaging.model.formats.codec import Codec
 from openmessaging.runtime.result import SendResult
 from openmessaging.system.pausing import PausingLoop
@@ -23,17 +24,27 @@ T = TypeVar("T")
 
 
 class SyncTestApp(Recording):
-    """`TestApp` for sync tests, such as Django's `TestCase`: `with oms.testing.SyncTestApp(app) as test:`.
+    """The `TestApp` for tests without `await`, such as Django's `TestCase`.
 
-    Plain listeners and Django's async ORM run in the test's thread, one call at a time, so they see its transaction.
-    What the code under test sends is handled at the next `send`, `settle` or `advance`, or when the test waits on
-    the handle of a job. Such a wait advances the clock over delays and back-offs, up to its timeout.
+    ```python
+    with oms.testing.SyncTestApp(app) as test:
+        welcome.enqueue(7)
+        test.settle()
+        assert len(test.calls(welcome)) == 1
+    ```
+
+    Jobs and messages are handled at the next `send`, `settle` or `advance`, or when the test waits on the handle of a
+    job. Such a wait moves the clock over delays and back-offs, up to its timeout.
+
+    Plain functions and Django's async ORM run in the test's thread, one call at a time, so they see the test's
+    transaction.
 
     Args:
-        app: the app as it is; its access point is not opened.
-        overrides: functions that stand in for dependencies while the test lasts.
-        chaos: as for `TestApp`.
-        raise_errors: as for `TestApp`.
+        app: The app to test. Its URL is not opened.
+        overrides: Maps dependencies to the functions that replace them during the test.
+        chaos: A random seed that turns on fault injection, as for `TestApp`. Default: no faults.
+        raise_errors: Whether a task's exception is raised in the test, as for `TestApp`. Default: None, which warns of
+            failed jobs that the test has not looked at.
     """
 
     def __init__(
@@ -91,6 +102,7 @@ class SyncTestApp(Recording):
         finally:
             self._loop.finish()
 
+    @shows_options(SendHeaders)
     def send(
         self,
         queue: str,
@@ -101,14 +113,14 @@ class SyncTestApp(Recording):
         codec: Codec | None = None,
         **headers: Unpack[SendHeaders],
     ) -> SendResult:
-        """Like `App.send`, but returns once the listeners have handled all due messages."""
+        """Send a message like `App.send`, and return once the listeners have handled all due messages."""
         sending = self._test.send(queue, value, key=key, properties=properties, codec=codec, **headers)
         return self._loop.run_until_complete(sending)
 
     def advance(self, seconds: float) -> None:
-        """Advance the clock, firing back-offs, delays, lease expiries and event-loop timers in order."""
+        """Move the clock forward by `seconds`, and run everything that comes due on the way, in order."""
         self._loop.run_until_complete(self._test.advance(seconds))
 
     def settle(self) -> None:
-        """Let the listeners handle all due messages."""
+        """Let the tasks and listeners handle everything that is due. The clock does not move."""
         self._loop.run_until_complete(self._test.settle())

@@ -193,7 +193,7 @@ async def test_a_value_that_would_come_back_as_another_is_refused():
     @app.listener("in", **KEPT)
     async def keep(state: oms.jobs.KeyState) -> None:
         for value in ("5", float("inf")):
-            with pytest.raises(OMSRuntimeException, match="would be read again as"):
+            with pytest.raises(OMSRuntimeException, match="would be read back as"):
                 state.put(value)
         state.put("five")
 

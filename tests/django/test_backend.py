@@ -135,7 +135,7 @@ def test_no_message_has_a_module_imported_or_a_plain_function_called(start, tmp_
     test = start()
     for name in ("unlisted.run", "os.mkdir"):
         sent = test.send("default", {"args": [str(tmp_path / "made")]}, properties={"task.name": name})
-        with pytest.raises(TaskResultDoesNotExist, match="no task of this project"):
+        with pytest.raises(TaskResultDoesNotExist, match="not a task of this project"):
             default_task_backend.get_result(sent.message_id)
     with pytest.raises(ImportError):
         _ = StoredError(exception_class_path="unlisted.Error", traceback="").exception_class
@@ -205,10 +205,10 @@ def test_without_results(shop, start):
     ("wrong", "text"),
     [
         ({"BACKEND": BACKEND}, '"url" is missing'),
-        (entry(imports="shop.views"), "is a list"),
+        (entry(imports="shop.views"), "must be a list"),
         (entry(tasks={"priority": 1}), "no option 'priority'"),
         (entry(overrides={"shop.a": {"ttl": -1}}), "ttl"),
-        (entry(overrides={"shop.a": {}}), "shop.a, which is no task"),
+        (entry(overrides={"shop.a": {}}), "shop.a, which is not a task"),
         (entry(grase=1), "grace"),
     ],
 )

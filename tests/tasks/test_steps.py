@@ -144,7 +144,7 @@ async def test_a_group_is_joined_with_the_priority_of_its_members(app):
         (lambda task: group([task]), r"task\.step"),
         (lambda task: group([]).enqueue(), "empty group"),
         (lambda task: task.step(1).then(task, 2), "too many"),
-        (lambda task: task.step(1).then(print), "cannot follow"),
+        (lambda task: task.step(1).then(print), "cannot be the next step"),
         (lambda task: task.step(1).on_failure(group([])), "single task"),
         (lambda task: task.step(1).then(task.using(unique=True)).enqueue(), "unique=False"),
         (lambda task: group([task.using(job_id="a").step(1)] * 2).enqueue(), "same job_id"),

@@ -171,7 +171,7 @@ async def test_a_module_schedules_a_task_that_keeps_nothing(app, others_keep):
         await test.advance(DAY + 1)
         assert test.received(clean) == [((), {"days": 30})]
         assert test.messages("tasks.default.job-states") == test.dead_letters("tasks") == []
-        with pytest.raises(oms.OMSRuntimeException, match="nothing is kept"):
+        with pytest.raises(oms.OMSRuntimeException, match="no state or result is stored"):
             await (await clean.aenqueue(1)).aresult()
 
 

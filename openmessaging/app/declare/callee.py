@@ -88,7 +88,7 @@ def unwatched(_: Callee | TaskDefinition, call: Call) -> Call:
 
 
 def decoder_of(of: Callee) -> Decode:
-    """The function's body decoder. Raises OMSRuntimeException 1418 for an unsupported type or a generator."""
+    """The function's body decoder. Raises `ErrorKind.BAD_ARGUMENT` for an unsupported type or a generator."""
     if yields(of.function) and not of.may_yield:
         step = "Return a list of messages, or send them with app.send. Only a service may yield"
         raise bad_argument(f"{of.name} yields, so its code would never run", next_step=step, field="function")

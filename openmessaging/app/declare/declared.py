@@ -74,19 +74,19 @@ class Declared:
         self.listeners: list[Listener] = []
         self.services: list[Service] = []
         self.queues: dict[str, tuple[int, dict[str, Any]]] = {}
-        """Partitions and settings of the declared queues; read when the app starts."""
+        """The partitions and settings of each declared queue. They are read when the app starts."""
         self.schedules: dict[str, ScheduleDefinition] = {}
-        """Queue, body and settings of the declared schedules; read when the app starts."""
+        """The queue, body and settings of each declared schedule. They are read when the app starts."""
         self.routes: list[AppRoute] = []
         self.windows: list[Window] = []
         self.publishers: list[Publisher[Any]] = []
         self.relays: list[Relay] = []
         self.dependency_overrides: dict[Callable[..., Any], Callable[..., Any]] = {}
-        """Replacements for dependencies, for tests; read when the app starts."""
+        """Maps dependencies to the functions that replace them in tests. It is read when the app starts."""
 
     @property
     def url(self) -> str:
-        """The directory or URL. A password in it has moved to `attributes`."""
+        """The app's directory or URL. A password in the URL is removed from it, and is in `attributes` instead."""
         return self._url
 
     @url.setter
@@ -96,7 +96,7 @@ class Declared:
 
     @property
     def attributes(self) -> Mapping[str, Any] | None:
-        """The attributes for `connect`."""
+        """The connection options that the app gives to `connect`."""
         return {**(self._attributes or {}), **self._login} if self._login else self._attributes
 
     @attributes.setter

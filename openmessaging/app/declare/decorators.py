@@ -25,6 +25,7 @@ from openmessaging.app.sender import Publisher
 from openmessaging.model.arguments.keywords import QueueSettings, ScheduleSettings
 from openmessaging.model.arguments.other_words import explains_keywords
 from openmessaging.model.arguments.rate import per_second
+from openmessaging.model.arguments.signatures import shows_options
 from openmessaging.model.destination import check_name
 from openmessaging.model.driver.routing import Operator
 from openmessaging.model.errors import bad_argument
@@ -75,6 +76,7 @@ class Declarations(JobMethods, ScheduleMethods):
         on_error: Rules | None = None,
         **options: Unpack[TaskOptions],
     ) -> Callable[[Callable[P, T]], Task[P, T]]: ...
+    @shows_options(TaskOptions)
     def task(
         self,
         function: Callable[..., Any] | None = None,
@@ -84,30 +86,61 @@ class Declarations(JobMethods, ScheduleMethods):
         on_error: Rules | None = None,
         **options: Unpack[TaskOptions],
     ) -> Any:
-        """Decorate a function to be run by workers: `welcome.enqueue(7)`. See `oms.jobs.Task`.
+        """Decorate a function as a task, which workers run in the background.
+
+        ```python
+        @app.task(queue="mails", retry=oms.Backoff(max_delivery=5))
+        def welcome(user_id: int) -> None: ...
+
+        welcome.enqueue(7)
+        ```
+
+        A job runs at least once, so write tasks that are safe to repeat. `App(tasks={…})` changes the defaults below
+        for all tasks of an app, and `Task.using` overrides options for a single job.
 
         Args:
-            function: a `def` or `async def`.
-            name: its name in messages; None: `module.function`. Set it to the old one before you move the function.
-            on_error: exception rules that take precedence over the app's.
-            **options: these, whose defaults `App(tasks=…)` may replace.
+            function: The function, a `def` or an `async def`. Leave it out when you give options.
+            name: The task's name, by which workers find the function. Before you move or rename the function, set this
+                to the old name, so that waiting jobs still run. Default: `module.function`.
+            on_error: What to do when the task raises an exception of a given class. For example,
+                `{ValueError: oms.Reject}` fails the job without a retry. These rules take precedence over the app's.
+                Default: the app's rules, and a retry for any other exception.
+            queue: The queue for the task's jobs. With a list, workers read all of the queues, and jobs go to the first
+                unless `Task.using` chooses another. Default: `"tasks"`.
+            retry: How many attempts a job gets, and the exponential back-off between them. After its last attempt, the
+                job becomes a dead letter. `oms.Backoff(max_delivery=1)` turns retries off. Default: 16 attempts, with a
+                delay that doubles from one second up to five minutes.
+            max_processing: The time limit of one attempt, in seconds. An attempt that takes longer is stopped and
+                counts as failed. None removes the limit. Default: 900.
+            priority: Higher priorities run first, from 1 to 10. Default: 5.
+            delay: The seconds that each job waits before its first attempt. Default: no delay.
+            ttl: The job expires this many seconds after it is first due. No attempt or retry starts later, and the job
+                fails instead. Default: jobs never expire.
+            unique: Prevents duplicate jobs. With True, `enqueue` returns the existing job while one with the same
+                arguments is unfinished in the same queue. With a string, that string identifies the job instead of the
+                arguments. Default: False.
+            debounce: Turns a burst of enqueues into one job with the newest arguments, as in `oms.jobs.Debounce(5)`.
+                Default: every enqueue makes a job.
+            limit: How many jobs of this task may run at once or start in a period, in total or per key, as in
+                `oms.jobs.Limit(key="customer", concurrency=2)`. Default: no limit.
+            rate_limit: The rate limit of the whole queue across all workers, as jobs per second or as a string such as
+                `"100/m"`. All tasks in the queue must have the same value, so use `limit` to slow down one task. A
+                stored rate limit stays after you remove the option. Default: none is set.
+            keep_results: The seconds for which a job's state and result are kept after it ends. With None, neither is
+                stored, and `unique`, `debounce`, `job_id`, chains and groups cannot be used. Default: 86,400 (a day).
+            run_in: Where a `def` task runs. A child `"process"` can be stopped at the time limit or on cancellation. A
+                `"thread"` is cheaper, but cannot be stopped. An `async def` task always runs in the worker's event
+                loop. Default: `"process"`.
+            on_commit: With True, the job is sent when the current Django transaction commits, and never after a
+                rollback. Pass a database alias to use another Django connection. Default: False.
 
-                - `queue`: `"tasks"`. With a list, jobs go to the first unless a send chooses another.
-                - `retry`: the pauses between attempts and their number, `oms.Backoff()`.
-                - `max_processing`: the time limit of an attempt, 900 seconds; None: no limit.
-                - `keep_results`: the seconds that state and result are kept after the end, 86,400; None: never stored.
-                - `run_in`: where a `def` runs, `"process"` or `"thread"`.
-                - `delay`: the seconds before the first attempt.
-                - `ttl`: the seconds from then after which no attempt begins.
-                - `priority`: from 1 (lowest) to 10; 5.
-                - `limit`: an `oms.jobs.Limit` on how many jobs run or start, for the whole task or for each key.
-                - `debounce`: an `oms.jobs.Debounce`, which turns a burst of enqueues into one job.
-                - `rate_limit`: as for `listener`. It holds for the queue, so all its tasks must have the same.
-                - `unique`: while a job with the same arguments (True) or this key (a text) waits or runs in the queue,
-                  `enqueue` returns that job.
-                - `on_commit`: send when Django's transaction commits. A text names the database.
+        Returns:
+            The `oms.jobs.Task`, or a decorator that returns it if `function` is left out.
 
-        Raises OMSRuntimeException 1418 for a wrong option, a function that yields, or a name in use.
+        Raises:
+            TypeError: An option is unknown. For an option of Celery or Dramatiq, the message names its equivalent.
+            OMSRuntimeException: An option has an invalid value, the function is a generator, or another task has the
+                same name (`ErrorKind.BAD_ARGUMENT`).
         """
         names = sys._getframe(1).f_locals
         own = checked("task", options, ["name", "on_error", *TaskOptions.__annotations__])
@@ -157,37 +190,55 @@ class Declarations(JobMethods, ScheduleMethods):
         on_error: Rules | None = None,
         middleware: Iterable[Middleware] = (),
     ) -> Callable[[F], F]:
-        """Decorate a function to be called for each message. See `App` for its parameters and return value.
+        """Decorate a function to be called for each message of a queue.
+
+        ```python
+        @app.listener("orders", sends_to="invoices")
+        async def bill(order: Order) -> Invoice: ...
+        ```
+
+        `App` describes how the function's parameters are filled, and what happens to its return value.
 
         Args:
-            queue: one queue or several. A name with `*` matches existing and future queues.
-            group: the consumer group; None: the app's.
-            sends_to: the queue for return values other than None; they are sent with the message's key.
-            retry: the redelivery delays, and the number of deliveries before a message is dead-lettered.
-            concurrency: maximum concurrent calls; None: 16 with `order="key"`, otherwise one per partition, in order.
-            order: with `key`, messages with the same key are handled one at a time.
-            start: where a new group begins: `earliest`, `latest`, `offset:<n>` or `ts:<ms>`.
-            filter: an SQL condition on properties and headers; the group skips messages that do not match. It replaces
-                the group's existing filter.
-            batch: call the function with lists of up to this many messages.
-            prefetch: maximum messages fetched while all calls are busy. A slow listener fetches fewer or none, which
-                leaves them to idle processes.
-            codec: the encoding of bodies and results; None: the app's.
-            invisible_time: seconds that a message is hidden from the rest of its group; renewed during a call.
-            max_processing: the time limit of a call in seconds; None: no limit. Then the attempt has failed: a
-                coroutine is cancelled, and a plain function is left running and should check `context.cancelled`.
-            rate_limit: messages per second for all workers of the group together, or text such as `"100/m"`. It is set
-                for each queue when the app starts. None leaves the group as it is.
-            keep_results: keep each message's state and progress, and for this many seconds its result; see `App.job`.
-            state: the compacted queue, created if missing, that keeps a value per message key for a parameter of type
-                `oms.jobs.KeyState`. It needs `order="key"` and one queue, and excludes `batch` and `keep_results`.
-            run_in: where a `def` runs. In a child `process`, its time limit and a cancellation end it, and its crash
-                harms no other call. That excludes `batch` and `state`.
-            on_error: exception rules that take precedence over the app's.
-            middleware: wraps this listener, inside the app's middleware.
+            queue: The queue to consume, or several. A name with `*` matches existing and future queues.
+            group: The consumer group. Each group gets every message, and its members share the work. Default: the app's
+                group.
+            sends_to: The queue for return values other than None. They are sent with the key of the consumed message.
+            retry: The back-off between deliveries, and the number of deliveries before a message is dead-lettered.
+                Default: 16 deliveries, with a delay that doubles from one second up to five minutes.
+            concurrency: The maximum number of calls at once. Default: 16 with `order="key"`, and otherwise one call per
+                partition, in order.
+            order: With `"key"`, messages with the same key are handled one at a time. Default: `"none"`.
+            start: Where a new group begins: `"earliest"`, `"latest"`, `"offset:<n>"` or `"ts:<ms>"`.
+                Default: `"earliest"`.
+            filter: An SQL condition on properties and headers. The group skips messages that do not match. This
+                replaces the group's existing filter.
+            batch: Call the function with lists of up to this many messages. Default: one message per call.
+            prefetch: The maximum number of messages to fetch while all calls are busy. A slow listener fetches fewer or
+                none, which leaves them to idle processes. Default: 32.
+            codec: The encoding of bodies and results. Default: the app's codec.
+            invisible_time: The length of a message's lease in seconds, during which it is hidden from the rest of its
+                group. The lease is renewed while the call runs. Default: 30.
+            max_processing: The time limit of a call in seconds, after which the attempt has failed. A coroutine is
+                cancelled. A plain function in a thread is left running, and should check `context.cancelled`. None
+                removes the limit. Default: 900.
+            rate_limit: The rate limit for all workers of the group together, as messages per second or as a string such
+                as `"100/m"`. It is stored for each queue when the app starts. Default: the group keeps its current
+                limit.
+            keep_results: Track each message as a job, with state and progress, and keep its result for this many
+                seconds. Look it up with `App.handle`. Default: nothing is kept.
+            state: The compacted queue that keeps one value per message key, for a parameter of type
+                `oms.jobs.KeyState`. It is created if it is missing. This needs `order="key"` and a single queue, and
+                cannot be combined with `batch` or `keep_results`.
+            run_in: Where a `def` runs. A child `"process"` is stopped at the time limit or on cancellation, and its
+                crash harms no other call, but it cannot be combined with `batch` or `state`. Default: `"thread"`.
+            on_error: What to do when the listener raises an exception of a given class, as in
+                `{ValueError: oms.Reject}`. These rules take precedence over the app's.
+            middleware: Functions that wrap this listener, inside the app's middleware.
 
-        Raises OMSRuntimeException 1418 for an unfillable parameter, a function that yields, a bad filter, or a group's
-        second listener.
+        Raises:
+            OMSRuntimeException: A parameter of the function cannot be filled, the function is a generator, the filter
+                is invalid, or the group already has a listener on the queue (`ErrorKind.BAD_ARGUMENT`).
         """
         names = sys._getframe(_CALLER).f_locals
         queues = queues_of(queue, "listener")
@@ -236,35 +287,47 @@ class Declarations(JobMethods, ScheduleMethods):
         on_error: Rules | None = None,
         middleware: Iterable[Middleware] = (),
     ) -> Callable[[F], F]:
-        """Decorate a function to be called by cron or at an interval, in one of the app's workers each time.
+        """Decorate a function to be called on a cron schedule or at an interval, in one of the app's workers each time.
 
-        The store keeps the time: a schedule sends to a queue, both named `cron.<name>`, and the function listens to
-        it. Its parameters are filled like a listener's, but there is no body: the others keep their defaults.
+        ```python
+        @app.cron("0 3 * * *", zone="Europe/Berlin")
+        def clean_up() -> None: ...
+        ```
 
-        Where the system and the account allow it, each run is listed as a job of that name, for as long as the app's
-        tasks keep their results. In new code, prefer a task with `schedule`, which can also be enqueued.
+        In new code, prefer a task with `schedule`, because a task can also be enqueued.
+
+        The store keeps the time: a schedule sends messages to a queue, and the function listens to that queue. Both are
+        named `cron.<name>`. The function's parameters are filled like a listener's, but there is no body, so any other
+        parameter needs a default. Where the system and the account allow it, each run is listed as a job of that name,
+        for as long as the app's tasks keep their results.
+
+        The schedule is stored when the app starts, so starting raises the errors of `ResourceManager.create_schedule`.
 
         Args:
-            cron: five fields, such as `"0 3 * * *"`, or six with seconds first. Needs the extra `openmessaging[cron]`.
-            every: instead of `cron`, the interval in seconds.
-            zone: the time zone of `cron`, such as `Europe/Berlin`.
-            skip_if_running: skip the runs that come due while one lasts in any worker, and make only the newest of
-                those that came due while no worker ran. False: all are made, and may overlap in different workers.
-            ttl: the seconds after a run's time from which no attempt of it begins; None: no limit.
-            name: None: the function's. It must be unique in the store's namespace.
-            retry: as for `listener`.
-            max_processing: as for `listener`.
-            run_in: as for `listener`.
-            on_error: as for `listener`.
-            middleware: as for `listener`.
+            cron: A cron expression of five fields, such as `"0 3 * * *"`, or of six with seconds first. It needs the
+                extra `openmessaging[cron]`.
+            every: The interval in seconds. Give either this or `cron`.
+            zone: The time zone of `cron`, such as `"Europe/Berlin"`. Default: `"UTC"`.
+            skip_if_running: With True, a run is skipped if it comes due while another is running in any worker. Of the
+                runs that were missed while no worker was up, only the newest takes place. With False, every run takes
+                place, and runs may overlap in different workers. Default: False.
+            ttl: A run expires this many seconds after it is due. No attempt or retry starts later. Default: runs never
+                expire.
+            name: The schedule's name, which must be unique in the store's namespace. Default: the function's name.
+            retry: The back-off between attempts, and their number. Default: 16 attempts.
+            max_processing: The time limit of an attempt in seconds, as for `listener`. Default: 900.
+            run_in: Whether a `def` runs in a `"thread"` or a child `"process"`, as for `listener`. Default: `"thread"`.
+            on_error: Exception rules that take precedence over the app's.
+            middleware: Functions that wrap this one, inside the app's middleware.
 
-        Raises OMSRuntimeException 1418 for an unfillable parameter or a name in use. Starting raises the errors of
-        `ResourceManager.create_schedule`.
+        Raises:
+            OMSRuntimeException: Both or neither of `cron` and `every` are given, a parameter of the function cannot be
+                filled, or the name is in use (`ErrorKind.BAD_ARGUMENT`).
         """
         names = sys._getframe(_CALLER).f_locals
         if not (every is None if isinstance(cron, str) else cron is None and every is not None):
             step = 'Write @app.cron("0 3 * * *") or @app.cron(every=60)'
-            raise bad_argument("exactly one of cron, as text, and every is required", next_step=step, field="cron")
+            raise bad_argument("give either cron (a string) or every, but not both", next_step=step, field="cron")
         timing = {"cron": cron, "every": every, "zone": zone}
         lasts = checked("cron", {"ttl": ttl}, ["ttl"])["ttl"]
 
@@ -321,21 +384,31 @@ class Declarations(JobMethods, ScheduleMethods):
     ) -> Callable[[F], F]:
         """Decorate a function that answers the requests on a queue with its return value.
 
-        Its parameters are filled like a listener's, with `oms.rpc.Request` for the request and no
-        `oms.ListenerContext`. A generator replies with a stream. An exception reaches the requester as
-        `OMSRemoteException`, an undecodable body as error 1400 naming the field. Middleware gets None as the context.
+        ```python
+        @app.service("prices")
+        async def price(product_id: int) -> float: ...
+        ```
+
+        The function's parameters are filled like a listener's, except that it can ask for the `oms.rpc.Request` and not
+        for an `oms.ListenerContext`. Middleware gets None as the context. A generator replies with a stream.
+
+        If the function raises, the requester gets an `OMSRemoteException`. If the body cannot be decoded, the requester
+        gets an error with `Code.BAD_REQUEST` that names the invalid field.
 
         Args:
-            queue: the request queue.
-            group: services in one group share the requests; each group gets all. None: the app's.
-            concurrency: maximum requests handled at once.
-            retry: redelivery of an idempotent request whose service crashed; None: 3 deliveries.
-            codec: the encoding of requests and replies; None: the app's.
-            invisible_time: seconds until a request goes to another service if this one crashes.
-            on_error: exception rules that take precedence over the app's. A rule's return value becomes the reply.
-            middleware: wraps this service, inside the app's middleware.
+            queue: The queue that receives the requests.
+            group: The consumer group. Services in one group share the requests, and each group gets all of them.
+                Default: the app's group.
+            concurrency: The maximum number of requests handled at once. Default: 16.
+            retry: How an idempotent request is redelivered after its service has crashed. Default: 3 deliveries.
+            codec: The encoding of requests and replies. Default: the app's codec.
+            invisible_time: The seconds until a request goes to another service if this one crashes. Default: 10.
+            on_error: Exception rules that take precedence over the app's. A rule's return value becomes the reply.
+            middleware: Functions that wrap this service, inside the app's middleware.
 
-        Raises OMSRuntimeException 1418 for an unfillable parameter, or a second function for a queue and group.
+        Raises:
+            OMSRuntimeException: A parameter of the function cannot be filled, or another function already consumes the
+                queue in this group (`ErrorKind.BAD_ARGUMENT`).
         """
         names = sys._getframe(_CALLER).f_locals
         queues = queues_of(queue, "service")
@@ -371,7 +444,22 @@ class Declarations(JobMethods, ScheduleMethods):
     def publisher(
         self, queue: str, kind: Any = Any, *, codec: Codec | None = None, description: str = ""
     ) -> Publisher[Any]:
-        """Declare a queue that this app sends to and its body type: `await invoices.send(invoice)`."""
+        """Declare a queue that this app sends to, with the type of its bodies.
+
+        ```python
+        invoices = app.publisher("invoices", Invoice)
+        await invoices.send(invoice)
+        ```
+
+        Args:
+            queue: The queue's name.
+            kind: The type of the bodies, for type checkers and the app's AsyncAPI document. Default: any type.
+            codec: The encoding of the bodies. Default: the app's codec.
+            description: The description in the app's AsyncAPI document.
+
+        Returns:
+            An object with the methods `send`, `send_sync` and `message`. They work like the app's, but take no queue.
+        """
         made: Publisher[Any] = Publisher(self, queue, kind, codec or JsonCodec(), description)
 
         def add(app: Declared) -> None:
@@ -381,14 +469,27 @@ class Declarations(JobMethods, ScheduleMethods):
         self._declare(add)
         return made
 
+    @shows_options(QueueSettings)
     def queue(self, queue: str, partitions: int = 1, **settings: Unpack[QueueSettings]) -> None:
-        """Declare a queue to create at startup, as with `ResourceManager.create_queue`.
+        """Declare a queue, which is created when the app starts.
 
-        An existing queue gets the settings and keeps its partitions. Starting raises OMSRuntimeException 1418 naming an
-        invalid setting. If the app is connected already, the queue is created now.
+        ```python
+        app.queue("events", partitions=4, retention="keep")
+        ```
+
+        A queue that exists already gets the settings, and keeps its number of partitions. If the app is already
+        connected, the queue is created at once. An invalid setting makes the start raise `OMSRuntimeException`
+        (`ErrorKind.BAD_ARGUMENT`).
+
+        Args:
+            queue: The queue's name.
+            partitions: The number of partitions of a new queue. Default: 1.
+            **settings: The settings of `ResourceManager.create_queue`, such as `retention`, `retention_age`, `compact`
+                and `deduplication_window`.
         """
         self._declare(lambda app: late.declare_queue(app, queue, partitions, dict(settings)))
 
+    @shows_options(ScheduleSettings)
     def schedule(
         self,
         name: str,
@@ -398,19 +499,32 @@ class Declarations(JobMethods, ScheduleMethods):
         codec: Codec | None = None,
         **settings: Unpack[ScheduleSettings],
     ) -> None:
-        """Declare a schedule, created or updated at each start. It keeps sending while the app is not running.
+        """Declare a schedule, which enqueues a task or sends a message periodically.
 
-        If an app of this `title` later starts without it, it warns that the schedule is still there.
-        In a view or a running app, it is stored now. Prefer `add_schedule` there, which always reports errors.
+        ```python
+        app.schedule("nightly-report", report.step("sales"), cron="0 3 * * *", zone="Europe/Berlin")
+        ```
+
+        The schedule is created or updated at each start, so starting raises the errors of
+        `ResourceManager.create_schedule`. It keeps sending while the app is not running. If an app with the same
+        `title` later starts without the declaration, it warns that the schedule still exists.
+
+        In a view or a running app, the schedule is stored at once. Prefer `add_schedule` there, because it always
+        reports errors.
 
         Args:
-            name: the schedule's name.
-            queue: the queue to send to; or the call of a task, `task.step(…)`, without a value.
-            value: the body. Bytes and str are sent as they are, other values through the codec.
-            codec: None: the app's.
-            **settings: `cron` or `every` (seconds), and other arguments of `ResourceManager.create_schedule`.
+            name: The schedule's name, which must be unique in the store's namespace.
+            queue: The call of a task to enqueue, as in `task.step(…)`, or the name of a queue to send `value` to.
+            value: The body of each message. Bytes and strings are sent as they are, and other values go through the
+                codec. Leave it out for a task.
+            codec: The encoding of `value`. Default: the app's codec.
+            **settings: Either `cron`, a cron expression, or `every`, an interval in seconds. The other settings of
+                `ResourceManager.create_schedule` are optional, such as `zone`, `start`, `end` and `catch_up`.
 
-        Starting raises the errors of `create_schedule`.
+        Raises:
+            TypeError: A setting is unknown, a queue is given without a value, or a task is given with one.
+            OMSRuntimeException: The step is a chain or a group, or its task has an option that a schedule cannot apply,
+                such as `unique` or `delay` (`ErrorKind.BAD_ARGUMENT`).
         """
         check_settings("App.schedule", settings)
         if isinstance(queue, Step) != (value is NO_BODY):
@@ -439,26 +553,31 @@ class Declarations(JobMethods, ScheduleMethods):
         codec: Codec | None = None,
         middleware: Iterable[Middleware] = (),
     ) -> Callable[[F], F]:
-        """Decorate a function that transforms a queue's messages into other queues. The source keeps its messages.
+        """Decorate a function that transforms the messages of one queue into other queues.
 
-        Its parameters are filled like a listener's, without `oms.ListenerContext`. It returns the new body, a message,
-        a list of messages, or None to drop the message. The output is stored once, atomically with the route's
-        position. After an exception the message is retried, and finally dead-lettered. The route outlives the app and
-        resumes where it stopped.
+        The function's parameters are filled like a listener's, except for `oms.ListenerContext`. It returns the new
+        body, a message, a list of messages, or None to drop the message. After an exception, the message is retried and
+        finally dead-lettered.
+
+        The source keeps its messages. The output is stored once, atomically with the route's position. The route
+        outlives the app, and resumes where it stopped. If a route of the same name exists with different settings,
+        starting the app raises `OMSDestinationException` (`ErrorKind.ALREADY_EXISTS`).
 
         Args:
-            source: the queue to read.
-            targets: one queue or up to 8.
-            operators: applied before the function, such as `"filter amount > 100"`; see `create_routing`.
-            name: the route's name; None: the function's.
-            start: the start position in the source when the route is created.
-            trace: record each message's path in the property `route.hops`.
-            retry: the redelivery delays, and the number of deliveries before a message is dead-lettered.
-            codec: the encoding of bodies and results; None: the app's.
-            middleware: wraps this function, inside the app's middleware.
+            source: The queue to read.
+            targets: The queue to write to, or up to 8 queues.
+            operators: Operators that are applied before the function, such as `"filter amount > 100"`. See
+                `ResourceManager.create_routing`.
+            name: The route's name. Default: the function's name.
+            start: The position in the source at which a new route begins. Default: `"latest"`.
+            trace: Whether to record each message's path in the property `route.hops`. Default: False.
+            retry: The back-off between deliveries, and the number of deliveries before a message is dead-lettered.
+            codec: The encoding of bodies and results. Default: the app's codec.
+            middleware: Functions that wrap this one, inside the app's middleware.
 
-        Raises OMSRuntimeException 1418 for an unfillable parameter or an invalid operator. Starting raises
-        OMSDestinationException 1406 if a route of that name has different settings.
+        Raises:
+            OMSRuntimeException: A parameter of the function cannot be filled, or an operator is invalid
+                (`ErrorKind.BAD_ARGUMENT`).
         """
         from openmessaging.app.declare.route import route as make_route  # Most apps have no route.
 
@@ -507,37 +626,48 @@ class Declarations(JobMethods, ScheduleMethods):
         name: str | None = None,
         timezone: str = "UTC",
     ) -> Callable[[F], F]:
-        """Declare a job that computes results for each window of time over a queue. Needs the extra `sql`.
+        """Declare a job that computes results for each window of time over a queue. This needs the extra `sql`.
 
-        Call it with `sql`, or decorate a function that gets a window's rows as a `pyarrow.Table`: one for each queue,
-        then one for each of `tables`. It returns a dict or dataclass, a list of them, a table, or None. Each row of the
-        result becomes a JSON message with `window_start` and `window_end`. The columns are those of a `Scan`.
+        Either call it with `sql`, or use it to decorate a function. The function gets a window's rows as one
+        `pyarrow.Table` for each queue, followed by one for each of `tables`. The columns are those of a `Scan`. It
+        returns a dict, a dataclass, a list of those, a table, or None. Each row of the result becomes a JSON message
+        with `window_start` and `window_end`.
 
         Args:
-            queue: one queue, or several to join.
-            sends_to: the queue for the results.
-            size: the seconds that a tumbling or hopping window lasts, or days, weeks or months of the calendar:
-                `"1 day"`, `"3 months"`.
-            every: the time between the starts of hopping windows, in the same form as `size`.
-            gap: instead of `size`, the seconds without a message of a key that end its session.
-            zone: the time zone of the windows, of the query and of times that name none, such as `Europe/Berlin`.
-            sql: a query in DuckDB's SQL. In it, each queue is a table with the rows of one window.
-            time: the column or SQL expression of the event time, or one for each queue: a timestamp, ISO text, or
-                milliseconds since 1970. By default it is the time when a message was stored.
-            grace: the seconds by which a message may be behind earlier ones. Later ones may go to `NAME.late`.
-            idle: the seconds after which a silent partition follows the clock; None: only messages close windows.
-            key: the field of a result that is its message key. For sessions, the column that they are formed by; None
-                there: the message key.
-            tables: queues to look values up in, usually compacted ones.
-            schema: the class whose fields are the columns, or one for each queue; None: they are inferred.
-            changes: whether each captured change of a database is a row, with `_operation`. Otherwise changes are
-                applied, and a window has the table's rows.
-            start: where a new job begins: `earliest`, `latest`, `offset:<n>` or `ts:<ms>`.
-            name: the job's name; None: `sends_to`. Its checkpoints go to the queue `window.NAME`.
-            timezone: an alias of `zone`.
+            queue: The queue to read, or several queues to join.
+            sends_to: The queue for the results.
+            size: The length of a tumbling or hopping window. Give seconds, or calendar days, weeks or months, such as
+                `"1 day"` or `"3 months"`.
+            every: The time between the starts of hopping windows, in the same form as `size`. Default: windows do not
+                overlap.
+            gap: Makes session windows. A key's session ends after this many seconds without a message. Give either this
+                or `size`.
+            zone: The time zone of the windows, of the query, and of times that have none, such as `"Europe/Berlin"`.
+                Default: `"UTC"`.
+            sql: A query in DuckDB's SQL, in which each queue is a table with the rows of one window.
+            time: The column or SQL expression of the event time, or a dict with one for each queue. Its value is a
+                timestamp, an ISO 8601 string, or milliseconds since 1970. Default: the time at which the message was
+                stored.
+            grace: The seconds by which a message may lag behind earlier ones. A message that is later than that may go
+                to the queue `NAME.late`. Default: 0.
+            idle: The seconds after which a silent partition follows the clock. With None, only messages close windows.
+                Default: 5.
+            key: The field of a result that becomes its message key. For sessions, this is the column by which they are
+                formed, and the default is the message key.
+            tables: Queues in which to look values up, usually compacted ones.
+            schema: The class whose fields are the columns, or one class for each queue. Default: the columns are
+                inferred.
+            changes: With True, each captured change of a database is a row, with the column `_operation`. With False,
+                the changes are applied, and a window has the table's rows. Default: False.
+            start: Where a new job begins: `"earliest"`, `"latest"`, `"offset:<n>"` or `"ts:<ms>"`.
+                Default: `"earliest"`.
+            name: The job's name. Its checkpoints go to the queue `window.NAME`. Default: the value of `sends_to`.
+            timezone: An alias of `zone`.
 
-        Raises OMSRuntimeException 1418 for a wrong argument or a name in use. Starting raises it if the queues, times,
-        lengths or zone differ from those of the checkpoint.
+        Raises:
+            OMSRuntimeException: An argument is invalid, or the name is in use (`ErrorKind.BAD_ARGUMENT`). Starting the
+                app raises the same error if the queues, times, lengths or zone differ from those of the stored
+                checkpoint.
         """
         from openmessaging.streaming.windows.definition import define  # most apps need neither DuckDB nor Arrow
 
@@ -604,7 +734,7 @@ def _replaces(function: Callable[..., Any], other: Callee) -> bool:
 
 
 def _refuse_injection(function: Callable[..., Any], parameters: Parameters) -> None:
-    """Raise OMSRuntimeException 1418 for a parameter of a task that only a listener could have."""
+    """Raise `ErrorKind.BAD_ARGUMENT` for a parameter of a task that only a listener could have."""
     for parameter in parameters.signature.parameters.values():
         kind = without_none(parameter.annotation)
         is_dependency = any(map(marker, (parameter.default, *getattr(kind, "__metadata__", ()))))
@@ -618,7 +748,7 @@ def _group_of(app: Declared, part: Listener | Service | TaskDefinition) -> str:
 
 
 def _make_room(app: Declared, made: Listener | Service | TaskDefinition) -> None:
-    """Remove a function's earlier version. Raises OMSRuntimeException 1418 if another has its messages or state."""
+    """Remove a function's earlier version. Raises `ErrorKind.BAD_ARGUMENT` if another has its messages or state."""
     earlier = []
     group = _group_of(app, made)
     tasks = () if isinstance(made, TaskDefinition) else app.tasks.by_name.values()

@@ -38,7 +38,7 @@ def of_several(owner: str, codec: Codec, parameters: Sequence[Parameter]) -> Dec
             value = lenient(body)
         new = sorted(map(str, _object(codec, body).keys() - {*known, *unknown}))[:MAX_UNKNOWN]
         if new:
-            text = "%s has no parameter for the field(s) %s, and runs without. Its parameters are %s"
+            text = "%s has no parameter for the field(s) %s, and runs without them. Its parameters are %s"
             logger.warning(text, owner, ", ".join(map(repr, new)), ", ".join(struct.__struct_encode_fields__))
         unknown.extend(new)
         try:  # so that the next such body is decoded only once

@@ -118,7 +118,7 @@ def job_queue(listener: Listener, name: str) -> JobQueue:
 
 
 def queues_of(given: str | Iterable[str], what: str) -> tuple[str, ...]:
-    """Validate a decorator's queues. Raises OMSRuntimeException 1418 for other values, as when `(…)` is missing."""
+    """Validate a decorator's queues. Raises `ErrorKind.BAD_ARGUMENT` for other values, as when `(…)` is missing."""
     names = tuple(given) if isinstance(given, Iterable) and not isinstance(given, str) else (given,)
     if all(isinstance(name, str) for name in names):
         return names
@@ -126,7 +126,7 @@ def queues_of(given: str | Iterable[str], what: str) -> tuple[str, ...]:
 
 
 def listener(function: Callable[..., Any], names: Mapping[str, Any] | None, **settings: Any) -> Listener:
-    """Create a listener. Raises OMSRuntimeException 1418 for an unfillable parameter or an invalid filter."""
+    """Create a listener. Raises `ErrorKind.BAD_ARGUMENT` for an unfillable parameter or an invalid filter."""
     made = Listener(function=function, signature=signature(function, names), **settings)
     made = replace(made, signature=_with_job_context(made))
     made = replace(made, signature=_with_state(made))
@@ -137,7 +137,7 @@ def listener(function: Callable[..., Any], names: Mapping[str, Any] | None, **se
     for field in ("rate_limit", "keep_results"):
         if getattr(made, field) is not None and any(map(is_pattern, made.queues)):
             raise bad_argument(
-                f"{field} does not go with a `*` in a queue's name", next_step="List the queues", field=field
+                f"{field} cannot be combined with a `*` in a queue's name", next_step="List the queues", field=field
             )
     if made.filter:
         from openmessaging.filters import compile_condition  # Most apps have no filter.
@@ -186,22 +186,22 @@ def _with_state(made: Listener) -> Signature:
 
 
 def _check_process(made: Listener) -> None:
-    """Raise OMSRuntimeException 1418 for a listener that cannot run in a child process."""
+    """Raise `ErrorKind.BAD_ARGUMENT` for a listener that cannot run in a child process."""
     if made.run_in != "process":
         why, step = "is not known", 'Write "process" or "thread"'
     elif inspect.iscoroutinefunction(function_of(made.function)):
-        why, step = "does not go with `async def`, which runs in the event loop", "Write it with `def`"
+        why, step = "cannot be combined with `async def`, which runs in the event loop", "Write it with `def`"
     elif made.takes_batches:
-        why, step = "does not go with batch", "Leave one of them out"
+        why, step = "cannot be combined with batch", "Leave one of them out"
     elif made.state is not None:
-        why, step = "does not go with state, which is kept in the worker", "Leave one of them out"
+        why, step = "cannot be combined with state, which is kept in the worker", "Leave one of them out"
     else:
         return
     raise bad_argument(f"run_in={made.run_in!r} of {made.name} {why}", next_step=step, field="run_in")
 
 
 def _check_state(made: Listener) -> None:
-    """Raise OMSRuntimeException 1418 for settings with which a listener's state would not be exact."""
+    """Raise `ErrorKind.BAD_ARGUMENT` for settings with which a listener's state would not be exact."""
     if not isinstance(made.state, str):
         why, step = "is not the name of a queue", 'Write state="counts"'
     elif all(value_type(each) is None for each in made.signature.parameters):
@@ -213,9 +213,9 @@ def _check_state(made: Listener) -> None:
     elif made.state in (*made.queues, made.sends_to):
         why, step = "is also a queue that it receives from or sends to", "Give the state a queue of its own"
     elif made.takes_batches:
-        why, step = "does not go with batch", "Leave batch out; different keys still run in parallel"
+        why, step = "cannot be combined with batch", "Leave batch out; different keys still run in parallel"
     elif made.keep_results is not None:
-        why, step = "does not go with keep_results", "Leave keep_results out, and use sends_to for the results"
+        why, step = "cannot be combined with keep_results", "Leave keep_results out, and use sends_to for the results"
     else:
         return
     raise bad_argument(f"state= of {made.name} {why}", next_step=step, field="state")

@@ -27,7 +27,7 @@ class AppRoute(Callee, frozen=True, eq=False):
     retry: Backoff
 
     async def provide(self, access_point: AccessPoint) -> None:
-        """Create the route if missing. Raises OMSDestinationException 1406 if it exists with different settings."""
+        """Create the route if missing. Raises `ErrorKind.ALREADY_EXISTS` if it exists with different settings."""
         manager = access_point.resource_manager()
         operators = [read_operator(each) if isinstance(each, str) else each for each in self.operators]
         operators.append(Transform(self.title))
@@ -43,13 +43,13 @@ class AppRoute(Callee, frozen=True, eq=False):
             full = access_point.full
             wanted = full(source), [full(each) for each in self.targets], operators, self.trace, self.retry
             if (there.source, there.targets, there.operators, there.trace, there.backoff) != wanted:
-                text = f"the route {self.title} is there with other settings"
+                text = f"the route {self.title} already exists with different settings"
                 step = "Delete it (`oms route delete`), which discards its position, or use another name"
                 raise error(Code.DESTINATION_ALREADY_EXISTS, text, next_step=step) from None
 
 
 def route(function: Callable[..., Any], names: Mapping[str, Any] | None, **settings: Any) -> AppRoute:
-    """Create a route. Raises OMSRuntimeException 1418 for an unfillable parameter or an invalid operator."""
+    """Create a route. Raises `ErrorKind.BAD_ARGUMENT` for an unfillable parameter or an invalid operator."""
     made = AppRoute(function=function, signature=signature(function, names), **settings)
     for parameter in made.signature.parameters:
         if isinstance(parameter.kind, type) and issubclass(parameter.kind, ListenerContext):

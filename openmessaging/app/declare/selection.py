@@ -34,18 +34,24 @@ def select(app: Declared, only: Names = None, exclude: Names = None) -> Selectio
 
     A name is that of a function, of a queue that functions consume, or of a route, relay or window.
 
-    Raises OMSRuntimeException 1418 for an unknown name, and if nothing is left.
+    Raises `ErrorKind.BAD_ARGUMENT` for an unknown name, and if nothing is left.
     """
     listeners = [*app.listeners, *task_queues(app.tasks, app.codec)]
-    names: dict[object, set[str]] = {each: {each.name, *each.queues} for each in (*listeners, *app.services)}
-    names |= {each: {each.name, each.title, *each.queues} for each in app.routes}
-    names |= {each: {each.queue.removeprefix("outbox.")} for each in app.relays}
-    names |= {each: {each.name, *each.queues} for each in app.windows}
-    known = {name for each in names.values() for name in each}
-    wanted, unwanted = _checked(app, only, known, "only"), _checked(app, exclude, known, "exclude")
-    chosen = {part for part, its in names.items() if (only is None or its & wanted) and not its & unwanted}
-    if not chosen and (only is not None or unwanted):
-        raise bad_argument("the choice leaves nothing to run", next_step=_choose(known), field="only")
+    names_by_part = _names_by_part(app, listeners)
+    known: set[str] = set().union(*names_by_part.values())
+    included = _checked(app, only, known, "only")
+    excluded = _checked(app, exclude, known, "exclude")
+
+    chosen = set()
+    for part, names in names_by_part.items():
+        is_included = only is None or names & included
+        if is_included and not names & excluded:
+            chosen.add(part)
+
+    is_filtered = only is not None or excluded
+    if is_filtered and not chosen:
+        raise bad_argument("the selection leaves nothing to run", next_step=_choose(known), field="only")
+
     return Selection(
         [each for each in listeners if each in chosen],
         [each for each in app.services if each in chosen],
@@ -55,7 +61,17 @@ def select(app: Declared, only: Names = None, exclude: Names = None) -> Selectio
     )
 
 
+def _names_by_part(app: Declared, listeners: list[Listener]) -> dict[object, set[str]]:
+    """Return, for each part of an app, the names by which it can be chosen."""
+    names: dict[object, set[str]] = {each: {each.name, *each.queues} for each in (*listeners, *app.services)}
+    names |= {each: {each.name, each.title, *each.queues} for each in app.routes}
+    names |= {each: {each.queue.removeprefix("outbox.")} for each in app.relays}
+    names |= {each: {each.name, *each.queues} for each in app.windows}
+    return names
+
+
 def _checked(app: Declared, given: Names, known: set[str], field: str) -> set[str]:
+    """Return the given names as a set. Raises `ErrorKind.BAD_ARGUMENT` for an unknown name, or that of a task."""
     names = {given} if isinstance(given, str) else set(given or ())
     for task in app.tasks.by_name.values():
         if {task.name, task.name.rpartition(".")[2]} & (names - known):

@@ -41,12 +41,12 @@ class Service(Callee, frozen=True, eq=False):
         return True
 
     def refusal(self, why: str) -> Exception:
-        """Reply with error 1400."""
+        """Reply with `Code.BAD_REQUEST`."""
         return error(Code.BAD_REQUEST, why, next_step="Send a body of the type that the service reads")
 
 
 def service(function: Callable[..., Any], names: Mapping[str, Any] | None, **settings: Any) -> Service:
-    """Create a service. Raises OMSRuntimeException 1418 for an unfillable parameter."""
+    """Create a service. Raises `ErrorKind.BAD_ARGUMENT` for an unfillable parameter."""
     made = Service(function=function, signature=signature(function, names), **settings)
     for parameter in made.signature.parameters:
         if isinstance(parameter.kind, type) and issubclass(parameter.kind, ListenerContext):

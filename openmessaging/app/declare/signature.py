@@ -17,19 +17,27 @@ from openmessaging.tasks.arguments.annotations import LAZILY, resolved
 
 
 class Depends(msgspec.Struct, frozen=True):
-    """Marks a parameter whose value a function provides: `session: Annotated[Session, Depends(open_session)]`.
+    """Marks a listener's parameter as a dependency, whose value a function provides.
 
-    The function may be a plain one, a coroutine function, or a generator of either kind, whose code after `yield` runs
-    when the listener has ended, before the message is acknowledged. Its own parameters are filled in as a listener's
-    are: the message, its context, the app, other dependencies. The marker of FastAPI means the same here.
+    ```python
+    @app.listener("orders")
+    def store(order: Order, session: Annotated[Session, oms.Depends(open_session)]) -> None: ...
+    ```
 
-    The plain dependencies of a plain listener run in its thread and may block. All others run in the event loop. If one
-    asks for the event loop in the thread, that listener's dependencies begin again in the loop, and stay there.
+    The function may be a `def`, an `async def`, or a generator of either kind. A generator's code after `yield` runs
+    when the listener has ended, before the message is acknowledged. The function's own parameters are filled like a
+    listener's, with the message, its context, the app or other dependencies. FastAPI's `Depends` works here too. Tasks
+    have no dependencies, because all their arguments come from the sender.
+
+    If both the listener and its dependency are a plain `def`, the dependency runs in the listener's thread and may
+    block. All other dependencies run in the event loop. If a dependency in a thread asks for the event loop, the
+    listener's dependencies start again in the loop, and run there from then on.
     """
 
     dependency: Callable[..., Any]
+    """The function that provides the value."""
     use_cache: bool = True
-    """Whether all uses of the dependency share one value per message."""
+    """Whether all uses of the dependency share one value per message. Default: True."""
 
 
 def marker(of: object) -> Depends | None:
@@ -64,7 +72,7 @@ class Signature(msgspec.Struct, frozen=True):
 def signature(function: Callable[..., Any], names: Mapping[str, Any] | None = None) -> Signature:
     """Inspect a signature. `names` are the local names at its definition, for resolving string annotations.
 
-    Raises OMSRuntimeException 1418 for an annotation that cannot be read and for `*args`, naming the parameter.
+    Raises `ErrorKind.BAD_ARGUMENT` for an annotation that cannot be read and for `*args`, naming the parameter.
     """
     hints = _hints(function, names)
     found: list[Parameter] = []
@@ -119,6 +127,7 @@ def _hints(function: Callable[..., Any], names: Mapping[str, Any] | None) -> dic
     except NameError as cause:
         step = "Import it where the function is written, not only for type checkers"
         raise bad_argument(
-            f"{name_of(function)}: an annotation names {cause.name}, unknown there", next_step=step
+            f"{name_of(function)}: an annotation names {cause.name}, which is not defined in the function's module",
+            next_step=step,
         ) from cause
     return {**hints, "return": resolved(written.return_annotation, known)}

@@ -36,7 +36,7 @@ REFERENCE = "#/components/schemas/{name}"
 
 
 def document(app: Declared) -> dict[str, Any]:
-    """The document of an app, which need not run. Raises OMSRuntimeException 10001 for an app with a bad URL."""
+    """The document of an app, which need not run. Raises `ErrorKind.BAD_URL` for an app with a bad URL."""
     return _Writer(app).document()
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
@@ -26,7 +26,7 @@ from openmessaging.model.errors import (
 )
 from openmessaging.model.formats.window_checkpoint import has_exact_windows
 from openmessaging.model.headers import DEFAULT_PRIORITY
-from openmessaging.model.spi import Capability, GroupConfig, Traits, capabilities_of, next_step_for
+from openmessaging.model.spi import Capability, Driver, GroupConfig, Traits, capabilities_of, next_step_for
 from openmessaging.runtime.aio.consuming.consumer import matches
 from openmessaging.runtime.aio.requesting import mailboxes
 from openmessaging.runtime.timing import check_backoff, check_max_delay
@@ -50,51 +50,93 @@ async def missing_features(
 ) -> list[Problem]:
     """List the features that an app needs and the system lacks.
 
-    Any module may put steps together. So what holds for them is listed whenever the check `is_asked` for, and at a
-    start only if the source shows one.
+    `is_asked` is true if the user has asked for the check, and false at a start. Any module may build chains and
+    groups, so their guarantees are always listed on request, but at a start only if the source code shows a use.
     """
     driver = await access_point.get_driver()
-    has, enabled_by = driver.capabilities, driver.enabled_by
+    tasks = _tasks(app, chosen)
     has_job_table = driver.job_table is not None
-    tasks_have = job_queues.task_capabilities(has, has_job_table=has_job_table)
+    task_capabilities = job_queues.task_capabilities(driver.capabilities, has_job_table=has_job_table)
 
-    def step_for(capability: Capability) -> str:
-        return advice_for(driver, next_step_for(capability, enabled_by))
+    found = list(_unmet_needs(_needs(app, chosen, driver.traits), driver.capabilities, driver))
+    found += _unmet_needs(_needs_of_tasks(tasks), task_capabilities, driver)
+    found += _beyond_limits(tasks, driver.traits)
+    found += _unsupported_job_features(chosen, tasks, access_point, driver)
+    found += _unsupported_services(chosen, driver)
+    found += _possible_duplicates(chosen, driver)
 
-    unmet = [(who, needed) for who, needed in _needs(app, chosen, driver.traits) if needed not in has]
-    unmet += [(who, needed) for who, needed in _needs_of_tasks(_tasks(app, chosen)) if needed not in tasks_have]
-    found = [Problem(f"{who} needs the feature {needed.value!r}", step_for(needed)) for who, needed in unmet]
-    found += _beyond_limits(_tasks(app, chosen), driver.traits)
+    functions = [each.function for each in (*chosen.listeners, *chosen.services, *chosen.routes)]
+    functions += [task.function for task in tasks]
+    may_use_steps = is_asked
+    for call in feature_calls(functions, driver.capabilities, task_capabilities):
+        if call.what == STEPS:
+            may_use_steps = True
+        else:
+            text = f"{call.place} seems to use {call.what}, which needs the feature {call.capability.value!r}"
+            found.append(Problem(text, _how_to_enable(call.capability, driver), fatal=False))
 
-    lacks = [lack_of_support(each, access_point) for each in chosen.listeners]
-    keeping = any(each.has_tasks and each.keep_results for each in chosen.listeners)
-    lacks += [job_queues.obstacle_to_tasks(access_point)] if keeping else []
-    if not has_job_table and not job_queues.has_job_store(access_point, driver):
-        lacks += _refusals_of_emulation(_tasks(app, chosen))
-    found += [Problem(each.reason, each.next_step) for each in lacks if each is not None]
-    if Capability.MAILBOX not in has and not {Capability.ADMIN, Capability.BROWSE} <= has:
-        step = "Use a system that has request and reply; see the table of systems"
-        found += [Problem(f"the service {each.name} needs request and reply", step) for each in chosen.services]
-    if Capability.TRANSACTIONS not in has and (senders := [each.name for each in chosen.listeners if _sends(each)]):
-        text = f"the results of {', '.join(senders)} are sent before the acknowledgement, and twice after a crash"
-        found.append(Problem(text, step_for(Capability.TRANSACTIONS), fatal=False))
-    if chosen.windows and not has_exact_windows(has, driver.fences):
+    if app.tasks.by_name and may_use_steps and not has_job_table:  # A job table stores each step once.
+        found += _of_steps(access_point, _how_to_enable(Capability.TRANSACTIONS, driver))
+    return found
+
+
+def _how_to_enable(capability: Capability, driver: Driver) -> str:
+    """Return the next step for a user whose system lacks a capability."""
+    return advice_for(driver, next_step_for(capability, driver.enabled_by))
+
+
+def _unmet_needs(
+    needs: Iterable[tuple[str, Capability]], available: Container[Capability], driver: Driver
+) -> Iterator[Problem]:
+    """Yield a problem for each part of the app that needs a capability which is not available."""
+    for who, needed in needs:
+        if needed not in available:
+            yield Problem(f"{who} needs the feature {needed.value!r}", _how_to_enable(needed, driver))
+
+
+def _unsupported_job_features(
+    chosen: Selection, tasks: Sequence[TaskDefinition], access_point: AccessPoint, driver: Driver
+) -> list[Problem]:
+    """List what the system cannot store for tasks and listeners, such as results, limits and debouncing."""
+    refusals = [lack_of_support(each, access_point) for each in chosen.listeners]
+
+    tasks_keep_results = any(each.has_tasks and each.keep_results for each in chosen.listeners)
+    if tasks_keep_results:
+        refusals.append(job_queues.obstacle_to_tasks(access_point))
+
+    is_emulated = driver.job_table is None and not job_queues.has_job_store(access_point, driver)
+    if is_emulated:
+        refusals += _refusals_of_emulation(tasks)
+
+    return [Problem(each.reason, each.next_step) for each in refusals if each is not None]
+
+
+def _unsupported_services(chosen: Selection, driver: Driver) -> list[Problem]:
+    """List the services, if the system has no way to deliver their replies."""
+    capabilities = driver.capabilities
+    can_reply = Capability.MAILBOX in capabilities or {Capability.ADMIN, Capability.BROWSE} <= capabilities
+    if can_reply:
+        return []
+
+    step = "Use a system that has request and reply; see the table of systems"
+    return [Problem(f"the service {each.name} needs request and reply", step) for each in chosen.services]
+
+
+def _possible_duplicates(chosen: Selection, driver: Driver) -> Iterator[Problem]:
+    """Yield warnings for the listeners and windows whose results may be sent twice after a crash."""
+    if Capability.TRANSACTIONS not in driver.capabilities:
+        senders = [each.name for each in chosen.listeners if _sends(each)]
+        if senders:
+            text = f"the results of {', '.join(senders)} are sent before the acknowledgement, and twice after a crash"
+            yield Problem(text, _how_to_enable(Capability.TRANSACTIONS, driver), fatal=False)
+
+    if chosen.windows and not has_exact_windows(driver.capabilities, driver.fences):
         names = ", ".join(each.name for each in chosen.windows)
         text = f"the results of the windows {names} may be sent twice after a crash, with the same message ids"
         step = "Drop repeats by id, or use a system with transactions and deduplication"
         if can_emulate(driver, Capability.UNIQUE):
             step += ", which emulate= may add"
-        found.append(Problem(text, step, fatal=False))
-    functions = [each.function for each in (*chosen.listeners, *chosen.services, *chosen.routes)]
-    calls = feature_calls([*functions, *(each.function for each in _tasks(app, chosen))], has, tasks_have)
-    for call in calls:
-        if call.what != STEPS:
-            text = f"{call.place} seems to use {call.what}, which needs the feature {call.capability.value!r}"
-            found.append(Problem(text, step_for(call.capability), fatal=False))
-    may_use_steps = is_asked or any(call.what == STEPS for call in calls)
-    if app.tasks.by_name and may_use_steps and not has_job_table:  # A job table stores each step once.
-        found += _of_steps(access_point, step_for(Capability.TRANSACTIONS))
-    return found
+        yield Problem(text, step, fatal=False)
 
 
 def _of_steps(access_point: AccessPoint, for_transactions: str) -> list[Problem]:

@@ -33,7 +33,7 @@ class _Body(msgspec.Struct, frozen=True):
 
 
 def written(step: Step[R]) -> tuple[bytes, dict[str, Any], JobHandle[R]]:
-    """The body and the properties of a step's row, and its handle. Raises TypeError, OMSRuntimeException 1418."""
+    """The body and the properties of a step's row, and its handle. Raises TypeError, `ErrorKind.BAD_ARGUMENT`."""
     if not isinstance(step, Step):
         raise TypeError(f"an outbox takes task.step(…), not {shown(step)}")
 

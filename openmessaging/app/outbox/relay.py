@@ -3,7 +3,7 @@
 A batch of rows is sent in one transaction with a checkpoint, which lists their ids in the relay's own queue. Then the
 rows are deleted. After a crash in between, the relay reads the checkpoint and deletes those rows without resending.
 
-Of several relays with one name, one is active and the others' producers are fenced (1409). A standby takes over when
+Of several relays with one name, one is active and the others' producers are fenced. A standby takes over when
 the same row has waited for `PATIENCE` seconds, and reads the checkpoint first.
 
 A row that the system refuses stays in the table, since no queue may be able to take it. It is passed over, with the
@@ -64,7 +64,7 @@ def checkpoint_settings(traits: Traits) -> dict[str, Any]:
 
 
 class OutboxRow(msgspec.Struct, frozen=True):
-    """A message that waits in a database."""
+    """A message that waits in an outbox table to be sent."""
 
     id: str
     queue: str
@@ -74,26 +74,26 @@ class OutboxRow(msgspec.Struct, frozen=True):
 
 
 class Outbox(Protocol):
-    """A table of unsent messages."""
+    """A table of unsent messages. Implement these methods to relay from a database library of your choice."""
 
     async def pending(self, limit: int) -> list[OutboxRow]:
-        """Committed rows, the oldest first."""
+        """Return up to `limit` committed rows, the oldest first."""
         ...
 
     async def delete(self, ids: Sequence[str]) -> None:
-        """Delete rows, ignoring missing ones."""
+        """Delete the rows with these ids. Ids that are missing are ignored."""
         ...
 
 
 class Relay:
-    """Sends the rows of an outbox. Created by `App.relay`; starts and stops with the app.
+    """Sends the rows of an outbox. `App.relay` creates one, which starts and stops with the app.
 
     Args:
-        app: provides the connection.
-        outbox: the table.
-        name: the relay's name; its checkpoints go to the queue `outbox.NAME`.
-        interval: seconds between polls of an empty outbox; `wake` polls at once.
-        batch: maximum rows per transaction.
+        app: The app whose connection the relay uses.
+        outbox: The table to relay.
+        name: The relay's name. Its checkpoints go to the queue `outbox.NAME`.
+        interval: The seconds between two polls of an empty outbox. `wake` polls at once.
+        batch: The maximum number of rows to send in one transaction.
     """
 
     def __init__(self, app: JobMethods, outbox: Outbox, name: str, interval: float, batch: int) -> None:
@@ -143,7 +143,7 @@ class Relay:
         await self._stand_by()
 
     async def send_pending(self) -> int:
-        """Send one batch and return the number of rows sent; 0 while on standby."""
+        """Send one batch, and return the number of rows that were sent. A relay on standby returns 0."""
         rows = await self._pending()
         if self._producer is None and rows and self._is_stalled(rows[0].id):
             await self._take_over()
@@ -217,7 +217,7 @@ class Relay:
         self._held_keys.add((row.queue, row.key))
         self._errors.suppressed(now := asyncio.get_running_loop().time())
         if self._errors.passes(failure.code, now):
-            text = "the row %s stays in the outbox%s until you mend the cause or delete it: %s"
+            text = "the row %s stays in the outbox%s until you fix the cause or delete it: %s"
             logger.error(text, row.id, "" if row.key is None else ", with the later rows of its key,", failure)
 
     async def _run(self) -> None:

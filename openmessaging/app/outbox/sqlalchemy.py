@@ -50,13 +50,14 @@ R = TypeVar("R")
 
 
 class SqlOutbox:
-    """Keeps messages in a table until a relay has sent them.
+    """A transactional outbox for SQLAlchemy: a table that keeps messages until a relay has sent them.
 
     Args:
-        engine: the database, as a sync or async engine.
-        metadata: where the table is declared, so that it is created and migrated with the others.
-        table: its name.
-        codec: how bodies are written; JSON when None.
+        engine: The database, as a sync or async engine.
+        metadata: The metadata in which the table is declared, so that it is created and migrated with your other
+            tables.
+        table: The table's name. Default: `"openmessaging_outbox"`.
+        codec: The encoding of bodies. Default: JSON.
     """
 
     def __init__(
@@ -83,10 +84,17 @@ class SqlOutbox:
     def message(
         self, queue: str, value: Any, *, key: str | None = None, properties: dict[str, PropertyValue] | None = None
     ) -> Insert:
-        """Return the INSERT statement for a message; execute it in your transaction.
+        """Return the INSERT statement for a message, which you execute in your transaction.
 
-        Properties are str, bool, int or float here. Raises OMSMessageFormatException 1400 for a bad property, and
-        TypeError for a value that the codec cannot write.
+        Args:
+            queue: The queue to which the relay sends the message.
+            value: The body. Bytes and strings are sent as they are, and other values go through the codec.
+            key: The message key. Messages with the same key stay in order.
+            properties: Your own fields of the message. Each value is a string, a bool, an int or a float.
+
+        Raises:
+            TypeError: The codec cannot encode the value.
+            OMSMessageFormatException: A property is invalid (`ErrorKind.BAD_MESSAGE`).
         """
         return insert(self.table).values(
             id=uuid.uuid4().hex,
@@ -97,10 +105,20 @@ class SqlOutbox:
         )
 
     def enqueue(self, connection: Connection | Session, step: Step[R]) -> JobHandle[R]:
-        """Add `task.step(…)`, or several steps, in the current transaction.
+        """Add a job to the outbox, in the current transaction.
 
-        The handle has the job's id at once, and the job is `unknown` until the relay has sent it. With asyncio:
-        `await session.run_sync(outbox.enqueue, step)`. Raises OMSRuntimeException 1418 for a unique task.
+        With asyncio, write `await session.run_sync(outbox.enqueue, step)`.
+
+        Args:
+            connection: The sync connection or session whose transaction the job joins.
+            step: The call of a task, as in `task.step(…)`, or a chain or a group.
+
+        Returns:
+            The job's handle. It has the id at once, but the job is `unknown` until the relay has sent it.
+
+        Raises:
+            TypeError: The connection is async.
+            OMSRuntimeException: The task is unique or debounced (`ErrorKind.BAD_ARGUMENT`).
         """
         if inspect.iscoroutinefunction(connection.execute):  # nothing would be written
             raise TypeError("enqueue() cannot await. Write `await session.run_sync(outbox.enqueue, step)`")
@@ -144,8 +162,9 @@ class SqlInbox:
     """Deduplicates redeliveries by recording message ids in the same database transaction as their effects.
 
     Args:
-        metadata: where the table is declared.
-        table: its name.
+        metadata: The metadata in which the table is declared, so that it is created and migrated with your other
+            tables.
+        table: The table's name.
     """
 
     def __init__(self, metadata: MetaData, *, table: str = "openmessaging_inbox") -> None:

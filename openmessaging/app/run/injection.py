@@ -62,13 +62,13 @@ class Planner:
         return APP + len(self._steps)
 
     def slot(self, owner: Callable[..., Any], parameter: Parameter) -> int | None:
-        """The slot of a parameter, or None to use its default. Raises OMSRuntimeException 1418 if it has neither."""
+        """The slot of a parameter, or None to use its default. Raises `ErrorKind.BAD_ARGUMENT` if it has neither."""
         if parameter.depends is not None:
             return self._depend(parameter.depends.dependency, cached=parameter.depends.use_cache)
         given = self._given(parameter)
         if given is None and parameter.default is inspect.Parameter.empty:
             step = "Give it a default, or Annotated[..., Depends(...)]; dependencies get no body"
-            raise bad(owner, parameter.name, "there is nothing to pass", step)
+            raise bad(owner, parameter.name, "there is no value to pass for it", step)
         return given
 
     def _depend(self, function: Callable[..., Any], *, cached: bool) -> int:

@@ -12,7 +12,7 @@ OTHER_TASKS = 32
 
 
 class Limits:
-    """An app's limits as they are now, with their defaults. Raises OMSRuntimeException 1418 for a wrong one."""
+    """An app's limits as they are now, with their defaults. Raises `ErrorKind.BAD_ARGUMENT` for a wrong one."""
 
     def __init__(self, app: Declared) -> None:
         self.concurrency, self.max_jobs, self.max_memory = (

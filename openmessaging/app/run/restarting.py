@@ -52,7 +52,7 @@ class RestartCheck:
                 task.cancel()
 
     def raise_if_needed(self) -> None:
-        """Raise OMSRuntimeException 1503 if the app was stopped because it could no longer work."""
+        """Raise `ErrorKind.UNAVAILABLE` if the app was stopped because it could no longer work."""
         if self._reason:
             text = f"the app has stopped because it could no longer work: {self._reason}"
             raise error(Code.SERVICE_NOT_AVAILABLE, text, next_step="Start it again, as `oms run` does by itself")

@@ -44,7 +44,7 @@ def lack_of_support(listener: Listener, access_point: AccessPoint) -> OMSUnsuppo
 
 
 async def provide_state(access_point: AccessPoint, listener: Listener, queue: str) -> None:
-    """Create a listener's table. Raises OMSUnsupportException; OMSRuntimeException 1418 if it is not compacted."""
+    """Create a listener's table. Raises OMSUnsupportException; `ErrorKind.BAD_ARGUMENT` if it is not compacted."""
     if (failure := lack_of_support(listener, access_point)) is not None:
         raise failure
     if not await provide_table(await access_point.get_driver(), access_point.full(queue)):
@@ -89,7 +89,9 @@ class StateKeeper:
         try:
             return await self._table.get(key)
         except OMSDestinationException:  # as at a start; failing would make dead letters of good messages
-            logger.warning("%s was deleted, so the state of %s begins anew", self._table.queue, self._listener.name)
+            logger.warning(
+                "%s was deleted, so the state of %s starts empty again", self._table.queue, self._listener.name
+            )
             await provide_table(self._table._driver, self._table.queue)
             return await self._table.get(key)
 

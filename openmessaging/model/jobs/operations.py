@@ -66,7 +66,7 @@ class NotePage(msgspec.Struct, frozen=True):
 class JobOperations(Protocol):
     """A driver whose broker keeps an index of jobs. A queue is given by its full name.
 
-    An operation raises OMSDestinationException 1404 if its group keeps no results. Where `group` may be None, that
+    An operation raises `ErrorKind.NOT_FOUND` if its group keeps no results. Where `group` may be None, that
     stands for a queue of tasks whose first worker has not started yet.
     """
 
@@ -77,7 +77,7 @@ class JobOperations(Protocol):
 
         Without batches, this only checks. A repeated call has `since_ms`, as a repeated send does.
 
-        Raises OMSDestinationException 1406 for an id that is in use.
+        Raises `ErrorKind.ALREADY_EXISTS` for an id that is in use.
         """
 
     async def heartbeat_jobs(self, queue: str, group: str, heartbeats: list[JobHeartbeat]) -> list[ClaimStatus]:

@@ -190,7 +190,7 @@ class JobSource(Protocol):
         """Return True as soon as a running job may have been cancelled, or False after `timeout` seconds."""
 
     async def probe(self) -> None:
-        """Raise OMSRuntimeException 1503 or 1410 while the system is away. This is called every few seconds."""
+        """Raise `ErrorKind.UNAVAILABLE` or `TIMEOUT` while the system is down. This is called every few seconds."""
 
     async def close(self) -> None:
         """Leave the group."""
@@ -263,7 +263,7 @@ class JobTable(Protocol):
     async def retry(self, queue: str, job_id: str, writes: JobWrites, unique_key: str) -> Conflict | bool:
         """Replace a failed job's dead letter with writes, as `enqueue` stores them. Returns False if it has none.
 
-        Raises OMSRuntimeException 1502 while a redrive holds the letter.
+        Raises `ErrorKind.BUSY` while a redrive holds the letter.
         """
 
     async def delete(self, queue: str, job_id: str) -> None:

@@ -20,19 +20,22 @@ MAX_INTERVALS = 200
 
 
 class JobState(StrEnum):
-    """Where a job is. The members equal their names in lower case."""
+    """The state of a job. Each member equals its name in lower case, so `job.state == "done"` works."""
 
     WAITING = "waiting"
-    """In the queue, or delayed."""
+    """The job is queued, delayed, or held back by a limit or an earlier step."""
     RUNNING = "running"
+    """A worker has started an attempt."""
     RETRYING = "retrying"
     """An attempt has failed or its worker has died, and another will follow."""
     DONE = "done"
+    """The function has returned."""
     FAILED = "failed"
-    """It is a dead letter, which a redrive makes wait again. Or its `ttl` has ended between two attempts."""
+    """The job has failed for good and is a dead letter, which can be retried by hand. Or its `ttl` has passed."""
     CANCELLED = "cancelled"
+    """The job was cancelled, and will not run again."""
     UNKNOWN = "unknown"
-    """Never sent, purged, or ended more than `keep_results` ago without leaving a dead letter."""
+    """The job was never sent, was purged, or ended more than `keep_results` ago without leaving a dead letter."""
 
 
 ENDED = frozenset((JobState.DONE, JobState.FAILED, JobState.CANCELLED))

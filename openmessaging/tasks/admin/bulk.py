@@ -32,7 +32,7 @@ class Action(StrEnum):
     CANCEL = "cancel"
 
     def narrow(self, selection: Selection) -> Selection:
-        """Limit a selection to the jobs to which this applies. Raises OMSRuntimeException 1418 for another state."""
+        """Limit a selection to the jobs to which this applies. Raises `ErrorKind.BAD_ARGUMENT` for another state."""
         states = _STATES[self]
         for state in selection.states:
             if state not in states:

@@ -78,7 +78,7 @@ def _own_reasons(job: JobRecord, call: TaskCall) -> list[WaitReason]:
     if call.due_ms <= now_ms():
         return []
     if call.burst is not None:
-        return [WaitReason("debounce", "its debounce: a further enqueue puts it off again", call.due_ms)]
+        return [WaitReason("debounce", "its debounce: a further enqueue delays it again", call.due_ms)]
     return [WaitReason("time", "the time to which it was delayed", call.due_ms)]
 
 
@@ -87,7 +87,7 @@ async def _earlier_steps(catalog: Catalog, queue: JobQueue, call: TaskCall) -> l
     reasons = []
     for address in call.after[:MAX_AFTER]:
         try:
-            found = await store.get([queue.beside(address.queue)], address.id)
+            found = await store.get([queue.sibling(address.queue)], address.id)
         except _CANNOT_TELL:
             found = {}
 

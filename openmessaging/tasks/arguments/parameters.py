@@ -228,39 +228,73 @@ class Parameters:
 
 
 def describe_change(sent: Any, arrived: Any, *, needs_class: bool = True, in_model: bool = False) -> str:
-    """Say which object in a value would arrive without its class, or which model with other content; or nothing."""
+    """Compare a value with its copy after encoding and decoding, and describe the first change that matters.
+
+    Args:
+        sent: The original value.
+        arrived: The decoded copy.
+        needs_class: Whether it matters that an object loses its class, as a dataclass that arrives as a dict does.
+        in_model: Whether the value is inside a pydantic model, where any change of content matters.
+
+    Returns:
+        The description, or an empty string if the value arrives intact.
+    """
     if type(sent) in values.PLAIN and (not in_model or sent == arrived):
         return ""
+
     if is_numpy_scalar(sent) and type(arrived) is not type(sent):
         with suppress(TypeError):
             sent = from_numpy(sent)
-    fields, is_validated = values.fields_of(sent), is_pydantic(type(sent))
-    has_class = fields is not None or isinstance(sent, Enum) or hasattr(sent, "_fields") or is_validated
-    # A member of an enum of texts or numbers, such as Django's choices, equals its value.
-    if type(arrived) is not type(sent) and (
-        (has_class and not isinstance(sent, str | int)) or (in_model and sent != arrived)
-    ):
-        kind = dict if isinstance(arrived, models.Fields) else type(arrived)
-        text = f"{with_article(type(sent))} would arrive as {with_article(kind)}"
-        return text if needs_class or in_model else ""
+
+    fields = values.fields_of(sent)
+    is_validated = is_pydantic(type(sent))
+
+    if type(arrived) is not type(sent):
+        loses_class = _depends_on_class(sent, is_record=fields is not None or is_validated)
+        if loses_class or (in_model and sent != arrived):
+            return _change_of_class(sent, arrived) if needs_class or in_model else ""
+
     if models.is_model(sent):
         return _change_of_model(sent, arrived)
-    if fields is not None:
-        sent, arrived = list(fields.values()), [getattr(arrived, name, None) for name in fields]
-    elif isinstance(sent, Mapping) and isinstance(arrived, dict):
-        sent, arrived = list(sent.items()), list(arrived.items())
-    elif isinstance(sent, set | frozenset) and isinstance(arrived, set | frozenset):
-        same = {each: each for each in arrived}
-        both = [each for each in sent if each in same]
-        sent, arrived = [*both, *sent - arrived], [*map(same.get, both), *arrived - sent]
-    if (
-        isinstance(sent, list | tuple | deque)
-        and isinstance(arrived, list | tuple | deque)
-        and len(sent) == len(arrived)
-    ):
+
+    sent, arrived = _as_sequences(sent, arrived, fields)
+    are_sequences = isinstance(sent, list | tuple | deque) and isinstance(arrived, list | tuple | deque)
+    if are_sequences and len(sent) == len(arrived):
         compare = partial(describe_change, needs_class=needs_class, in_model=in_model or is_validated)
         return next(filter(None, map(compare, sent, arrived)), "")
-    return "its value would change" if in_model and _differs(sent, arrived) else ""
+
+    if in_model and _differs(sent, arrived):
+        return "its value would change"
+    return ""
+
+
+def _depends_on_class(value: Any, *, is_record: bool) -> bool:
+    """Return whether a value is no longer the same without its class. A record is a dataclass, Struct or model."""
+    has_class = is_record or isinstance(value, Enum) or hasattr(value, "_fields")
+    # A member of an enum of strings or numbers, such as Django's choices, equals its value.
+    return has_class and not isinstance(value, str | int)
+
+
+def _change_of_class(sent: Any, arrived: Any) -> str:
+    kind = dict if isinstance(arrived, models.Fields) else type(arrived)
+    return f"{with_article(type(sent))} would arrive as {with_article(kind)}"
+
+
+def _as_sequences(sent: Any, arrived: Any, fields: dict[str, Any] | None) -> tuple[Any, Any]:
+    """Turn two records, mappings or sets into lists whose items correspond. Other values are returned as they are."""
+    if fields is not None:
+        return list(fields.values()), [getattr(arrived, name, None) for name in fields]
+
+    if isinstance(sent, Mapping) and isinstance(arrived, dict):
+        return list(sent.items()), list(arrived.items())
+
+    if isinstance(sent, set | frozenset) and isinstance(arrived, set | frozenset):
+        # Equal members can differ in their class, so each is paired with its own copy.
+        copy_of = {each: each for each in arrived}
+        common = [each for each in sent if each in copy_of]
+        return [*common, *sent - arrived], [*map(copy_of.get, common), *arrived - sent]
+
+    return sent, arrived
 
 
 def _change_of_model(sent: Any, arrived: Any) -> str:

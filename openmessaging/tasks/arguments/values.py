@@ -63,6 +63,7 @@ def fields_of(value: Any) -> dict[str, Any] | None:
 
 
 def _tagged(value: Any) -> Any:
+    """Convert a value to one that JSON can hold, with a tag for each type that JSON lacks."""
     if type(value) in PLAIN:
         return value
     if type(value) is float:
@@ -71,19 +72,23 @@ def _tagged(value: Any) -> Any:
         return _tagged(value.value)
     if isinstance(value, list):
         return _items(value)
+
     if isinstance(value, Mapping):
         pairs = [(_tagged(key), _tagged(each)) for key, each in value.items()]
         has_names = all(type(key) is str and key != _UNSET for key, _ in pairs)
         if has_names and pairs and isinstance(value, models.Fields):
             return {**dict(pairs), _UNSET: value.unset}
-        if has_names and not (len(pairs) == 1 and pairs[0][0].startswith("$")):
+        looks_like_tag = has_names and len(pairs) == 1 and pairs[0][0].startswith("$")
+        if has_names and not looks_like_tag:
             return dict(pairs)
         return {"$dict": pairs}
+
     if not is_exact_time(value):
         raise inexact_time(value)
     for tag, (kind, to_json, _) in _TAGS.items():
         if isinstance(value, kind):
             return {tag: to_json(value)}
+
     if models.is_model(value):
         return _tagged(models.written(value))
     found = fields_of(value)

@@ -137,7 +137,7 @@ class QueueJobStore(ABC):
         names.update(name for name, _ in changes.locks + changes.freed)
 
         unchecked = []
-        for other in map(queue.beside, sorted(names)):
+        for other in map(queue.sibling, sorted(names)):
             known = self._note_partitions.get(stem_of(other) + NOTES)
             if known is None or self._now() > known[1] + _RECHECK_NOTES:
                 unchecked.append(other)
@@ -158,13 +158,13 @@ class QueueJobStore(ABC):
         """Return the messages of changes, in an order that loses nothing if a crash comes after any of them."""
         messages = []
         for name, key in changes.locks:
-            messages.append(self._note(queue.beside(name), key, b"{}"))
+            messages.append(self._note(queue.sibling(name), key, b"{}"))
         for pending in changes.pending:
             key = waiting_key(pending.id)
-            messages.append(self._note(queue.beside(pending.queue), key, _encode(pending.call), pending.task))
+            messages.append(self._note(queue.sibling(pending.queue), key, _encode(pending.call), pending.task))
         for entry in changes.group_entries:
             body = _encode(entry.value)
-            messages.append(self._note(queue.beside(entry.queue), entry.key, body))
+            messages.append(self._note(queue.sibling(entry.queue), entry.key, body))
 
         for job in changes.jobs:
             message = job_message(job)
@@ -172,12 +172,12 @@ class QueueJobStore(ABC):
             messages.append(message)
         for ended in changes.ended:
             record = new_record(ended.id, *report_of_end(ended))
-            messages.append(self._state_message(queue.beside(ended.queue), record))
+            messages.append(self._state_message(queue.sibling(ended.queue), record))
             if ended.outcome.state is JobState.CANCELLED:
-                messages += self._forget_cancellation(queue.beside(ended.queue), ended.id)
+                messages += self._forget_cancellation(queue.sibling(ended.queue), ended.id)
 
         for name, key in changes.freed:
-            messages.append(self._note(queue.beside(name), key, b""))
+            messages.append(self._note(queue.sibling(name), key, b""))
         return messages
 
     def _check_size(self, body: bytes) -> None:
@@ -295,7 +295,7 @@ def requeued_copy(producer: Producer, queue: JobQueue, message: Message, job_id:
 
 
 def state_message(producer: Producer, stem: str, record: Record) -> Message:
-    """Return a record as a message for a group's states. Raises OMSMessageFormatException 1413."""
+    """Return a record as a message for a group's states. Raises `ErrorKind.TOO_LARGE`."""
     return producer.create_message(stem + STATES, record.data, key=record.message_key, properties=record.properties)
 
 

@@ -135,7 +135,7 @@ class BrokerJobStore(QueueJobStore):
             return None
 
         for name in conditions.queues:
-            await self.prepare(queue.beside(name))
+            await self.prepare(queue.sibling(name))
         if conditions.unique_key and changes.jobs:
             lock = unique_lock_key(conditions.unique_key, changes.jobs[0].id or "")
             changes = replace(changes, locks=[(queue.name, lock)])

@@ -1,4 +1,8 @@
-"""`JobStore`: all that tasks, the command line, HTTP and the dashboard know of where jobs are kept."""
+"""`JobStore` and `JobSubscription`: the interface between the code of jobs and the system that keeps them.
+
+Tasks, workers, the command line, the HTTP API and the dashboard use only this interface. `broker.py` implements it for
+our own store, `native/` for PostgreSQL and Redis, `external/` for a state URL, and `emulated/` for all other brokers.
+"""
 
 from __future__ import annotations
 
@@ -30,20 +34,20 @@ if TYPE_CHECKING:
     from openmessaging.runtime.aio.consuming.message import ReceivedMessage
 
 LEASE_SECONDS = 30.0
-"""How long a job stays with a worker that gives no sign of life."""
+"""The length of a job's lease. If a worker stops renewing it, the job goes to another worker after this time."""
 LIST_STEP = 200
-"""How many jobs of a long list a store with an index is asked for at once. It may do nothing else meanwhile."""
+"""How many jobs of a long list are read in one call. A store with an index may do nothing else during that call."""
 SCAN = 20_000
-"""How many records a store without an index searches for a list, by default."""
+"""The default for how many records a store without an index searches to list jobs."""
 
 
 class JobQueue(msgspec.Struct, frozen=True):
     """A queue of jobs, and the consumer group that runs them."""
 
     name: str
-    """The full name."""
+    """The queue's full name, including the namespace."""
     group: str | None
-    """None if no worker has started yet, and the app is not at hand. Its jobs can then only be waiting."""
+    """The consumer group. It is None if the caller has no app and no worker has started, so no job has run yet."""
     retention: float = 0.0
     """Seconds for which the store must keep the history of a job. With 0, the store creates nothing for this queue."""
     has_tasks: bool = True
@@ -51,11 +55,11 @@ class JobQueue(msgspec.Struct, frozen=True):
 
     @property
     def group_name(self) -> str:
-        """The group, or the usual one if it is not known."""
+        """The consumer group, or `default` if it is not known."""
         return self.group or "default"
 
-    def beside(self, name: str) -> JobQueue:
-        """Return another queue of the same app, by its full name."""
+    def sibling(self, name: str) -> JobQueue:
+        """Return another queue of the same app, with the same group and retention. `name` is its full name."""
         return msgspec.structs.replace(self, name=name)
 
 
@@ -68,77 +72,80 @@ class JobFilter(msgspec.Struct, frozen=True):
     before: str = ""
     """The cursor of the last job of the previous page."""
     scan: int = SCAN
+    """How many records a store without an index searches."""
 
 
 class JobSubscription(Protocol):
     """A worker's connection to one queue."""
 
-    gives_back_uncounted: bool
-    """Whether a claimed job can be given back without losing an attempt. Some systems count every delivery."""
+    can_release_uncounted: bool
+    """Whether a claimed job can be released without using up an attempt. Some systems count every delivery."""
 
     async def declare_limits(self, limits: TaskLimits) -> None:
-        """Have the store keep the limits of tasks. Raises OMSUnsupportException if there is one, and it cannot."""
+        """Have the store enforce the limits of tasks. Raises OMSUnsupportException for a limit that it cannot."""
 
     async def claim(self, limit: int) -> list[ReceivedMessage]:
         """Lease up to `limit` due jobs. This waits for a while if there is none, and may then return nothing."""
 
     async def claim_now(self, limit: int) -> list[ReceivedMessage] | None:
-        """Claim without waiting for a job. An empty list means that none can start now.
+        """Claim up to `limit` jobs without waiting. An empty list means that no job can start now.
 
-        Returns None if the store cannot tell yet, as while it sorts a backlog.
+        Returns None if the store cannot tell yet, for example while it sorts a backlog.
         """
 
     def interrupt(self) -> None:
         """Make a waiting `claim` return now."""
 
     def on_lost(self, callback: Callable[[Collection[int]], None]) -> None:
-        """Report the ids of leases that have ended against the worker's will, as far as the system tells."""
+        """Register a callback for the ids of leases that the worker has lost, if the system reports that."""
 
     def on_revoke(self, callback: Callable[[frozenset[int]], None]) -> None:
-        """Report the partitions that go to another worker. Their jobs should be given back unless they have started."""
+        """Register a callback for partitions that move to another worker. It should release their unstarted jobs."""
 
     async def wait_for_cancellation(self, timeout: float) -> bool:
         """Return True as soon as a job may have been cancelled since the last call, or False after `timeout`."""
 
     def problems(self, *, outages: bool) -> list[str]:
-        """Say why no job can be claimed. Without `outages`, leave out that the system is away."""
+        """List the reasons why no job can be claimed. An unreachable system is listed only with `outages`."""
 
     def obstacle(self) -> str | None:
-        """Say what holds up some of the jobs, if anything does."""
+        """Describe what holds up some of the jobs while others run, or return None."""
 
     async def close(self) -> None:
         """Leave the queue."""
 
 
 class JobStore(Protocol):
-    """The jobs of one system, for the calls of one event loop.
+    """The jobs of one system. All calls must come from one event loop, except those named `…_directly`.
 
-    A call raises OMSDestinationException 1404 if its queue keeps no results, and otherwise as `Producer.send`.
+    A call raises `ErrorKind.NOT_FOUND` if its queue keeps no results, and otherwise the errors of `Producer.send`.
     """
 
     async def prepare(self, queue: JobQueue, *, update: bool = False) -> None:
-        """Create what the jobs of a queue need. With `update`, also apply its retention to what exists.
+        """Create the resources that a queue's jobs need. With `update`, also apply the retention to existing ones.
 
         Raises OMSUnsupportException if the system cannot keep the state of jobs.
         """
 
     async def queues(self, name: str | None, job_id: str = "") -> list[JobQueue]:
-        """List the queues that have jobs: all, those with a full name, or those that may have a job."""
+        """List the queues that have jobs. `name` selects one by its full name, and `job_id` those that may have it."""
 
     # ---- sending -----------------------------------------------------------------------------------------------------
 
     async def enqueue(self, queue: JobQueue, changes: Changes, conditions: JobConditions) -> str | None:
-        """Store new jobs. Returns None, or else the id of the job that holds their unique key in `queue`.
+        """Store new jobs if the conditions hold.
 
-        Without changes, this only checks the conditions. Without new jobs, the first lock is on the unique key.
+        Returns None if they were stored, or the id of the existing job that holds their unique key in `queue`. Raises
+        `ErrorKind.ALREADY_EXISTS` if a chosen id is in use.
 
-        Raises OMSDestinationException 1406 for an id in use.
+        With empty changes, this only checks the conditions. If the changes have no new jobs, their first lock is the
+        one on the unique key.
         """
 
     async def messages(self, queue: JobQueue, changes: Changes) -> list[Message] | None:
-        """Check changes and return the messages that make them, for a caller that sends them in its own transaction.
+        """Validate changes, and return them as messages that the caller can send in its own transaction.
 
-        Returns None if only `enqueue` can make them.
+        Returns None if the changes cannot be expressed as messages, so that only `enqueue` can make them.
         """
 
     # ---- working -----------------------------------------------------------------------------------------------------
@@ -147,7 +154,7 @@ class JobStore(Protocol):
         """Join the workers of a queue."""
 
     async def heartbeat(self, queue: JobQueue, message: ReceivedMessage, heartbeat: JobHeartbeat) -> ClaimStatus:
-        """Record that an attempt starts or goes on, and return whether it should."""
+        """Record that an attempt starts or is still running. Returns whether the job is held, cancelled or lost."""
 
     async def finish(
         self, queue: JobQueue, message: ReceivedMessage, claim: JobClaim, outcome: JobOutcome, changes: Changes
@@ -161,20 +168,20 @@ class JobStore(Protocol):
         """Replace the stored message of a job that has not run with a copy of `message`, at the end of the queue."""
 
     async def checkpoint(self, queue: JobQueue, job_id: str) -> bytes:
-        """Return what a heartbeat has last stored as a job's checkpoint, which is empty if none has.
+        """Return the checkpoint that a heartbeat last stored for a job, or empty bytes if there is none.
 
-        This and such a heartbeat raise OMSUnsupportException if the store keeps no checkpoints.
+        If the store keeps no checkpoints, both this and such a heartbeat raise OMSUnsupportException.
         """
 
     async def completed_group(self, queue: JobQueue, key: str) -> CompletedGroup | None:
-        """Return a group of steps if the member with this key has completed it. That is true of one member only."""
+        """Return a group of steps if the member with this key has completed it. Exactly one member does that."""
 
-    # ---- asking ------------------------------------------------------------------------------------------------------
+    # ---- finding and managing ----------------------------------------------------------------------------------------
 
     async def get(self, queues: Sequence[JobQueue], job_id: str, wait: float = 0.0) -> dict[JobQueue, JobRecord]:
-        """Return a job from each of the queues that has it or has moved it.
+        """Return a job's record from each of the queues that has the job, or has moved it to another.
 
-        With a single queue, wait up to `wait` seconds for the job's end.
+        With a single queue, this first waits up to `wait` seconds for the job to end.
         """
 
     async def page(self, queue: JobQueue, wanted: JobFilter) -> JobPage:
@@ -184,7 +191,7 @@ class JobStore(Protocol):
         """Count the jobs by task and state. A store without an index raises OMSUnsupportException for too many."""
 
     async def timeline(self, queue: JobQueue, intervals: Intervals) -> list[IntervalCount]:
-        """Count the done and failed jobs by task and by the interval in which they ended. Raises as `count`."""
+        """Count the done and failed jobs by task and by the interval in which they ended. Raises like `count`."""
 
     async def limit_usage(self, queue: JobQueue, task: str, key: str) -> LimitUsage | None:
         """Return how much of its task's limit a key uses, or None if the task has no limit."""

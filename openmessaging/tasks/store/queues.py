@@ -61,7 +61,7 @@ def has_job_store(access_point: AccessPoint, driver: Driver) -> bool:
 
 def needs_job_store(feature: str, subject: str = "") -> OMSUnsupportException:
     """Return the error for `limit`, `debounce` or `checkpoint` where the job store is emulated."""
-    text = f"{subject or feature} needs a store that knows jobs, but here they are kept as plain messages"
+    text = f"{subject or feature} needs a native job store, but here jobs are kept as plain messages"
     step = "Use a directory, `oms serve` 0.5.0 or later, PostgreSQL or Redis, with one consumer group on the queue"
     return OMSUnsupportException(Code.BAD_REQUEST, text, next_step=step, field=feature)
 
@@ -96,7 +96,7 @@ def why_no_results(traits: Traits, capabilities: frozenset[Capability]) -> str |
     if reason := _missing_abilities(capabilities):
         return reason
     if traits.retention == "limited":
-        return "this system deletes what is noted of a job after some days, even if that still waits"
+        return "this system deletes a job's records after some days, even if the job is still waiting"
     return None
 
 

@@ -36,7 +36,7 @@ class QueueSubscription:
     """A `JobSubscription` over a driver's subscription."""
 
     def __init__(self, driver: Driver, subscription: Subscription, queue: JobQueue, access_point: AccessPoint) -> None:
-        self.gives_back_uncounted = access_point.is_own
+        self.can_release_uncounted = access_point.is_own
         self._state_driver: Driver = driver.state_driver or driver
         self._broker = cast(JobOperations, driver) if has_job_store(access_point, driver) else None
         self._queue = queue

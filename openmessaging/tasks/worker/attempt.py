@@ -1,4 +1,13 @@
-"""`JobAttempt`: what a worker does with one claimed job, from its message to its stored outcome."""
+"""`JobAttempt`: what a worker does with one claimed job, from its message to its stored outcome.
+
+1. The message is decoded into a `ClaimedJob`.
+2. `Triage` decides whether the task runs now, and deals with the job if not.
+3. A first heartbeat records the start, and tells whether the job was cancelled in the meantime.
+4. An `Execution` calls the task within its time limit.
+5. `Finisher` stores the outcome, together with the steps that follow it.
+
+All of this happens inside the consumer's interceptors.
+"""
 
 from __future__ import annotations
 
@@ -8,19 +17,9 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from openmessaging.model.jobs.call import (
-    DEFAULT_QUEUE,
-    JOIN,
-    Routing,
-)
+from openmessaging.model.jobs.call import DEFAULT_QUEUE, JOIN, Routing
 from openmessaging.model.jobs.operations import JobConditions
-from openmessaging.model.jobs.types import (
-    LOST,
-    ClaimStatus,
-    JobHeartbeat,
-    JobOutcome,
-    JobState,
-)
+from openmessaging.model.jobs.types import LOST, ClaimStatus, JobHeartbeat, JobOutcome, JobState
 from openmessaging.model.spi import Capability
 from openmessaging.runtime.aio.consuming.message import ReceivedMessage, release, settle_first
 from openmessaging.runtime.clock import now_ms
@@ -78,15 +77,17 @@ class JobAttempt:
             await self._finisher.fail(self._read_job(), failure)
             self._publish_report(failure)
         finally:
-            self._leave_slot()
+            self._release_slot()
 
     async def _work_or_fail(self, interceptors: Sequence[ConsumerInterceptor]) -> None:
+        """Run the job and store its outcome, between the interceptors' hooks for before and after a message."""
         context = None
         failure = None
         try:
             context = run_pre(interceptors, PRE_RECEIVE, self.message)
             job = self._read_job()
-            if task := await self._triage.task_to_run(job):
+            task = await self._triage.task_to_run(job)
+            if task is not None:
                 failure = await self._run_task(job, task, context.attributes)
         except Exception as raised:
             failure = raised
@@ -94,6 +95,7 @@ class JobAttempt:
         if failure is not None:
             await self._finisher.fail(self._read_job(), failure)
         self._publish_report(failure)
+
         if context is None or not interceptors:
             return
 
@@ -104,10 +106,11 @@ class JobAttempt:
             run_post(interceptors, ON_ERROR, self.message, context, failure)
 
     def _publish_report(self, failure: BaseException | None) -> None:
+        """Count the attempt in the metrics, and log how it has ended."""
         job = self._read_job()
         if job.definition is not None:
             self._report.task = job.definition.name
-        elif job.task == JOIN and failure is None:  # It is our own bookkeeping.
+        elif job.task == JOIN and failure is None:  # The check of a group is internal, and is not reported.
             self._report.outcome = ""
 
         if self._report.outcome:
@@ -115,7 +118,7 @@ class JobAttempt:
             self._services.log.ended(job, self._report, failure)
 
     def is_caller(self) -> bool:
-        """Whether the code that calls this is the job's own."""
+        """Return whether this is called from inside the job's own task."""
         return self._execution is not None and self._execution.is_caller()
 
     def _read_job(self) -> ClaimedJob:
@@ -129,10 +132,13 @@ class JobAttempt:
     async def _run_task(
         self, job: ClaimedJob, task: TaskDefinition, attributes: dict[str, Any]
     ) -> BaseException | None:
-        """Call a job's task, and return what it has raised, if anything."""
+        """Call a job's task. Returns its failure for the caller to store, or None if the outcome is stored."""
         services = self._services
-        # Pulsar also counts deliveries that were only prefetched, so there a job always gets a last attempt.
-        if job.attempt > job.retry.max_delivery and Capability.COUNT in services.client.capabilities:
+
+        # A job is delivered after its last attempt if that attempt's worker has died. Pulsar also counts deliveries
+        # that were only prefetched, so it lacks `COUNT`, and there a job always gets one more attempt.
+        is_past_last_attempt = job.attempt > job.retry.max_delivery
+        if is_past_last_attempt and Capability.COUNT in services.client.capabilities:
             if not await self._has_attempt_left(job):
                 raise Refusal(LOST)
             job.attempt = job.retry.max_delivery
@@ -140,6 +146,7 @@ class JobAttempt:
         execution = Execution(job, attributes, policy.time_limit(job, task))
         self._execution = execution
         await services.executions.add(execution)
+
         try:
             await self._start(job, task, execution)
             if not execution.cancelled:
@@ -150,18 +157,19 @@ class JobAttempt:
         finally:
             services.executions.remove(execution)
 
-        # The next job may start before this outcome is stored only if it cannot crash the worker, and if a crash from
-        # another cause would leave this job an attempt.
+        # Free the slot before the outcome is stored, if that is safe: a job in a child process cannot crash the
+        # worker, and after a crash from another cause this job would still have an attempt left.
         if task.runs_in_child and job.attempt < job.retry.max_delivery:
-            self._leave_slot()
+            self._release_slot()
             await services.gathering.before_finish()
 
-        return await self._conclude(job, execution)
+        return await self._store_outcome(job, execution)
 
     async def _has_attempt_left(self, job: ClaimedJob) -> bool:
-        """Whether the records at a state URL prove that a job's last attempt has not begun.
+        """Return whether the records at a state URL prove that a job's last attempt has not begun.
 
-        SQS also counts a delivery that has reached nobody, such as one to the long poll of a stopped worker.
+        The broker's count can be too high. SQS also counts a delivery that has reached nobody, such as one to the long
+        poll of a stopped worker.
         """
         access_point = self._services.client.access_point
         has_state_url = access_point._for_state() is not access_point
@@ -169,20 +177,20 @@ class JobAttempt:
         if not has_state_url or not has_all_records:
             return False
 
-        found = await self._services.outages.outlast(self._store.get, [self._queue], job.id)
+        found = await self._services.outages.retry(self._store.get, [self._queue], job.id)
         record = found.get(self._queue)
-        if record is None:  # A schedule's job has no note.
+        if record is None:  # A job from a schedule has no record until its first attempt.
             return True
         return record.state is not JobState.DONE and record.attempt < job.retry.max_delivery
 
-    async def _conclude(self, job: ClaimedJob, execution: Execution) -> BaseException | None:
-        """Store how an execution has ended, unless it has failed: then return its failure."""
+    async def _store_outcome(self, job: ClaimedJob, execution: Execution) -> BaseException | None:
+        """Store how an execution has ended. A failure is returned instead, for the caller to store."""
         if execution.is_lost:
             self._report.lost()
             return None
 
         if isinstance(execution.failure, ArgumentMismatch):
-            await self._triage.put_off(job, execution.failure.reason)
+            await self._triage.postpone(job, execution.failure.reason)
         elif execution.failure is not None:
             return execution.failure
         elif execution.cancelled:
@@ -199,27 +207,32 @@ class JobAttempt:
         """Record the start of the attempt. If it must not start after all, this stops the execution."""
         services = self._services
         if job.was_redriven and (job.call.then or job.call.notes):
-            await services.outages.outlast(self._revive, job)
-        if job.call.routing is Routing.MOVED and await services.outages.outlast(self._was_cancelled_on_the_way, job):
+            await services.outages.retry(self._revive, job)
+
+        was_moved = job.call.routing is Routing.MOVED
+        if was_moved and await services.outages.retry(self._was_cancelled_before_move, job):
             execution.cancel()
             return
 
         services.heartbeats.watch(execution, ExecutionLink(execution, services))
         heartbeat = JobHeartbeat(job.claim(), services.worker_name, task.parameters.mark_secrets(job.body))
-        execution.heed(await services.outages.outlast(self._store.heartbeat, self._queue, job.message, heartbeat))
+        status = await services.outages.retry(self._store.heartbeat, self._queue, job.message, heartbeat)
+        execution.apply_status(status)
         if execution.cancelled:
             return
 
+        # A message that may run at most once is acknowledged before its task is called.
         if job.message.arrival.at_most_once and not await settle_first([job.message]):
-            execution.heed(ClaimStatus.LOST)
+            execution.apply_status(ClaimStatus.LOST)
 
     async def _revive(self, job: ClaimedJob) -> None:
+        """Restore the unique lock and the later steps of a failed job that was retried by hand."""
         workflow = self._services.workflow()
         workflow.revive(self._queue.name, job.id, job.call)
         await self._store.enqueue(self._queue, workflow.changes, JobConditions())
 
-    async def _was_cancelled_on_the_way(self, job: ClaimedJob) -> bool:
-        """Whether a job was cancelled in the queue from which a worker has moved it here."""
+    async def _was_cancelled_before_move(self, job: ClaimedJob) -> bool:
+        """Return whether a job was cancelled in the default queue, from which a worker has moved it here."""
         if job.keep is None:
             return False
 
@@ -227,7 +240,9 @@ class JobAttempt:
         inquiry = JobHeartbeat(replace(job.claim(), lease_id=0, keep=None))
         return await self._store.heartbeat(source, job.message, inquiry) is ClaimStatus.CANCELLED
 
-    def _leave_slot(self) -> None:
-        if (free_slot := self._free_slot) is not None:
+    def _release_slot(self) -> None:
+        """Let the next job start. Only the first call has an effect."""
+        free_slot = self._free_slot
+        if free_slot is not None:
             self._free_slot = None
             free_slot(self)

@@ -176,5 +176,5 @@ def _read_call(task: str, body: bytes) -> TaskCall:
     if call.retry is not None:
         retry_of(call.retry, "retry")
     if task == JOIN and not call.notes:
-        raise ValueError("it names no note")
+        raise ValueError("it does not name a member of a group")
     return call

@@ -1,4 +1,11 @@
-"""The running calls of tasks: their time limits, stopping them, and those that cannot be stopped."""
+"""`Execution`: one running call of a task. `Executions`: all such calls of one worker.
+
+A call can be stopped by its time limit, a cancellation, a lost lease or a shutdown. In each case the execution is first
+marked as stopped. Then `enforce_limits` cancels its asyncio task, which also ends a child process. A call that still
+does not end, such as one in a thread, is abandoned: the worker stops waiting for it, but keeps count of it.
+
+One timer per worker calls `enforce_limits` for all executions.
+"""
 
 from __future__ import annotations
 
@@ -30,13 +37,13 @@ TaskHandler = Callable[[ReceivedMessage, "Execution"], Awaitable[TaskResult]]
 """Calls a task, in this process or in a child, inside the app's middleware and rules."""
 
 _STOPPING_FROM = 0.8
-"""The part of its time limit after which a job is told to stop."""
+"""The fraction of its time limit after which `JobContext.stopping` tells a job to save a checkpoint."""
 
 _current: ContextVar[Execution | None] = ContextVar("execution", default=None)
 
 
 class AwaitedJob(NamedTuple):
-    """A job for whose end another job waits."""
+    """A job whose result a running job is waiting for."""
 
     id: str
     queue: str
@@ -46,8 +53,8 @@ class AwaitedJob(NamedTuple):
 class Execution(Call):
     """One call of a task. Middleware gets it as its context.
 
-    After `run`, it is lost, has a `failure`, is cancelled, or has a `result`, in that order of precedence. With none of
-    these, the job is to be given back.
+    After `run`, the first of these that applies is the outcome: `is_lost`, `failure`, `cancelled`, `result`. If none
+    applies, the job must go back to its queue.
     """
 
     def __init__(self, job: ClaimedJob, attributes: dict[str, Any], limit: float) -> None:
@@ -56,10 +63,13 @@ class Execution(Call):
         self.key = (job.id, job.offset)
         """Identifies the message across redeliveries, if the broker reports offsets."""
         self.limit = limit
+        """The time limit in seconds."""
         self.is_timed = False
+        """Whether the time limit is running. It is not while the call waits for a child process."""
         self.result: TaskResult | None = None
         self.is_lost = False
         self.is_given_back = False
+        """Whether it was stopped so that another worker can run the job."""
         self.is_shutting_down = False
         self.is_resumed = False
         """Whether it has found the checkpoint of an earlier run."""
@@ -78,7 +88,7 @@ class Execution(Call):
         """The threads that it was waiting for when it was interrupted."""
 
     async def run(self, handler: TaskHandler) -> None:
-        """Call the task unless this was stopped before. Returns when the call has ended, or was abandoned."""
+        """Call the task, unless the execution is already stopped. Returns when the call has ended or is abandoned."""
         self.since = self.now()
         self.is_timed = True
         # The call has an asyncio task of its own, which can be left behind if it ignores its cancellation.
@@ -86,20 +96,24 @@ class Execution(Call):
         await self.ended
 
     async def _call(self, handler: TaskHandler) -> None:
+        """Run the handler, and record its result or its failure."""
         pid = os.getpid()
         _current.set(self)
         left_running.set(self._threads)
+
         try:
             runs_here = self.job.definition is None or not self.job.definition.runs_in_child
             if runs_here and not self.is_stopped():
                 await self.count_attempt()
+
+            # It may have been stopped during that wait.
             if not self.is_stopped():
                 self.awaited = handler(self.job.message, self)
                 self.result = await self.awaited
         except BaseException as failure:
             exit_if_forked(pid, failure)
             if is_interrupt(failure):
-                self.is_lost = True  # The attempt counts, since the job may be why the user has ended the worker.
+                self.is_lost = True  # The attempt counts, because this job may be why the user stops the worker.
                 raise
             if not self.is_stopped():
                 self.failure = self._failure_of(failure)
@@ -116,21 +130,21 @@ class Execution(Call):
         return raised
 
     def _failure_of_suspension(self) -> Exception | None:
-        """Return why a suspension counts as a failed attempt, if it does. Such a job could otherwise run for ever."""
+        """Return the failure for a job that suspends itself without progress, since it could otherwise run for ever."""
         if self.has_new_checkpoint or self.is_shutting_down:
             return None
         return RuntimeError(NO_NEW_CHECKPOINT)
 
     def count_attempt(self) -> Awaitable[None]:
-        """Have a crash of the worker count as an attempt from now on. A pool calls this once it has a child."""
+        """Make a crash of the worker count as an attempt from now on. The pool calls this once it has a child."""
         return begin([self.job.message])
 
     def is_stopping(self) -> bool:
-        """Whether its worker shuts down, or its time limit is near. Any thread may ask."""
+        """Return whether the worker is shutting down, or the time limit is near. Any thread may call this."""
         return self.is_shutting_down or (self.is_timed and self.now() >= self.since + self.limit * _STOPPING_FROM)
 
     def is_stopped(self) -> bool:
-        """Whether it was told to end, so that its outcome no longer counts."""
+        """Return whether the call was told to end, so that its outcome no longer counts."""
         return self._cancelled or self.is_given_back
 
     @property
@@ -139,11 +153,11 @@ class Execution(Call):
         return self.give_up_at != math.inf
 
     def is_caller(self) -> bool:
-        """Whether the code that calls this runs inside it."""
+        """Return whether this is called from inside the execution's own task."""
         return _current.get() is self
 
-    def heed(self, status: ClaimStatus) -> None:
-        """Stop if the store says that the job is cancelled or no longer this worker's."""
+    def apply_status(self, status: ClaimStatus) -> None:
+        """Stop the call if the store reports that the job is cancelled, or no longer belongs to this worker."""
         if status is ClaimStatus.HELD or self.ended.done():
             return
 
@@ -155,21 +169,21 @@ class Execution(Call):
         self.cancel()
 
     def release(self) -> None:
-        """Stop, and have the job given back without counting the attempt."""
+        """Stop the call, and have the job returned to its queue without using up an attempt."""
         self.is_given_back = True
         self.wake()
 
     def enforce_limits(self, now: float) -> float:
-        """Interrupt or abandon the call if that is due. Returns when to look again."""
+        """Time out, interrupt or abandon the call if that is due. Returns the time of the next check."""
         if self.ended.done():
             return math.inf
         if self._task is None or self.awaited is None:  # It has not begun, and will not if it is stopped.
             return now + self.limit * _STOPPING_FROM
-        if now >= self.give_up_at:
+        if now >= self.give_up_at:  # It has ignored its cancellation, so stop waiting for it.
             self.ended.set_result(None)
             return math.inf
 
-        if not self.is_timed:
+        if not self.is_timed:  # It waits for a child process, which does not count towards its limit.
             self.since = now
         elif not self._cancelled and now >= self.since + self.limit:
             self.time_out(self.limit, threading.get_ident(), f"the task {self.job.task}")
@@ -178,13 +192,19 @@ class Execution(Call):
             return self._announce_stop()
 
         if not self.was_interrupted:
-            shortest, longest = CLEANUP
-            self.give_up_at = now + (shortest if self.is_given_back else min(max(self.limit, shortest), longest))
+            self.give_up_at = now + self._cleanup_time()
             self._task.cancel()
         return self.give_up_at
 
+    def _cleanup_time(self) -> float:
+        """Return the seconds that the call gets to end after its cancellation, before it is abandoned."""
+        shortest, longest = CLEANUP
+        if self.is_given_back:
+            return shortest
+        return min(max(self.limit, shortest), longest)
+
     def _announce_stop(self) -> float:
-        """Call `on_stopping` if that is due. Returns when to look again."""
+        """Call `on_stopping` if that is due. Returns the time of the next check."""
         if not self.is_stopping():
             return self.since + self.limit * _STOPPING_FROM
 
@@ -193,11 +213,11 @@ class Execution(Call):
         return self.since + self.limit
 
     def still_runs(self) -> bool:
-        """Whether its code goes on although it was interrupted."""
+        """Return whether the task's code is still running although it was interrupted."""
         return self.awaited is not None or any(thread.running for thread in self._threads)
 
     def locate_hang(self) -> None:
-        """Point the traceback of its time-out to the thread that hangs, if one does."""
+        """If a thread of a timed-out call hangs, make the error's traceback show where."""
         self._threads[:] = still_running(self._threads)
         if self._threads and self._timed_out:
             self.hangs_in(self._threads[0].thread)
@@ -214,7 +234,7 @@ class Execution(Call):
 
 
 class Executions:
-    """The executions of one worker."""
+    """The executions of one worker, including the abandoned ones whose code still runs."""
 
     def __init__(self) -> None:
         self._running: dict[tuple[str, int], Execution] = {}
@@ -222,28 +242,31 @@ class Executions:
         self._abandoned = Abandoned()
         self._left_behind: list[Execution] = []
         self._alarm = Alarm(self._enforce_limits)
-        self.is_clogged = self._abandoned.is_full
+        self.has_too_many_hung = self._abandoned.is_full
         """Whether so many calls cannot be stopped that no more may start."""
 
     def running(self) -> list[Execution]:
-        """Return those that have not ended."""
+        """Return the executions that have not ended."""
         return list(self._running.values())
 
     async def add(self, execution: Execution) -> None:
-        """Take an execution that is about to run. Raises TimeoutError if earlier ones of its job hang."""
+        """Register an execution that is about to run. Raises TimeoutError if too many earlier runs of its job hang."""
         key = execution.key
+
         # A job that is delivered again while it runs here has lost its first lease.
         while (earlier := self._running.get(key)) is not None and not earlier.ended.done():
-            earlier.heed(ClaimStatus.LOST)
+            earlier.apply_status(ClaimStatus.LOST)
             await asyncio.wait([earlier.ended])
 
-        if self._abandoned and (copies := self._abandoned.copies(execution.job.id)) >= MAX_COPIES:
+        copies = self._abandoned.copies(execution.job.id) if self._abandoned else 0
+        if copies >= MAX_COPIES:
             raise TimeoutError(f"{copies} earlier calls with this message hang, so no more are started")
 
         execution.now = self._alarm.now
         execution.since = execution.now()
         execution.wake = self._alarm.ring_soon
         execution.is_shutting_down = self._is_shutting_down
+
         self._running[key] = execution
         self._alarm.ring_by(execution.since + execution.limit * _STOPPING_FROM)
 
@@ -263,6 +286,7 @@ class Executions:
             self._abandon(execution)
 
     def _abandon(self, execution: Execution) -> None:
+        """Keep track of a call that could not be stopped, and report it unless the worker is shutting down."""
         self._left_behind = [other for other in self._left_behind if other.still_runs()]
         self._left_behind.append(execution)
         if not execution.is_given_back:
@@ -280,7 +304,7 @@ class Executions:
         """Stop the jobs whose leases are lost."""
         for execution in self.running():
             if execution.job.message.lease.id in lease_ids and execution.has_pending():
-                execution.heed(ClaimStatus.LOST)
+                execution.apply_status(ClaimStatus.LOST)
 
     def announce_shutdown(self) -> None:
         """Tell all jobs that the worker shuts down, including those that are about to start."""
@@ -292,14 +316,14 @@ class Executions:
         self._alarm.ring_soon()
 
     def give_back(self) -> int:
-        """Stop all but the caller's own, so that other workers get their jobs. Returns how many that are."""
+        """Release all executions to other workers, except the one that calls this. Returns their number."""
         others = [execution for execution in self.running() if not execution.is_caller()]
         for execution in others:
             execution.release()
         return len(others)
 
     def any_overdue(self) -> bool:
-        """Whether one is past its time limit. Any thread may ask."""
+        """Return whether any execution is past its time limit. Any thread may call this."""
         now = self._alarm.now()
         return any(execution.is_timed and execution.since + execution.limit < now for execution in self.running())
 
@@ -308,7 +332,7 @@ class Executions:
         return self._abandoned.problems(self._alarm.now())
 
     def close(self) -> None:
-        """Stop watching."""
+        """Stop the timer, and cancel the abandoned calls once more."""
         self._alarm.stop()
         for execution in self._left_behind:
             execution.kill()

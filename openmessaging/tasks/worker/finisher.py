@@ -1,4 +1,8 @@
-"""`Finisher`: stores how an attempt has ended, together with the steps that follow from that."""
+"""`Finisher`: stores how an attempt has ended.
+
+`policy.py` decides on a retry, and `Workflow` on the steps that follow the job. The finisher gives the outcome and
+those steps to the store in one call, and repeats that call during an outage.
+"""
 
 from __future__ import annotations
 
@@ -11,18 +15,9 @@ import msgspec
 from msgspec.structs import replace
 
 from openmessaging.model.errors import OMSRuntimeException
-from openmessaging.model.jobs.call import (
-    JOIN,
-)
+from openmessaging.model.jobs.call import JOIN
 from openmessaging.model.jobs.records import unique_lock_key
-from openmessaging.model.jobs.types import (
-    ENDED,
-    TAGGED,
-    ClaimStatus,
-    EncodedValue,
-    JobOutcome,
-    JobState,
-)
+from openmessaging.model.jobs.types import ENDED, TAGGED, ClaimStatus, EncodedValue, JobOutcome, JobState
 from openmessaging.runtime.listener import Refusal, reason_of
 from openmessaging.tasks.arguments.parameters import TaskResult
 from openmessaging.tasks.store.changes import Changes, StepOutcome
@@ -38,7 +33,7 @@ _random = SystemRandom().random
 
 
 class Finisher:
-    """Ends one attempt in the store, and notes in `report` what became of it."""
+    """Ends one attempt in the store, and records the result in `report` for the log and the metrics."""
 
     def __init__(self, services: WorkerServices, report: AttemptReport) -> None:
         self.has_called_task = False
@@ -48,7 +43,7 @@ class Finisher:
         self._report = report
 
     async def succeed(self, job: ClaimedJob, result: TaskResult) -> None:
-        """Store a result. Raises Refusal if the store will never accept it."""
+        """Store a job's result. Raises `Refusal` if the store will never accept it, for example as too large."""
         try:
             await self.finish(job, JobOutcome(JobState.DONE, EncodedValue(TAGGED, result.data), result.secrets))
         except OMSRuntimeException as failure:
@@ -57,19 +52,21 @@ class Finisher:
             raise Refusal(f"the result of {job.task} cannot be kept or passed on: {reason_of(failure)}") from failure
 
     async def fail(self, job: ClaimedJob, failure: BaseException) -> None:
-        """Have a job retried, or make it a dead letter after its last attempt."""
-        # If the system made the dead letter, nobody would record the failure or take the steps that follow it.
+        """Schedule a retry of a failed job, or make it a dead letter after its last attempt."""
+        # Give up before the broker's own delivery limit. If the broker made the dead letter, no worker would record
+        # the failure or run the failure handlers.
         limit = job.message.lease.settler.delivery_limit
         if limit is not None and limit < job.retry.max_delivery:
             job.retry = replace(job.retry, max_delivery=limit)
 
         outcome = policy.outcome_of_failure(job, failure, _random(), self._services.client.traits.max_lease)
         if job.call.burst is not None and outcome.state is JobState.FAILED:
-            with suppress(OMSRuntimeException):  # The failure may be that it cannot be read.
-                await self._services.outages.outlast(take_newest_call, self._store, self._queue, job)
+            # The dead letter of a debounced job must have the newest arguments.
+            with suppress(OMSRuntimeException):  # Reading them may be the very thing that has failed.
+                await self._services.outages.retry(take_newest_call, self._store, self._queue, job)
             outcome = replace(outcome, call=job.body)
 
-        for simpler_job in policy.with_ever_fewer_steps(job):
+        for simpler_job in policy.fallbacks_of(job):
             try:
                 await self.finish(simpler_job, outcome)
             except OMSRuntimeException as refusal:
@@ -80,40 +77,46 @@ class Finisher:
                 return
 
     async def cancel(self, job: ClaimedJob, reason: str) -> None:
-        """Cancel a job although nobody has asked for that. The reason goes to the log."""
+        """Cancel a job on the worker's own initiative. The reason goes to the log."""
         self._report.reason = reason
         await self.finish(job, JobOutcome(JobState.CANCELLED))
 
     async def finish(self, job: ClaimedJob, outcome: JobOutcome, changes: Changes | None = None) -> None:
-        """Store an outcome with the changes that follow from it, unless the claim has ended."""
+        """Store an outcome with `changes`, by default those of the job's next steps. A lost claim stores nothing."""
         # Middleware may have nacked or rejected the message itself, and then the outcome does not end the job.
         was_returned = job.message.lease.was_returned(job.message.leased_offset)
         if was_returned and outcome.state in ENDED:
             outcome = JobOutcome(JobState.RETRYING, error=outcome.error)
             changes = None
+
         if changes is None:
             changes = self._next_steps(job, outcome)
         if not self.has_called_task:
             outcome = replace(outcome, skipped=True)
 
         finish = partial(self._store.finish, self._queue, job.message, job.claim(), outcome, changes)
-        if await self._services.outages.outlast(finish) is ClaimStatus.LOST:
+        status = await self._services.outages.retry(finish)
+        if status is ClaimStatus.LOST:
             self._report.lost()
         else:
             self._report.stored(outcome, was_returned)
 
     def _next_steps(self, job: ClaimedJob, outcome: JobOutcome) -> Changes:
-        if outcome.state not in ENDED or not (job.call.then or job.call.notes) or job.task == JOIN:
+        """Return the changes that follow from an outcome: the next steps, and the locks and pending jobs to delete."""
+        has_follow_up = job.call.then or job.call.notes
+        if outcome.state not in ENDED or not has_follow_up or job.task == JOIN:
             return Changes()
 
         if outcome.state is JobState.DONE:
-            ending = StepOutcome(outcome.state, msgspec.Raw(outcome.result.data), secrets=outcome.secrets)
+            step_outcome = StepOutcome(outcome.state, msgspec.Raw(outcome.result.data), secrets=outcome.secrets)
         else:
-            ending = StepOutcome(outcome.state, job_id=job.id, error=outcome.error or "")
+            step_outcome = StepOutcome(outcome.state, job_id=job.id, error=outcome.error or "")
 
         workflow = self._services.workflow()
-        workflow.follow(job.call.then, ending)
+        workflow.follow(job.call.then, step_outcome)
         workflow.free(self._queue.name, job.call.notes)
+
+        # A debounced job that ends without running may still hold the lock of its open burst.
         if job.call.burst is not None and not self.has_called_task:
             workflow.free(self._queue.name, [unique_lock_key(job.call.burst.key, job.id)])
         return workflow.changes

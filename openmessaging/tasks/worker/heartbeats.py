@@ -103,7 +103,7 @@ class Heartbeats:
 
         has_settled_meanwhile = status is ClaimStatus.LOST and not execution.has_pending()
         if not has_settled_meanwhile:
-            execution.heed(status)
+            execution.apply_status(status)
 
     def _keep(self, task: asyncio.Task[None]) -> None:
         self._tasks.add(task)

@@ -106,7 +106,7 @@ class ExecutionLink(WorkerLink):
             heartbeat = JobHeartbeat(execution.job.claim(), progress=execution.progress, checkpoint=data)
             status = await self._ask_store(self._services.store.heartbeat, execution.job.message, heartbeat)
             if status is not ClaimStatus.HELD:
-                execution.heed(status)
+                execution.apply_status(status)
                 raise asyncio.CancelledError
 
             self._checkpoint = data
@@ -137,6 +137,6 @@ class ExecutionLink(WorkerLink):
             return await method(self._services.queue, *arguments)
 
         try:
-            return await self._services.outages.outlast(ask)
+            return await self._services.outages.retry(ask)
         except OMSUnsupportException as failure:
             raise Refusal(f"{execution.job.task} cannot use checkpoints: {failure}") from failure

@@ -148,7 +148,7 @@ class JobLog:
                 f"; they are in the dead-letter queue {self._dead_letters}" if is_dead else "",
             )
 
-    def put_off(self, job: ClaimedJob, reason: str) -> None:
+    def postpone(self, job: ClaimedJob, reason: str) -> None:
         """Warn of a job that this worker cannot run, when that is first seen."""
         if not is_parked(job.message) and self._may_warn(job.task):
             hint = "Is its module imported?" if job.definition is None else "Is this worker older than the sender?"

@@ -29,8 +29,8 @@ class Outages:
         self._reason = ""
         self._since = 0.0
 
-    async def outlast(self, call: Callable[..., Awaitable[T]], *arguments: Any) -> T:
-        """Make a call until the store is able to answer it. Raises every other error."""
+    async def retry(self, call: Callable[..., Awaitable[T]], *arguments: Any) -> T:
+        """Repeat a call until the store is able to answer it. Any error other than an outage is raised."""
         has_waited = False
         try:
             while True:

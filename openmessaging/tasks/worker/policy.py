@@ -1,4 +1,7 @@
-"""A worker's rules for time limits, retries and jobs that it cannot run. Nothing here does I/O."""
+"""A worker's rules for time limits, retries, and jobs that it cannot run.
+
+These functions only decide. They do no I/O, and get the time and random numbers as arguments.
+"""
 
 from __future__ import annotations
 
@@ -27,28 +30,33 @@ from openmessaging.tasks.workflow import is_failure_handler
 
 UNKNOWN_SECONDS = 86_400.0
 """How long a job waits for a worker that can run it, before it becomes a dead letter."""
-LONGEST_PUT_OFF = 60.0
-"""Seconds after which such a job is offered to the workers again at the latest."""
+MAX_POSTPONEMENT = 60.0
+"""The longest delay, in seconds, before such a job is offered to the workers again."""
 _SHORTEST_DELAY = 0.001
-"""Without any delay, a retry would go ahead of the jobs that wait, instead of taking its turn."""
+"""The shortest delay of a retry. Without any delay, it would overtake the jobs that are already waiting."""
 
 
 def has_expired(job: ClaimedJob, now_ms: int) -> bool:
-    """Whether a job's ttl has ended. That does not hold against someone who has sent the job back by hand."""
+    """Return whether a job's ttl has passed. A job that was retried by hand never expires."""
     if job.call.ttl is None or job.was_redriven:
         return False
-    return now_ms >= due_ms_of(job.message, job.call) + job.call.ttl * 1000
+
+    expires_ms = due_ms_of(job.message, job.call) + job.call.ttl * 1000
+    return now_ms >= expires_ms
 
 
 def time_limit(job: ClaimedJob, task: TaskDefinition) -> float:
-    """Return the seconds that an attempt may take."""
+    """Return the seconds that an attempt may take. The job's own limit overrides its task's, and 0 means none."""
     if job.call.max_processing is not None:
         return job.call.max_processing or math.inf
     return task.options.max_processing or math.inf
 
 
-def outcome_of_failure(job: ClaimedJob, failure: BaseException, drawn: float, max_lease: float | None) -> JobOutcome:
-    """Decide whether and when a job is tried again. `drawn` is a random number from 0 to 1, for the jitter."""
+def outcome_of_failure(job: ClaimedJob, failure: BaseException, jitter: float, max_lease: float | None) -> JobOutcome:
+    """Decide whether and when a failed job is retried.
+
+    `jitter` is a random number from 0 to 1. `max_lease` is the longest delay that the system supports, if it has one.
+    """
     if isinstance(failure, Retry) and failure.reason == ASKED:
         failure.reason = "the task asked for another attempt"
 
@@ -56,28 +64,34 @@ def outcome_of_failure(job: ClaimedJob, failure: BaseException, drawn: float, ma
     outcome = JobOutcome(JobState.FAILED, error=reason_of(failure), exception=exception, traceback=traceback)
 
     was_acknowledged_early = not is_pending(job.message)
-    if isinstance(failure, Reject) or job.attempt >= job.retry.max_delivery or was_acknowledged_early:
+    was_last_attempt = job.attempt >= job.retry.max_delivery
+    if isinstance(failure, Reject) or was_last_attempt or was_acknowledged_early:
         return outcome
 
-    delay = min(job.retry.delay(job.attempt, drawn), max_lease or math.inf)
+    delay = min(job.retry.delay(job.attempt, jitter), max_lease or math.inf)
     if isinstance(failure, Retry) and failure.delay is not None:
         delay = retry_delay(min(failure.delay, MAX_SECONDS), max_lease)
     return replace(outcome, state=JobState.RETRYING, delay=max(delay, _SHORTEST_DELAY))
 
 
-def outcome_of_putting_off(job: ClaimedJob, reason: str, now_ms: int) -> JobOutcome:
-    """Decide when a job that this worker cannot run is offered again. Raises Refusal once it has waited too long."""
+def outcome_of_postponing(job: ClaimedJob, reason: str, now_ms: int) -> JobOutcome:
+    """Decide when a job that this worker cannot run is offered again. Raises `Refusal` after a day of waiting."""
     waited = (now_ms - stored_ms(job.message)) / 1000 if is_parked(job.message) else 0.0
     if waited > UNKNOWN_SECONDS:
         raise Refusal(
             f"{reason}, and no other worker has taken the job for a day. Deploy the task, and redrive the job"
         )
 
-    return JobOutcome(JobState.WAITING, error=storable(reason), delay=min(max(waited, 1.0), LONGEST_PUT_OFF))
+    # Each delay is as long as the wait so far, so the delays double.
+    delay = min(max(waited, 1.0), MAX_POSTPONEMENT)
+    return JobOutcome(JobState.WAITING, error=storable(reason), delay=delay)
 
 
-def with_ever_fewer_steps(job: ClaimedJob) -> Iterator[ClaimedJob]:
-    """Yield a failed job as it is, and then with less to store, so that a refusal cannot keep it from ending."""
+def fallbacks_of(job: ClaimedJob) -> Iterator[ClaimedJob]:
+    """Yield a failed job, then the job without its failure handlers, and then without anything to store.
+
+    The store may refuse the steps that follow a failure, for example as too large. The job must still be able to end.
+    """
     yield job
 
     without_handlers = [step for step in job.call.then if not is_failure_handler(step)]
@@ -86,12 +100,12 @@ def with_ever_fewer_steps(job: ClaimedJob) -> Iterator[ClaimedJob]:
 
 
 def is_refusal(failure: OMSRuntimeException) -> bool:
-    """Whether messages were refused for what they are, so that another attempt would end the same way."""
+    """Return whether the store has refused a write for a permanent reason, so that repeating it cannot help."""
     if isinstance(failure, OMSMessageFormatException | OMSUnsupportException):
         return True
     return failure.code in (Code.FORBIDDEN, Code.BAD_PARAMETER) or failure.kind == ErrorKind.TOO_LARGE
 
 
 def is_for_celery(message: Message) -> bool:
-    """Whether a message has the headers of Celery's protocol 2 instead of ours."""
+    """Return whether a message has the headers of Celery's protocol 2 instead of ours."""
     return task_name_of(message) is None and all(name in message.properties for name in ("lang", "task", "id"))

@@ -1,4 +1,8 @@
-"""`Triage`: deals with the claimed jobs whose task is not to be called now, or not by this worker."""
+"""`Triage`: decides whether a claimed job's task is called now, and deals with the job if it is not.
+
+Most jobs pass every check in `Triage.task_to_run`. The others are ended, postponed for another worker, or moved to
+another queue.
+"""
 
 from __future__ import annotations
 
@@ -15,12 +19,7 @@ from openmessaging.model.jobs.call import (
     priority_of,
     read_call,
 )
-from openmessaging.model.jobs.types import (
-    EXPIRED,
-    ClaimStatus,
-    JobOutcome,
-    JobState,
-)
+from openmessaging.model.jobs.types import EXPIRED, ClaimStatus, JobOutcome, JobState
 from openmessaging.model.spi import Backoff
 from openmessaging.runtime.clock import now_ms
 from openmessaging.runtime.listener import Refusal, reason_of
@@ -36,7 +35,7 @@ from openmessaging.tasks.worker.services import WorkerServices
 
 
 class Triage:
-    """Decides whether the job of one attempt runs, and otherwise ends it, puts it off or sends it on."""
+    """The checks before one attempt. A job that does not pass them is ended, postponed or moved here."""
 
     def __init__(self, services: WorkerServices, finisher: Finisher) -> None:
         self._services = services
@@ -45,100 +44,126 @@ class Triage:
         self._finisher = finisher
 
     async def task_to_run(self, job: ClaimedJob) -> TaskDefinition | None:
-        """Return a job's task if that is to be called now. Raises Refusal if no worker will ever call it."""
+        """Return the task to call for a job, or None if the job has been dealt with in another way.
+
+        Raises `Refusal` if no worker can ever run the job, which makes it a dead letter.
+        """
+        # A debounced job may have to wait for further enqueues, or for its predecessor.
         if job.call.burst is not None and not await self._end_burst(job, job.call.burst):
             return None
 
-        if job.defect and policy.is_for_celery(job.message):
+        # The message is not the call of a task.
+        if job.defect:
+            if not policy.is_for_celery(job.message):
+                raise Refusal(job.defect)
             await self._leave_to_celery(job)
-        elif job.defect:
-            raise Refusal(job.defect)
-        elif job.task == JOIN:
+            return None
+        if job.task == JOIN:
             await self._join(job)
-        elif await self._services.catch_up.skips(job) and not await self._has_state_here(job):
-            await self._finisher.cancel(job, "it was missed, and its schedule's catch_up keeps only newer runs")
-        elif policy.has_expired(job, now_ms()):
-            await self._finisher.finish(job, JobOutcome(JobState.FAILED, error=EXPIRED))
-        elif job.call.version > NEWEST_VERSION:
-            await self.put_off(job, f"this worker has no task {job.task} in format {job.call.version}")
-        elif job.definition is None:
-            await self.put_off(job, f"this worker has no task {job.task}")
-        elif job.is_misplaced or (job.evades_limit and not await self._has_state_here(job)):
-            await self._move(job, job.definition)
-        elif mismatch := self._certain_mismatch(job, job.definition):
-            await self.put_off(job, mismatch)
-        elif job.lacks_key:
-            await self._add_key(job, job.definition)
-        else:
-            return job.definition
-        return None
+            return None
 
-    def _certain_mismatch(self, job: ClaimedJob, task: TaskDefinition) -> str | None:
-        """Say why a job's arguments do not fit, unless middleware has yet to get its chance to adapt them."""
+        # The job is too old to run.
+        if await self._services.catch_up.skips(job) and not await self._has_state_here(job):
+            await self._finisher.cancel(job, "it was missed, and its schedule's catch_up keeps only newer runs")
+            return None
+        if policy.has_expired(job, now_ms()):
+            await self._finisher.finish(job, JobOutcome(JobState.FAILED, error=EXPIRED))
+            return None
+
+        # This worker does not know the task, but the workers of the next deploy may.
+        task = job.definition
+        if job.call.version > NEWEST_VERSION:
+            await self.postpone(job, f"this worker has no task {job.task} in format {job.call.version}")
+            return None
+        if task is None:
+            await self.postpone(job, f"this worker has no task {job.task}")
+            return None
+
+        # The job belongs in another queue: one that its task declares, or the one that keeps its task's limit.
+        if job.is_misplaced or (job.evades_limit and not await self._has_state_here(job)):
+            await self._move(job, task)
+            return None
+
+        # The arguments may be meant for another version of the task.
+        mismatch = self._argument_mismatch(job, task)
+        if mismatch:
+            await self.postpone(job, mismatch)
+            return None
+
+        # The sender did not know the key of the task's limit, as when the job came over HTTP.
+        if job.lacks_key:
+            await self._add_key(job, task)
+            return None
+
+        return task
+
+    def _argument_mismatch(self, job: ClaimedJob, task: TaskDefinition) -> str | None:
+        """Return why a job's arguments do not fit its task. Returns None if they do, or middleware may adapt them."""
         needs_arguments_now = job.lacks_key or job.call.burst is not None
         if self._services.has_middleware and not is_parked(job.message) and not needs_arguments_now:
             return None
         return task.parameters.mismatch(job.call)
 
     async def _has_state_here(self, job: ClaimedJob) -> bool:
-        """Whether a job has a burst or a checkpoint, which would be lost if it were skipped or moved."""
+        """Return whether a job has a burst or a checkpoint, which would be lost if it were skipped or moved."""
         if job.call.burst is not None:
             return True
         if job.keep is None:
             return False
 
         try:
-            return bool(await self._services.outages.outlast(self._store.checkpoint, self._queue, job.id))
+            return bool(await self._services.outages.retry(self._store.checkpoint, self._queue, job.id))
         except OMSUnsupportException:
             return False
 
     async def _end_burst(self, job: ClaimedJob, burst: Burst) -> bool:
-        """Return whether a debounced job goes on now. Otherwise it was cancelled, or waits in its queue again."""
+        """Return whether a debounced job may go on now. If not, it was cancelled, or is back in its queue to wait."""
         if await self._finish_if_cancelled(job):
             return False
 
-        await self._services.outages.outlast(take_newest_call, self._store, self._queue, job)
+        await self._services.outages.retry(take_newest_call, self._store, self._queue, job)
         cannot_run_here = job.definition is None or job.definition.parameters.mismatch(job.call)
         if cannot_run_here and not policy.has_expired(job, now_ms()):
-            return True  # It is put off with its burst open, so that a better call can replace this one.
+            return True  # It will be postponed with its burst open, so that a valid call can replace this one.
 
-        delay = await self._services.outages.outlast(end_burst, self._store, self._queue, job, burst)
+        delay = await self._services.outages.retry(end_burst, self._store, self._queue, job, burst)
         if not delay:
             self._services.successors.note_run()
             return True
 
-        # This is no attempt, so it gets neither a record nor a line in the log.
+        # Waiting is not an attempt, so it is neither recorded nor logged.
         claim = replace(job.claim(), keep=None)
         outcome = JobOutcome(JobState.WAITING, delay=delay, skipped=True)
-        await self._services.outages.outlast(self._store.finish, self._queue, job.message, claim, outcome, Changes())
+        await self._services.outages.retry(self._store.finish, self._queue, job.message, claim, outcome, Changes())
         if seconds_until_due(job, burst) <= 0:
             self._services.successors.note_pause(delay)
         return False
 
     async def _add_key(self, job: ClaimedJob, task: TaskDefinition) -> None:
-        """Send a job again with the key of its limit. Raises Refusal if its arguments yield none."""
+        """Requeue a job with the key of its limit. Raises `Refusal` if its arguments yield no key."""
         job.set_call(read_call(task.parameters.mark_secrets(job.body) or b"{}"))
         try:
             job.set_call(with_key(job.call, task.parameters, task.options))
         except Exception as failure:
             raise Refusal(f"the key of {task.name} cannot be taken from the job: {reason_of(failure)}") from failure
 
-        await self._services.outages.outlast(self._store.requeue, self._queue, job.message, job.claim())
+        await self._services.outages.retry(self._store.requeue, self._queue, job.message, job.claim())
 
-    async def put_off(self, job: ClaimedJob, reason: str) -> None:
-        """Keep a job for a worker that can run it, such as one of the next deploy, without using up its attempts."""
+    async def postpone(self, job: ClaimedJob, reason: str) -> None:
+        """Return a job to its queue for a worker that can run it, as after a deploy. This uses up no attempt."""
         if await self._finish_if_cancelled(job):
             return
 
-        if job.definition is not None:  # It waits as a copy of this message, which operators will look at.
+        if job.definition is not None:  # The job waits as a copy of this message, whose secrets must be masked.
             job.message.data = job.definition.parameters.mark_secrets(job.body)
 
-        outcome = policy.outcome_of_putting_off(job, reason, now_ms())
+        outcome = policy.outcome_of_postponing(job, reason, now_ms())
         await self._finisher.finish(replace(job, attempt=0), outcome)
-        self._services.log.put_off(job, reason)
+        self._services.log.postpone(job, reason)
 
     async def _finish_if_cancelled(self, job: ClaimedJob) -> bool:
-        status = await self._services.outages.outlast(self._store.heartbeat, self._queue, job.message, job.inquiry())
+        """Ask the store whether a job was cancelled. If so, end the job and return True."""
+        status = await self._services.outages.retry(self._store.heartbeat, self._queue, job.message, job.inquiry())
         if status is not ClaimStatus.CANCELLED:
             return False
 
@@ -146,12 +171,13 @@ class Triage:
         return True
 
     async def _leave_to_celery(self, job: ClaimedJob) -> None:
-        """Return a job of Celery to a shared queue. Celery could not read its dead letter."""
+        """Return a Celery job to the queue that we share with Celery, which could not read our dead letter."""
         self._services.log.found_celery()
-        await job.message.nack(Backoff(maximum=policy.LONGEST_PUT_OFF).delay(job.attempt, 0.5), "it is a job of Celery")
+        delay = Backoff(maximum=policy.MAX_POSTPONEMENT).delay(job.attempt, 0.5)
+        await job.message.nack(delay, "it is a Celery job")
 
     async def _move(self, job: ClaimedJob, task: TaskDefinition) -> None:
-        """Move a job to its task's own queue. Raises Refusal unless its sender could have sent it there."""
+        """Move a job to its task's own queue. Raises `Refusal` unless its sender could have sent it there."""
         # Any sender can claim that a job is movable, so a restricted app does not believe it.
         is_movable = job.call.routing is Routing.MOVABLE and not self._services.tasks.restricted
         if job.is_misplaced and not is_movable:
@@ -174,15 +200,17 @@ class Triage:
         await self._finisher.finish(job, JobOutcome(JobState.FAILED, moved_to=target.name), workflow.changes)
 
     async def _join(self, job: ClaimedJob) -> None:
-        """End a group of steps, if the member that this message stands for has completed it."""
-        group = await self._services.outages.outlast(self._store.completed_group, self._queue, job.call.notes[0])
+        """Handle the message that follows each member of a group: end the group if that member has completed it."""
+        group = await self._services.outages.retry(self._store.completed_group, self._queue, job.call.notes[0])
         if group is None or group.plan is None:
             await self._end_group(job, group)
             return
 
         full_name = self._services.client.full_name
-        if reason := forbidden_step(self._services.tasks, group.plan.then, self._queue.name, full_name):
-            await self._end_group(job, replace(group, plan=replace(group.plan, then=[])), reason)
+        reason = forbidden_step(self._services.tasks, group.plan.then, self._queue.name, full_name)
+        if reason:
+            without_next_steps = replace(group, plan=replace(group.plan, then=[]))
+            await self._end_group(job, without_next_steps, reason)
             return
 
         try:
@@ -196,6 +224,7 @@ class Triage:
             await self._end_group(job, group, f"the step after it was refused: {failure.reason}")
 
     async def _end_group(self, job: ClaimedJob, group: CompletedGroup | None, error: str = "") -> None:
+        """Acknowledge a join message, and store the end of its group with it if the group is complete."""
         workflow = self._services.workflow()
         if group is not None:
             workflow.end_group(self._queue.name, group, error)

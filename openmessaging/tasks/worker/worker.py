@@ -1,7 +1,11 @@
-"""`Worker`: the loop that claims jobs for free slots, and gives each to an attempt.
+"""`Worker`: the loop that claims the jobs of one queue, and starts a `JobAttempt` for each.
 
-A worker claims no more than it can start, so it keeps no job from an idle one. Only if several queues share its slots
-can a claimed job have to wait for one. It is given back, uncounted, if that takes long.
+A slot is the right to run one job. The loop claims as many jobs as there are free slots, so that it never holds jobs
+that an idle worker could run. Each attempt runs in an asyncio task of its own, and wakes the loop when it frees its
+slot. Meanwhile a timer renews the leases of all claimed jobs.
+
+Several queues may share the slots, and then a claimed job may have to wait for one. If that takes long, the job is
+released to other workers without using up an attempt.
 """
 
 from __future__ import annotations
@@ -43,10 +47,10 @@ from openmessaging.tasks.worker.successors import Successors
 logger = logging.getLogger("openmessaging.app")
 
 _MAX_UNSTORED = 64
-"""A worker claims nothing while so many outcomes wait for the store."""
+"""A worker stops claiming while this many outcomes are waiting to be stored."""
 _PROBE_TIMEOUT = 5.0
 """Seconds that `may_find_job` waits for a claim."""
-_WIND_UP = 2.0
+_INTERRUPT_TIMEOUT = 2.0
 """Seconds that a stopping worker waits for the jobs that it has interrupted."""
 
 
@@ -54,13 +58,13 @@ class Worker(Consumer):
     """Runs the jobs of one queue.
 
     Args:
-        client: the connection.
-        tasks: the app's tasks. Any of them may come through this queue, unless they are restricted.
-        queue: the queue's name.
-        handler_of: returns the coroutine function that calls a task, with the app's middleware and rules.
-        slots: limits how many jobs run at once.
-        grace: seconds that `stop` waits for running jobs.
-        has_middleware: whether handlers may change a job's arguments before its task gets them.
+        client: The connection to the job store.
+        tasks: The app's tasks. Any of them may come through this queue, unless the app restricts its tasks.
+        queue: The queue's name.
+        handler_of: Returns the coroutine function that calls a task, with the app's middleware and rules.
+        slots: Limits how many jobs run at once. The workers of other queues may share it.
+        grace: The seconds that `stop` waits for running jobs.
+        has_middleware: Whether middleware may change a job's arguments before its task gets them.
     """
 
     _kind = "worker"
@@ -90,12 +94,13 @@ class Worker(Consumer):
         self._metrics = JobMetrics(self._queue.name, own_tasks)
 
         self._claimed: deque[ReceivedMessage] = deque()
-        """The jobs that wait for a slot."""
+        """The jobs that are claimed, and wait for a slot."""
         self._claimed_at = 0.0
         self._attempts: dict[JobAttempt, asyncio.Task[None]] = {}
         self._slots_taken = 0
         self._gathering = Gathering(is_on=not client.access_point._is_test_kit)
         self._changed = asyncio.Event()
+        """Set whenever the loop may have something new to do."""
         self._is_suspended = False
         self._is_stopping = False
 
@@ -107,6 +112,7 @@ class Worker(Consumer):
     # ---- the loop ----------------------------------------------------------------------------------------------------
 
     async def _run(self) -> None:
+        """Claim and start jobs until the worker stops."""
         while not self._is_stopping:
             self._changed.clear()
             self._start_claimed()
@@ -115,14 +121,15 @@ class Worker(Consumer):
                 await self._answer_probe(self._probe)
             elif self._claimed:
                 await self._wait_for_slot()
-            elif room := self._room():
-                await self._accept(await self._subscription.claim(room), room)
-            elif self._executions.is_clogged():  # Nothing tells when a thread that hangs has ended.
+            elif limit := self._claim_limit():
+                messages = await self._subscription.claim(limit)
+                await self._accept(messages, limit)
+            elif self._executions.has_too_many_hung():  # The end of a hung thread sets no event, so poll.
                 await self._wait_for_change(self._access_point.intervals.retry)
             else:
                 await self._changed.wait()
 
-    def _room(self) -> int:
+    def _claim_limit(self) -> int:
         """Return how many jobs to claim now."""
         unstored = len(self._attempts) - self._slots_taken
         if unstored >= _MAX_UNSTORED or not self._may_start():
@@ -134,18 +141,20 @@ class Worker(Consumer):
         return self._share.room(ahead=0, waiting=0)
 
     def _may_start(self) -> bool:
-        return not (self._is_stopping or self._is_suspended or self._executions.is_clogged())
+        return not (self._is_stopping or self._is_suspended or self._executions.has_too_many_hung())
 
-    async def _accept(self, messages: list[ReceivedMessage], room: int) -> None:
+    async def _accept(self, messages: list[ReceivedMessage], limit: int) -> None:
+        """Start the jobs that a claim for `limit` jobs has returned, and pause briefly if that fills the next claim."""
         if messages:
             self._claimed.extend(messages)
             self._claimed_at = self._loop.time()
             self._share.has_fetched()
 
-        await self._gathering.after_claim(room, self._start_claimed())
+        started = self._start_claimed()
+        await self._gathering.after_claim(limit, started)
 
     def _start_claimed(self) -> list[JobAttempt]:
-        """Start as many of the claimed jobs as get a slot."""
+        """Start an attempt for each claimed job that can get a slot, and return those attempts."""
         if self._claimed and not self._may_start():
             self._release_claimed()
 
@@ -158,6 +167,7 @@ class Worker(Consumer):
         return started
 
     async def _work(self, attempt: JobAttempt) -> None:
+        """Run an attempt as an asyncio task. If its outcome cannot be stored, the job is delivered again."""
         try:
             await attempt.run(self._interceptors)
         except Exception:
@@ -179,7 +189,8 @@ class Worker(Consumer):
         self._changed.set()
 
     async def _wait_for_slot(self) -> None:
-        if not self._subscription.gives_back_uncounted:
+        """Wait for a free slot. If the claimed jobs have waited too long, release them to other workers."""
+        if not self._subscription.can_release_uncounted:
             await self._changed.wait()
             return
 
@@ -210,7 +221,7 @@ class Worker(Consumer):
             timer.cancel()
 
     def _release_claimed(self, partitions: Container[int] | None = None) -> None:
-        """Give back the jobs that wait for a slot: all, or those of some partitions."""
+        """Release the jobs that wait for a slot to other workers: all of them, or those of some partitions."""
         messages = [
             each for each in self._claimed if partitions is None or each.arrival.delivery.partition in partitions
         ]
@@ -224,7 +235,7 @@ class Worker(Consumer):
     # ---- running once ------------------------------------------------------------------------------------------------
 
     def is_busy(self) -> bool:
-        """Return whether it has jobs, or expects a debounced one that has paused for one of them."""
+        """Return whether the worker has jobs, or expects a debounced job that has waited for one of them."""
         return bool(self._claimed or self._attempts) or self._services.successors.are_awaited()
 
     def may_have_blocked_jobs(self) -> bool:
@@ -232,7 +243,7 @@ class Worker(Consumer):
         return self._has_limits or self._services.successors.have_paused()
 
     async def may_find_job(self) -> bool:
-        """Claim at once, and return False only if the store has no job that can start now."""
+        """Have the loop claim at once. Returns False only if the store confirms that no job can start now."""
         probe = self._probe = self._loop.create_future()
         self._subscription.interrupt()
         self._changed.set()
@@ -241,13 +252,16 @@ class Worker(Consumer):
         return not probe.done() or probe.result()
 
     async def _answer_probe(self, probe: asyncio.Future[bool]) -> None:
+        """Make the claim that `may_find_job` has asked for, and start the jobs that it returns."""
         self._probe = None
-        room = 0 if self._claimed or self._attempts else self._room()
-        messages = await self._subscription.claim_now(room) if room > 0 else None
+        has_jobs = self._claimed or self._attempts
+        limit = 0 if has_jobs else self._claim_limit()
+        messages = await self._subscription.claim_now(limit) if limit > 0 else None
 
+        # None means that the store was not asked or cannot tell, so there may be a job.
         probe.set_result(messages is None or bool(messages))
         if messages:
-            await self._accept(messages, room)
+            await self._accept(messages, limit)
 
     # ---- leases ------------------------------------------------------------------------------------------------------
 
@@ -261,12 +275,13 @@ class Worker(Consumer):
         self._services.log.summarize()
 
     def _renew_leases_from_thread(self) -> None:
-        """Renew the leases while a task blocks the event loop. After its time limit, other workers get the jobs."""
+        """Renew the leases while a task blocks the event loop. Past its time limit, let them go to other workers."""
         if not self._executions.any_overdue():
             for lease in self._leases():
                 lease.renew_anywhere(LEASE_SECONDS)
 
     def _stop_lost(self, lease_ids: Collection[int]) -> None:
+        """Drop the waiting jobs and stop the running jobs whose leases are lost."""
         self._claimed = deque(message for message in self._claimed if message.lease.id not in lease_ids)
         self._executions.stop_lost(lease_ids)
         self._changed.set()
@@ -274,9 +289,11 @@ class Worker(Consumer):
     # ---- starting and stopping ---------------------------------------------------------------------------------------
 
     async def _open(self) -> None:
+        """Subscribe to the queue, declare its limits, and start the loop."""
         store = await self._client.store()
         intervals = self._access_point.intervals
         self._subscription = await store.subscribe(self._queue, self._membership.spec(self._queue.name))
+
         try:
             limits = self._tasks.limits_in(self._queue.name, self._client.full_name)
             self._has_limits = any(limits.values())
@@ -293,6 +310,7 @@ class Worker(Consumer):
         self._is_stopping = False
         self._share = Share(self._slots, self._wake, self._subscription.interrupt)
         self._executions = Executions()
+
         self._services = WorkerServices(
             client=self._client,
             store=store,
@@ -318,6 +336,7 @@ class Worker(Consumer):
         self._access_point.attach(self)
 
     async def _close(self) -> None:
+        """Stop claiming, let the running jobs finish, and leave the queue."""
         self._access_point.detach(self)
         self._is_stopping = True
         self._executions.announce_shutdown()
@@ -325,6 +344,7 @@ class Worker(Consumer):
         self._share.close()
         self._subscription.interrupt()
         self._wake()
+
         await _end_within([self._main], 1.0)
         self._release_claimed()
 
@@ -337,7 +357,7 @@ class Worker(Consumer):
             await self._subscription.close()
 
     async def _finish_attempts(self) -> None:
-        """Wait for the running jobs until the grace is over, and give the others back."""
+        """Wait for the running jobs until the grace period is over, and then release the unfinished ones."""
         # A job may stop its own worker.
         others = [task for attempt, task in self._attempts.items() if not attempt.is_caller()]
         if others:
@@ -346,7 +366,7 @@ class Worker(Consumer):
         if interrupted := self._executions.give_back():
             text = "%d running job(s) of %s are given up, and will be delivered again. Give a longer `grace`"
             logger.warning(text, interrupted, self._queue.name)
-        await _end_within(others, _WIND_UP)
+        await _end_within(others, _INTERRUPT_TIMEOUT)
 
     def suspend(self) -> None:
         """Leave new jobs to other workers until `resume`."""
@@ -363,7 +383,7 @@ class Worker(Consumer):
     # ---- health ------------------------------------------------------------------------------------------------------
 
     def problems(self, *, outages: bool = True) -> list[str]:
-        """List what is wrong. Without `outages`, leave out that the store is away, which no restart cures."""
+        """List what is wrong with the worker. An unreachable store, which no restart fixes, needs `outages`."""
         found = self._executions.problems()
         if self._main.done() and not self._is_stopping:
             found.append(STOPPED_RECEIVING)
@@ -374,12 +394,12 @@ class Worker(Consumer):
         return [f"{self._queue.name}: {problem}" for problem in found]
 
     def stats(self) -> list[TaskStats]:
-        """Return the figures of its jobs. Any thread may ask."""
+        """Return the statistics of each task. Any thread may call this."""
         running = self._executions.running() if self._attempts else []
         return self._metrics.stats([execution.job.task for execution in running])
 
     def obstacles(self) -> list[str]:
-        """List what holds up some jobs although the worker works."""
+        """List what holds up some jobs although the worker is healthy."""
         obstacle = self._subscription.obstacle() or self._services.deadlocks.problem()
         return [f"{self._queue.name}: {obstacle}"] if obstacle else []
 

@@ -79,8 +79,8 @@ class ClusterNode(OmsServer):
 class LocalCluster:
     """A cluster on this machine, usable as a context manager. Its nodes end with this process at the latest.
 
-    Methods that wait raise OMSRuntimeException with the nodes' logs: 1410 after two minutes, or 1500 as soon as a node
-    exits by itself.
+    Methods that wait raise `OMSRuntimeException` with the nodes' logs: `ErrorKind.TIMEOUT` after two minutes, or
+    `ErrorKind.INTERNAL` as soon as a node exits by itself.
 
     Args:
         nodes: how many nodes found it. They are named a, b, c and so on.

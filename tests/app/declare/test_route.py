@@ -105,7 +105,7 @@ async def test_it_goes_on_where_it_was_and_is_not_changed_unasked(tmp_path) -> N
     seen = Seen(second, "out")
     async with second:
         assert await seen.bodies(1) == [b"while nobody ran"]
-    with pytest.raises(OMSDestinationException, match="other settings") as caught:
+    with pytest.raises(OMSDestinationException, match="different settings") as caught:
         await app_with("elsewhere").start()
     assert caught.value.code == 1406
 

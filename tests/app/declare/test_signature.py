@@ -41,7 +41,7 @@ def test_names_of_the_place_where_it_was_written() -> None:
     def function(a: Local) -> None: ...
 
     assert signature(function, {"Local": Local}).parameters[0].kind is Local
-    with pytest.raises(OMSRuntimeException, match="names Local, unknown"):
+    with pytest.raises(OMSRuntimeException, match="names Local, which is not defined"):
         signature(function)
 
 

@@ -31,10 +31,19 @@ def send(
     codec: Codec = JSON,
     using: str | None = None,
 ) -> None:
-    """Add a message to the outbox in the current transaction of the database `using`.
+    """Add a message to the outbox, in the current Django transaction.
 
-    Properties are str, bool, int or float here. Raises OMSMessageFormatException 1400 for a bad property, and TypeError
-    for a value that the codec cannot write.
+    Args:
+        queue: The queue to which the relay sends the message.
+        value: The body. Bytes and strings are sent as they are, and other values go through the codec.
+        key: The message key. Messages with the same key stay in order.
+        properties: Your own fields of the message. Each value is a string, a bool, an int or a float.
+        codec: The encoding of `value`. Default: JSON.
+        using: The alias of the database. Default: the default database.
+
+    Raises:
+        TypeError: The codec cannot encode the value.
+        OMSMessageFormatException: A property is invalid (`ErrorKind.BAD_MESSAGE`).
     """
     OutboxMessage.objects.using(using).create(
         id=uuid.uuid4().hex,
@@ -46,10 +55,17 @@ def send(
 
 
 def enqueue(step: Step[R], *, using: str | None = None) -> JobHandle[R]:
-    """Add `task.step(…)`, or several steps, to the outbox in the current transaction of the database `using`.
+    """Add a job to the outbox, in the current Django transaction.
 
-    The handle has the job's id at once, and the job is `unknown` until the relay has sent it. Raises
-    OMSRuntimeException 1418 for a unique task.
+    Args:
+        step: The call of a task, as in `task.step(…)`, or a chain or a group.
+        using: The alias of the database. Default: the default database.
+
+    Returns:
+        The job's handle. It has the id at once, but the job is `unknown` until the relay has sent it.
+
+    Raises:
+        OMSRuntimeException: The task is unique or debounced (`ErrorKind.BAD_ARGUMENT`).
     """
     body, properties, handle = orders.written(step)
     send(orders.ORDERS, body, properties=properties, using=using)
@@ -67,7 +83,11 @@ def is_new(message: Message, handler: str = "", *, using: str | None = None) -> 
 
 
 class DjangoOutbox:
-    """The outbox table for `App.relay`. `using` names the database; None: the default one."""
+    """The outbox table of a Django project, to give to `App.relay`.
+
+    Args:
+        using: The alias of the database. Default: the default database.
+    """
 
     def __init__(self, using: str | None = None) -> None:
         self._using = using

@@ -79,7 +79,7 @@ def recipe_of(app: Declared, entry_module: str | None) -> bytes:
 
 
 def app_of(recipe: Recipe) -> Declared:
-    """In a child, import the app. Raises OMSRuntimeException 1418 if that does not make the worker's."""
+    """In a child, import the app. Raises `ErrorKind.BAD_ARGUMENT` if that does not make the worker's."""
     from openmessaging.app.loader import find, load  # it imports `App`, which runs pools
 
     sys.argv[:] = recipe.argv

@@ -1,4 +1,12 @@
-"""A worker's children: started when needed, lent to one call at a time, and replaced."""
+"""`Pool`: the child processes in which a worker runs `def` tasks, and listeners with `run_in="process"`.
+
+A call takes an idle child, or waits for one. The pool starts children on demand, up to `Limits.children`, and always
+keeps at least one. Each child runs one call at a time. It is replaced when it dies, when it reaches `max_jobs` or
+`max_memory`, and when the app has declared a function that the child does not have.
+
+Each child has an asyncio task in the worker, `Pool._run_child`, which starts it and waits for its end. If no child can
+start, the worker pauses, and the pool tries again with a growing delay.
+"""
 
 from __future__ import annotations
 
@@ -41,49 +49,65 @@ from openmessaging.tasks.worker.execution import Execution
 
 logger = logging.getLogger("openmessaging.app")
 FORKS = sys.platform not in ("win32", "darwin")
-"""Whether children may be forks. The libraries of macOS crash in one."""
+"""Whether children may be forked. The system libraries of macOS crash in a forked process."""
 START_TIMEOUT = 300.0
 """Seconds for a child to import the app and enter its lifespan."""
 SLOW_START = 10.0
-"""Seconds for the start of the first child, above which the worker says how to avoid loading things twice."""
-PAUSES = (0.25, 30.0)
-"""The first and the longest pause after a failed start, in seconds."""
-_THREADS = 'run the functions with run_in="thread", as App(tasks={"run_in": "thread"}) does for all tasks'
+"""If the first child takes more seconds than this to start, the worker explains how to avoid loading things twice."""
+FIRST_RESTART_DELAY = 0.25
+"""Seconds before the next start after a failed one. The delay doubles with each further failure."""
+MAX_RESTART_DELAY = 30.0
+_USE_THREADS = 'run the functions with run_in="thread", as App(tasks={"run_in": "thread"}) does for all tasks'
 
 
 class Pool:
-    """The children of a worker. Create it before the app connects, so that they inherit nothing open.
+    """The child processes of a worker. Create it before the app connects, so that they inherit no open connection.
 
-    `hold` is told when no child can be had, so that jobs should be left to other workers, and when that is over.
-    `runs_all_code` says that no function of the app runs in the worker itself.
+    Args:
+        app: The app whose functions the children run.
+        limits: The number of children, and when they are replaced.
+        set_paused: Is called with True when no child can start, so that the worker leaves jobs to other workers, and
+            with False when one has started again.
+        runs_all_code: Whether all of the app's functions run in children, and none in the worker itself.
     """
 
-    def __init__(self, app: Declared, limits: Limits, hold: Callable[[bool], object], *, runs_all_code: bool) -> None:
+    def __init__(
+        self, app: Declared, limits: Limits, set_paused: Callable[[bool], object], *, runs_all_code: bool
+    ) -> None:
         if is_patched():
-            step = f"Start the worker without its patches, or {_THREADS}"
-            raise bad_argument("gevent would run the worker on in its child processes", next_step=step, field="run_in")
+            text = "under gevent, a copy of the worker would keep running in each child process"
+            step = f"Start the worker without gevent's patches, or {_USE_THREADS}"
+            raise bad_argument(text, next_step=step, field="run_in")
+
         keep_buffers_on_heap()
         self._app = app
         self._limits = limits
-        self._hold = hold
-        self._state, self._context = dict(app.state), copy_context()
+        self._set_paused = set_paused
+        self._state = dict(app.state)
+        self._context = copy_context()
         self._loop = asyncio.get_running_loop()
         self._stack = ExitStack()
         self._url = ""
+
         self._children: set[Child] = set()
-        """Those that have started and are not gone."""
+        """The children that have started and have not exited, including those that are retiring."""
         self._idle: list[Child] = []
         self._waiting: deque[asyncio.Future[Child | None]] = deque()
+        """One future for each call that waits for a child. Its result is None if no child can start."""
         self._tasks: set[asyncio.Task[None]] = set()
         self._starting: set[asyncio.Task[Any] | None] = set()
+        """The asyncio tasks whose children are not ready yet."""
+
         self._failure: Exception | None = None
-        """Why the last start has failed."""
-        self._pause = 0.0
-        self._is_opening = self._is_closed = False
+        """Why the last start has failed, or None if it succeeded."""
+        self._restart_delay = 0.0
+        self._is_opening = False
+        self._is_closed = False
+
         self._prepare(may_fork=FORKS, has_sole_user=runs_all_code and limits.children == 1)
 
     def _prepare(self, *, may_fork: bool, has_sole_user: bool = False) -> None:
-        """Prepare to start children that have the app as it is now."""
+        """Choose how to start children from now on, so that they get the app in its current state."""
         self._method = self._context.copy().run(
             StartMethod, self._app, self._state, may_fork=may_fork, has_sole_user=has_sole_user
         )
@@ -91,17 +115,19 @@ class Pool:
         self._is_outdated = False
 
     async def open(self) -> None:
-        """Start the first child. Raises OMSRuntimeException 1418 with the reason if that fails."""
+        """Start the first child. Raises `ErrorKind.BAD_ARGUMENT` with the reason if that fails."""
         self._is_opening = True
         began = self._loop.time()
-        if (child := await self._wait()) is None:
+        child = await self._next_child()
+        if child is None:
             assert self._failure is not None
             text = f"a child process cannot start: {text_of(self._failure)}"
             duty = "import the app and enter the lifespan" if self._method.imports else "enter the lifespan"
-            step = f"Each child has to {duty}. Or {_THREADS}"
+            step = f"Each child has to {duty}. Or {_USE_THREADS}"
             raise bad_argument(text, next_step=step, field="run_in") from self._failure
+
         self._is_opening = False
-        self._offer(child)
+        self._put_back(child)
 
         seconds = self._loop.time() - began
         if self._app.lifespan is not None and seconds > SLOW_START:
@@ -118,6 +144,7 @@ class Pool:
         for task in filter(None, self._starting):
             task.cancel()
         self._close_soon(self._method)
+
         try:
             await asyncio.wait(self._tasks, timeout=2 * EXIT_TIMEOUT)
         finally:
@@ -126,34 +153,36 @@ class Pool:
             await in_thread(self._stack.close)
 
     def problems(self) -> list[str]:
-        """Say why no job can run, if that is so."""
-        if self._failure is None or self._serving():
+        """Return the reason why no job can run, if there is one."""
+        if self._failure is None or self._count_serving():
             return []
         return [f"no child process can start: {text_of(self._failure)}"]
 
     def handler(self, callee: TaskDefinition | Listener) -> Handler:
-        """The handler that has a child run a function's own handler, with its middleware and rules."""
-        if callee not in self._known:  # declared after the start
+        """Return a handler that runs a function in a child. Its middleware and exception rules run there too."""
+        if callee not in self._known:  # It was declared after the start, so the present children lack it.
             self._is_outdated = True
             self._retire_idle()
-        app, key = self._app, key_of(callee)
-        has_handlers = any(callable(it) and it not in (Reject, Retry) for it in {**app.rules, **callee.rules}.values())
-        is_plain = isinstance(callee, TaskDefinition) and not (app.middlewares or has_handlers)
+
+        key = key_of(callee)
+        needs_message = self._needs_message(callee)
 
         async def handle(message: ReceivedMessage, call: Any) -> Any:
-            request = job_request_of(key, call.job) if is_plain else request_of(key, message)
+            request = request_of(key, message) if needs_message else job_request_of(key, call.job)
             data = request.framed()
 
+            # Without an answer, the child has ended before it began the call, so another child is tried.
             answer = None
             while answer is None:
-                child = self._idle.pop() if self._idle else await self._wait_for(call)
+                child = self._idle.pop() if self._idle else await self._wait_for_child(call)
                 try:
                     if isinstance(call, Execution):
                         await call.count_attempt()
                     answer = await child.call(data, call)
                     child.is_leaving |= answer is not None and answer.is_spent
                 finally:
-                    self._offer(child)
+                    self._put_back(child)
+
             if call.cancelled:
                 raise asyncio.CancelledError
             if isinstance(answer, Raised):
@@ -167,67 +196,92 @@ class Pool:
 
         return handle
 
-    async def _wait_for(self, call: Call) -> Child:
-        """Wait for a child, outside of the time limit. If none can start, give the message back and end the call."""
+    def _needs_message(self, callee: TaskDefinition | Listener) -> bool:
+        """Return whether a child needs the whole message. A task does only for middleware or exception handlers."""
+        rules = {**self._app.rules, **callee.rules}
+        has_handlers = any(callable(rule) and rule not in (Reject, Retry) for rule in rules.values())
+        return not isinstance(callee, TaskDefinition) or bool(self._app.middlewares) or has_handlers
+
+    async def _wait_for_child(self, call: Call) -> Child:
+        """Wait for a child, with the call's time limit paused. If none can start, release the message and cancel."""
         call.is_timed = False
         try:
-            while (child := await self._wait()) is None:
+            while (child := await self._next_child()) is None:
                 if call.has_pending():
                     call.release()
                     raise asyncio.CancelledError
         finally:
-            call.since, call.is_timed = call.now(), True
+            call.since = call.now()
+            call.is_timed = True
         return child
 
-    async def _wait(self) -> Child | None:
+    async def _next_child(self) -> Child | None:
+        """Wait for the next child that starts or becomes free. Returns None if no child can start."""
         waiter = self._loop.create_future()
         self._waiting.append(waiter)
-        self._grow()
+        self._start_missing()
+
         try:
             child: Child | None = await waiter
         except asyncio.CancelledError:
             if waiter in self._waiting:
                 self._waiting.remove(waiter)
-            elif not waiter.cancelled() and (child := waiter.result()) is not None:
-                self._offer(child)
+            elif not waiter.cancelled():  # It was given a child just before the cancellation.
+                child = waiter.result()
+                if child is not None:
+                    self._put_back(child)
             raise
         return child
 
-    def _offer(self, child: Child) -> None:
-        """Pass a child on to the next call, or replace it."""
+    def _put_back(self, child: Child) -> None:
+        """Give a free child to the next waiting call or to the idle list, or replace it if it must retire."""
         has_old_app = self._is_outdated or child.launcher is not self._method.launcher
-        is_old = has_old_app or child.jobs == self._limits.max_jobs
-        if child.is_leaving or is_old or self._is_closed:
+        has_reached_max_jobs = child.jobs == self._limits.max_jobs
+        if child.is_leaving or has_old_app or has_reached_max_jobs or self._is_closed:
             child.retire()
-            self._grow()
+            self._start_missing()
             return
+
         while self._waiting:
-            if not (waiter := self._waiting.popleft()).done():
+            waiter = self._waiting.popleft()
+            if not waiter.done():
                 waiter.set_result(child)
                 return
+
         self._idle.append(child)
 
     def _retire_idle(self) -> None:
         while self._idle:
             self._idle.pop().retire()
 
-    def _serving(self) -> int:
+    def _count_serving(self) -> int:
+        """Return the number of children that run a call or are ready for one."""
         return sum(not each.is_leaving for each in self._children)
 
-    def _grow(self) -> None:
+    def _start_missing(self) -> None:
         """Start a child for each call that waits, and keep at least one."""
-        size, serving = self._limits.children, self._serving()
-        wanted = min(len(self._waiting) or not serving, size - serving, 2 * size - len(self._children))
-        while not self._is_closed and len(self._starting) < (min(wanted, 1) if self._failure else wanted):
-            task = supervise("child-process", self._keep_child, on_failure=self._replace, context=self._context.copy())
+        size = self._limits.children
+        serving = self._count_serving()
+        needed = len(self._waiting)
+        if not needed and not serving:
+            needed = 1
+
+        # Retired children may take a while to exit. Together with them, there are at most twice `size` processes.
+        allowed = min(size - serving, 2 * size - len(self._children))
+        to_start = min(needed, allowed)
+        if self._failure:  # While starts fail, try one at a time.
+            to_start = min(to_start, 1)
+
+        while not self._is_closed and len(self._starting) < to_start:
+            task = supervise("child-process", self._run_child, on_failure=self._on_crash, context=self._context.copy())
             self._starting.add(task)
             self._track(task)
 
-    def _replace(self, _failure: BaseException) -> None:
-        """Make up for a child that was killed because the task that looked after it has failed."""
+    def _on_crash(self, _failure: BaseException) -> None:
+        """Replace a child that was killed because its `_run_child` raised."""
         self._starting.discard(asyncio.current_task())
-        self._pause = max(self._pause, PAUSES[0])
-        self._grow()
+        self._restart_delay = max(self._restart_delay, FIRST_RESTART_DELAY)
+        self._start_missing()
 
     def _close_soon(self, method: StartMethod) -> None:
         self._track(detach("child-launcher", method.close(), context=self._context.copy()))
@@ -236,37 +290,43 @@ class Pool:
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    async def _keep_child(self) -> None:
-        """The life of one child."""
+    async def _run_child(self) -> None:
+        """Start one child, make it available, and wait until it exits."""
         try:
-            await asyncio.sleep(self._pause)
+            await asyncio.sleep(self._restart_delay)
             child = await self._start()
         except Exception as failure:
             self._starting.discard(asyncio.current_task())
-            self._failed(failure)
+            self._on_start_failure(failure)
             return
+
         self._starting.discard(asyncio.current_task())
         try:
             self._children.add(child)
             if self._failure is not None:
                 logger.warning("child processes start again")
                 self._failure = None
-                self._hold(False)
-            self._pause = 0.0
-            self._offer(child)
-            self._grow()
+                self._set_paused(False)
+            self._restart_delay = 0.0
+
+            self._put_back(child)
+            self._start_missing()
             await child.watch()
         finally:
             self._children.discard(child)
             if child in self._idle:
                 self._idle.remove(child)
                 logger.warning("an idle child process %s", child.how)
-            if not child.jobs and not child.is_leaving:  # it may do so every time
-                self._pause = max(self._pause, PAUSES[0])
+
+            died_before_first_job = not child.jobs and not child.is_leaving
+            if died_before_first_job:  # Its replacements may die too, so do not start them in a tight loop.
+                self._restart_delay = max(self._restart_delay, FIRST_RESTART_DELAY)
             await child.close()
-        self._grow()
+
+        self._start_missing()
 
     async def _start(self) -> Child:
+        """Start a child. If that fails and there is another start method, such as forking, try that one."""
         if self._is_outdated or not self._method.launcher.is_alive:
             old = self._method
             keeps_importing = old.imports and not self._is_outdated
@@ -289,6 +349,7 @@ class Pool:
         return child
 
     async def _launch(self, launcher: Launcher, recipe: bytes) -> Child:
+        """Launch a process, and wait until it has the app and has entered the lifespan."""
         child = Child(launcher)
         try:
             async with asyncio.timeout(START_TIMEOUT) as timeout:
@@ -300,21 +361,34 @@ class Pool:
             raise
         return child
 
-    def _failed(self, failure: Exception) -> None:
-        self._failure, self._pause = failure, min(max(2 * self._pause, PAUSES[0]), PAUSES[1])
-        if not self._serving():
-            self._hold(True)
+    def _on_start_failure(self, failure: Exception) -> None:
+        """Try again later. If no child is left, also pause the worker and wake the waiting calls."""
+        self._failure = failure
+        self._restart_delay = min(max(2 * self._restart_delay, FIRST_RESTART_DELAY), MAX_RESTART_DELAY)
+
+        if not self._count_serving():
+            self._set_paused(True)
             while self._waiting:
                 settle(self._waiting.popleft(), None, None)
+
         if not self._is_opening:
-            logger.error("a child process cannot start; trying again in %g s", self._pause, exc_info=failure)
-            self._grow()
+            logger.error("a child process cannot start; trying again in %g s", self._restart_delay, exc_info=failure)
+            self._start_missing()
 
     def _url_for_children(self) -> str:
-        """The app's URL, with a full path since a job may change its directory. A store in memory is served to them."""
+        """Return the app's URL for its children.
+
+        A directory becomes an absolute path, because a job may change the working directory. A store in memory is
+        shared with the children through a temporary directory.
+        """
         url = self._app.url
-        point, directory = resolve(url, self._app.attributes), directory_of(url)
+        point = resolve(url, self._app.attributes)
+        directory = directory_of(url)
         if point.driver == "memory":
             directory = self._stack.enter_context(tempfile.TemporaryDirectory(prefix="oms-"))
             self._stack.callback(embedded._share_memory(point, directory).close)
-        return url if directory is None else "?".join(filter(None, (resolve(Path(directory)).url, point.query)))
+
+        if directory is None:
+            return url
+        absolute_url = resolve(Path(directory)).url
+        return f"{absolute_url}?{point.query}" if point.query else absolute_url

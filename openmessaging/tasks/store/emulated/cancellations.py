@@ -41,12 +41,18 @@ class Cancellations:
                 await self._driver.update_queue(self.queue, settings)
 
     async def has(self, job_id: str) -> bool:
-        """Whether a job's cancellation is stored. The job is `running` until its worker has read it. Raises 1404."""
+        """Whether a job's cancellation is stored. The job is `running` until its worker has read it.
+
+        Raises `ErrorKind.NOT_FOUND`.
+        """
         await self.refresh()
         return job_id in self.ids
 
     async def refresh(self, wait: float = 0.0) -> None:
-        """Read all changes that are stored by now, waiting up to `wait` seconds if there is none. Raises 1404."""
+        """Read all changes that are stored by now, waiting up to `wait` seconds if there is none.
+
+        Raises `ErrorKind.NOT_FOUND`.
+        """
         if wait:
             await self._catch_up(wait)
             return

@@ -18,7 +18,10 @@ _ANY_NUMBER = 1_000_000
 
 
 async def retry(driver: Driver, jobs: JobLookup, job_id: str) -> bool:
-    """Send a job's dead letter back, and return whether it has one. Raises as `ResourceManager.redrive`, and 1403."""
+    """Send a job's dead letter back, and return whether it has one.
+
+    Raises the errors of `ResourceManager.redrive`, and `ErrorKind.FORBIDDEN`.
+    """
     if await jobs.dead_letter_queue(job_id) is None:
         return False
 
@@ -52,7 +55,7 @@ async def delete(driver: Driver, jobs: JobLookup, job_id: str) -> None:
         if not own and len(held.letters) < (await driver.describe_group(queue, GROUP)).lag:
             step = "Try again when no redrive runs. If there are very many, redrive or purge them"
             raise error(
-                Code.STORAGE_SERVICE_BUSY, f"some dead letters of {jobs.queue} are out of reach", next_step=step
+                Code.STORAGE_SERVICE_BUSY, f"some dead letters of {jobs.queue} cannot be reached", next_step=step
             )
         await jobs.forget(job_id, max((redrives_of(each.message) for each in own), default=0))
         held.drop(own)

@@ -229,30 +229,52 @@ class Scan:
         return None if note is None else self._noted(note)
 
     def _recorded(self, entry: RecordedState, last: _Record, records: Sequence[_Record]) -> JobRow | None:
-        report, lapsed, began = last.report, entry.has_lapsed(self._now_ms), _beginning(records)
+        """Return a job's row from its state records, or None to leave the job out. `last` is the deciding record."""
+        report = last.report
+        has_lapsed = entry.has_lapsed(self._now_ms)
+        began = _beginning(records)
         task = next((each.report.task for each in records if each.report.task), None)
-        attempt = counted_attempts(entry)
-        job = JobRow(last.id, entry.state, task, entry.stored_ms, attempt, began.report.worker if began else None)
-        if entry.cancelling and lapsed:
+        worker = began.report.worker if began else None
+        job = JobRow(last.id, entry.state, task, entry.stored_ms, counted_attempts(entry), worker)
+
+        if entry.cancelling and has_lapsed:
             return replace(job, state=JobState.CANCELLED)
-        floor = self._floors[report.partition] if report.partition < len(self._floors) else 0
-        is_in_queue = self._jobs.reads_queues and (report.offset or 0) >= floor
-        if entry.state is JobState.FAILED and report.exception and self._has_notes and is_in_queue:
-            if entry.stored_ms <= self._letters.horizon_ms:
+
+        if entry.state is JobState.FAILED and self._lacks_dead_letter(report):
+            if entry.stored_ms <= self._letters.horizon_ms:  # The dead letter may be older than those that were read.
                 self._is_unsure = True
                 return None
-            job = replace(job, state=JobState.RETRYING)  # without a dead letter, its worker had lost the lease
+            job = replace(job, state=JobState.RETRYING)  # Its worker had lost the lease, so the job runs again.
+
         if entry.state in ENDED:
-            return None if lapsed else replace(job, error=report.error)
-        if entry.state is JobState.RUNNING and not lapsed:
+            return None if has_lapsed else replace(job, error=report.error)
+
+        if entry.state is JobState.RUNNING and not has_lapsed:
             if last.progress:
                 job = replace(job, progress=EncodedValue(report.body, last.progress))
             return replace(job, since_ms=(began or records[0]).entry.stored_ms)
-        why = LOST if entry.state is JobState.RUNNING else report.error
-        if report.offset is not None and report.offset < floor:
-            expired = 0 < report.expires_ms <= self._now_ms
-            return replace(job, state=JobState.FAILED, error=EXPIRED) if expired else None
-        return replace(job, state=JobState.RETRYING if entry.state is JobState.RUNNING else entry.state, error=why)
+
+        return self._between_attempts(job, report)
+
+    def _lacks_dead_letter(self, report: Report) -> bool:
+        """Return whether a failure should have left a dead letter, although its message is still in the queue."""
+        is_in_queue = self._jobs.reads_queues and (report.offset or 0) >= self._floor_of(report)
+        return bool(report.exception) and self._has_notes and is_in_queue
+
+    def _between_attempts(self, job: JobRow, report: Report) -> JobRow | None:
+        """Complete the row of a job that has not ended and that no worker holds. Returns None if it was removed."""
+        has_left_queue = report.offset is not None and report.offset < self._floor_of(report)
+        if has_left_queue:
+            has_expired = 0 < report.expires_ms <= self._now_ms
+            return replace(job, state=JobState.FAILED, error=EXPIRED) if has_expired else None
+
+        if job.state is JobState.RUNNING:  # The record has lapsed, so its worker is gone.
+            return replace(job, state=JobState.RETRYING, error=LOST)
+        return replace(job, error=report.error)
+
+    def _floor_of(self, report: Report) -> int:
+        """Return the group's committed offset in the partition of a job's message."""
+        return self._floors[report.partition] if report.partition < len(self._floors) else 0
 
     def _dead(self, letter: _Copy, last: _Record | None, records: Sequence[_Record]) -> JobRow | None:
         keep = last.report.lasts if last and last.report.state is not JobState.RUNNING else 0

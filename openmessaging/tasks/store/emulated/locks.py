@@ -83,7 +83,7 @@ async def id_lock(lookup: JobLookup, job_id: str) -> AsyncIterator[None]:
 
 
 async def require_unused(lookup: JobLookup, job_id: str) -> None:
-    """Raise OMSDestinationException 1406 if a job has this id."""
+    """Raise `ErrorKind.ALREADY_EXISTS` if a job has this id."""
     state: str = await state_of(lookup, job_id)
     if state is JobState.UNKNOWN and await lookup.has_record(job_id):  # The record would pass for the new job's.
         state = "over, but still on record"

@@ -85,7 +85,7 @@ class JobLookup:
         return (await self._entry(job_id))[1] is not None
 
     async def find(self, job_id: str) -> JobRecord:
-        """Look a job up. Raises OMSDestinationException 1404 if the group keeps no results."""
+        """Look a job up. Raises `ErrorKind.NOT_FOUND` if the group keeps no results."""
         partition, entry = await self._entry(job_id)
         job = await self._find(job_id, partition, entry)
 

@@ -85,7 +85,7 @@ class Notes:
         await self._producer.send(self.queue, body, key=key, partition=await self._partition(key))
 
     async def put(self, key: str) -> Mapping[str, int]:
-        """Write a note without content, and return `of` its subject once that has it. Raises 1410."""
+        """Write a note without content, and return `of` its subject once that has it. Raises `ErrorKind.TIMEOUT`."""
         await self.write(key, b"{}")
 
         attempts = Attempts(READABLE_WITHIN, first=0.01, draw=no_jitter)

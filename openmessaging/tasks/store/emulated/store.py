@@ -127,7 +127,7 @@ class EmulatedJobStore(QueueJobStore):
                 await stack.enter_async_context(id_lock(await self._lookup(queue), conditions.ids[0]))
 
             for name in conditions.queues:
-                lookup = await self._lookup(queue.beside(name))
+                lookup = await self._lookup(queue.sibling(name))
                 for job_id in conditions.ids:
                     await require_unused(lookup, job_id)
 

@@ -160,7 +160,7 @@ class ExternalJobStore(EmulatedJobStore):
 
     async def _has_ended(self, queue: JobQueue, note: Message) -> bool:
         name = note.destination.removesuffix(f".{queue.group_name}{NOTES}")
-        lookup = await self._lookup(queue.beside(name))
+        lookup = await self._lookup(queue.sibling(name))
         return await state_of(lookup, waiting_job_of(note.key)) in ENDED
 
     def _deletion_of(self, note: Message) -> Message:

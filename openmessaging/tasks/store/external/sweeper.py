@@ -56,7 +56,7 @@ class Sweeper:
             try:
                 await self._look()
             except OMSRuntimeException as failure:  # The worker's own calls report an outage.
-                logger.debug("lost jobs of %s cannot be looked for now: %s", self._queue.name, failure)
+                logger.debug("cannot search for lost jobs of %s now: %s", self._queue.name, failure)
                 self._empty_at_ms = 0
 
     async def _look(self) -> None:
@@ -68,7 +68,7 @@ class Sweeper:
             return
 
         # A lookup holds an index of all jobs, which a worker should not keep in memory.
-        lookup_of = cache(lambda name: ExternalLookup(self._driver, self._state, self._queue.beside(name)))
+        lookup_of = cache(lambda name: ExternalLookup(self._driver, self._state, self._queue.sibling(name)))
         lookup = lookup_of(self._queue.name)
         if not await self._is_empty(lookup):
             return

@@ -100,7 +100,7 @@ class JobLease(HeldJob):
 
         self._is_counted = True
         start = self._unstored_start or JobHeartbeat(self._claim(), self._subscription.worker)
-        status = await self._subscription.outages.outlast(self._renew, start.claim, [self._running(start)])
+        status = await self._subscription.outages.retry(self._renew, start.claim, [self._running(start)])
         if status is ClaimStatus.HELD:
             return
 
@@ -192,7 +192,7 @@ class JobLease(HeldJob):
 
     async def _renew_until_answered(self) -> None:
         try:
-            status = await self._subscription.outages.outlast(self._renew, self._claim(), [])
+            status = await self._subscription.outages.retry(self._renew, self._claim(), [])
         finally:
             self._is_renewing = False
 
@@ -225,10 +225,10 @@ class JobLease(HeldJob):
         self._settle_in_background(JobState.FAILED, writes=JobWrites(records=records))
 
     async def flush(self) -> None:
-        """Wait until the message is settled. Raises OMSRuntimeException 1418 if its lease had ended."""
+        """Wait until the message is settled. Raises `ErrorKind.BAD_ARGUMENT` if its lease had ended."""
         if self._settling is not None and await asyncio.shield(self._settling) is ClaimStatus.LOST:
             raise bad_receipt("the job's lease has ended", next_step="Leave the job to the worker that has it now")
 
     def _settle_in_background(self, state: JobState, delay: float = 0.0, writes: JobWrites | None = None) -> None:
-        settling = self._subscription.outages.outlast(self.settle, self._claim(), state, delay, writes)
+        settling = self._subscription.outages.retry(self.settle, self._claim(), state, delay, writes)
         self._settling = self._subscription.in_background(settling)

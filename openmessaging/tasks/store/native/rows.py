@@ -72,7 +72,7 @@ def to_row(job: StoredJob) -> JobRow:
 
 
 def position_of(cursor: str) -> tuple[int, str] | None:
-    """Return the time and the id in a cursor, or None for the first page. Raises OMSRuntimeException 1418."""
+    """Return the time and the id in a cursor, or None for the first page. Raises `ErrorKind.BAD_ARGUMENT`."""
     if not cursor:
         return None
 

@@ -165,7 +165,7 @@ class NativeJobStore:
     async def _prepare_queues(self, queue: JobQueue, draft: Draft, others: Sequence[str] = ()) -> None:
         """Prepare the queues that get notes. A job without any needs nothing but its message."""
         for name in {*others, *(note.queue for note in draft.writes.notes)}:
-            await self.prepare(queue.beside(name))
+            await self.prepare(queue.sibling(name))
 
     async def messages(self, queue: JobQueue, changes: Changes) -> list[Message] | None:
         """See `JobStore.messages`."""
@@ -369,7 +369,7 @@ class NativeJobStore:
 
     @_emulated_without_rows
     async def retry(self, queue: JobQueue, job_id: str) -> bool:
-        """See `JobStore.retry`. Raises OMSDestinationException 1406 while another job holds its unique key."""
+        """See `JobStore.retry`. Raises `ErrorKind.ALREADY_EXISTS` while another job holds its unique key."""
         letter = await self._table.dead_letter(queue.name, job_id)
         if letter is None:
             return False

@@ -40,7 +40,7 @@ _CLOSE_TIMEOUT = 5.0
 class TableSubscription:
     """A `JobSubscription` over a driver's `JobSource`."""
 
-    gives_back_uncounted = True
+    can_release_uncounted = True
 
     def __init__(self, source: JobSource, queue: JobQueue, spec: SubscriptionSpec, intervals: Intervals) -> None:
         self.spec = spec

@@ -66,7 +66,7 @@ def writes_of(queue: JobQueue, changes: Changes, conditions: JobConditions) -> D
 
 
 def holder_of(conflict: Conflict | None) -> str | None:
-    """Return the id of the job that holds a unique key. Raises OMSDestinationException 1406 for an id in use."""
+    """Return the id of the job that holds a unique key. Raises `ErrorKind.ALREADY_EXISTS` for an id in use."""
     if conflict is None:
         return None
     if conflict.state is not None:
