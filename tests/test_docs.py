@@ -45,6 +45,24 @@ WITH_SYSTEM |= {name: name for name in ("nats", "postgresql", "rabbitmq", "redis
 WITH_SYSTEM |= {"database-to-report": "postgres", "send-on-commit": "postgresql", "django-database": "postgresql"}
 WITH_SYSTEM |= {"sqs": "sqs-moto"}
 """The guides whose programs start a real system, and which."""
+TASK_GUIDES = [
+    "background-jobs",
+    "task-options",
+    "task-arguments",
+    "job-results",
+    "organise-tasks",
+    "delay-jobs",
+    "job-priorities",
+    "unique-jobs",
+    "limit-jobs",
+    "retry-jobs",
+    "job-timeouts",
+    "cancel-jobs",
+    "list-jobs",
+    "django",
+    "fastapi",
+]
+"""The guides that also run on PostgreSQL, with its URL in place of `./store`."""
 
 
 def page_id(page: Path) -> str:
@@ -189,10 +207,12 @@ def test_blocks_run_as_pasted(page: Path, tmp_path: Path, request: pytest.Fixtur
     run_blocks(ROOT, page, tmp_path)
 
 
-def test_the_tasks_guide_runs_on_postgresql(postgresql_server: Server, tmp_path: Path) -> None:
-    url = f"{postgresql_server.url}?schema=guide"
-    page, directory = tmp_path / "background-jobs.md", tmp_path / "project"
+@pytest.mark.parametrize("guide", TASK_GUIDES)
+def test_the_tasks_guide_runs_on_postgresql(guide: str, postgresql_server: Server, tmp_path: Path) -> None:
+    url = f"{postgresql_server.url}?schema=guide_{guide.replace('-', '_')}"
+    page, directory = tmp_path / f"{guide}.md", tmp_path / "project"
     text = (ROOT / "docs/how-to" / page.name).read_text()
+    assert "./store" in text
     page.write_text(re.sub(r'"?\./store"?', f'"{url}"', text))
     directory.mkdir()
     run_blocks(tmp_path, page, directory)
