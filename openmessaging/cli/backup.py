@@ -32,10 +32,12 @@ _ATTEMPTS = 3
 def command(target: str, store: str | None, url: str | None, as_json: bool) -> None:
     """Back up a store into a directory, while it is in use.
 
-    The backup has every send that returned before the command began. The same TARGET again copies only what is new,
-    so it can run on a timer. It makes a full copy if the store has freed space that was written since the last backup,
-    or if a cluster has a new leader, and lists the times that `oms restore` can restore. Users and the hashes of their
-    keys are included if their file is in the store's directory.
+    The backup holds every message that was confirmed before the command began. It includes the users and the hashes of
+    their keys if the users file is in the store's directory. The command lists the times that `oms restore` can
+    restore.
+
+    A later backup into the same TARGET copies only what is new, so you can run it on a timer. It is a full copy again
+    if a cluster has a new leader, or if the store has already freed data that was written since the last backup.
     """
     from openmessaging.model.spi import Capability
     from openmessaging.runtime.requirements import require

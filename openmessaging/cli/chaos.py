@@ -30,29 +30,40 @@ PLOT_WIDTH = 40
     metavar="NAME[+NAME]",
     multiple=True,
     default=["leader-kill"],
-    help="Faults joined by + happen together. Repeat the option for faults that take turns.",
+    help="The fault to inject. Join faults with + to combine them; repeat the option to alternate them.",
 )
 @click.option("--fault-nodes", metavar="a,b", help="The nodes that the fixed faults hit.")
-@click.option("--rounds", type=click.IntRange(1), help="Rounds in all. Default: three for each --fault.")
+@click.option("--rounds", type=click.IntRange(1), help="Total number of rounds. Default: three for each --fault.")
 @click.option(
     "--interval",
     type=duration,
     default="3s",
     metavar="DURATION",
-    help="The length of a fault, and of the quiet before it. 0: go on as soon as clients and nodes have recovered.",
+    help="Duration of each fault and of the pause before it. With 0, wait only for recovery.",
 )
-@click.option("--nodes", type=click.IntRange(3, 7), default=3, help="Nodes of the cluster, named a, b, c and so on.")
-@click.option("--clients", type=click.IntRange(1, 64), default=4, help="Producers, each with one send at a time.")
-@click.option("--rate", type=click.IntRange(1), default=200, help="Most sends per second, of all producers together.")
-@click.option("--seed", type=click.IntRange(0), help="Decides which nodes and links are hit. Default: a random one.")
-@click.option("--max-rto", type=duration, metavar="DURATION", help="Fail if the RTO's 99th percentile is longer.")
+@click.option(
+    "--nodes", type=click.IntRange(3, 7), default=3, help="Number of nodes. They are named a, b, c and so on."
+)
+@click.option(
+    "--clients", type=click.IntRange(1, 64), default=4, help="Number of producers. Each sends one message at a time."
+)
+@click.option("--rate", type=click.IntRange(1), default=200, help="Maximum sends per second, over all producers.")
+@click.option(
+    "--seed", type=click.IntRange(0), help="Random seed that selects the nodes and links to hit. Default: random."
+)
+@click.option(
+    "--max-rto",
+    type=duration,
+    metavar="DURATION",
+    help="Fail if the 99th percentile of the recovery time (RTO) exceeds this.",
+)
 @json_option
 def command(
     faults: tuple[str, ...], fault_nodes: str | None, rounds: int | None, seed: int | None, as_json: bool, **given: Any
 ) -> int:
     """Inject faults into a local cluster under load, and check what clients saw.
 
-    It starts its own nodes on loopback, touches nothing else, and needs no root. The exit code is 1 if a message was
+    The command starts its own nodes on loopback, and does not need root. The exit code is 1 if a message was
     lost, duplicated, unexpected, out of order or stranded, or if the cluster did not recover.
 
     \b

@@ -18,11 +18,13 @@ from openmessaging.model.passwords import hide_account_passwords
 @click.option("--strict", is_flag=True, help="Fail for warnings too, and if anything was not checked.")
 @json_option
 def command(target: str, url: str | None, strict: bool, as_json: bool) -> int:
-    """List all that an app lacks on a system, without starting it: features, rights and guarantees.
+    """Check that a system has the features, permissions and guarantees that an app needs.
 
-    An error means that the app cannot work there. A warning means a weaker guarantee, or a call in the app's modules
-    that seems to need a missing feature. What timed out or could not be looked at is listed as `not checked`.
-    Advice never fails the check. Nothing is created or changed. The exit code is 1 if there is an error.
+    The app is not started, and nothing is created or changed.
+
+    An error means that the app cannot work on this system. A warning means a weaker guarantee, or a call in the app's
+    modules that seems to need a missing feature. A check that timed out or could not run is listed as `not checked`.
+    The exit code is 1 if there is an error. Advice never changes the exit code.
 
     \b
     oms check shop:app --url 'kafka://a,b,c?emulate=all'

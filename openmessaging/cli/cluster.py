@@ -36,7 +36,7 @@ command.add_command(recover)
 @url_option
 @json_option
 def transfer(node: str | None, url: str | None, as_json: bool) -> None:
-    """Make NODE the leader; without NODE, the most advanced follower."""
+    """Make NODE the leader. Without NODE, choose the most up-to-date follower."""
     after = _run(url, lambda admin: admin.transfer(node))
     _report(after, as_json, f"node {after.leader} leads" if after.leader else "an election is running")
 
@@ -45,14 +45,18 @@ def transfer(node: str | None, url: str | None, as_json: bool) -> None:
 @click.argument("node")
 @click.option("--cluster", "file", required=True, metavar="FILE", help="A cluster file with the node's addresses.")
 @click.option(
-    "--timeout", type=duration, default="30s", show_default=True, help="Stop waiting if it does not answer for so long."
+    "--timeout",
+    type=duration,
+    default="30s",
+    show_default=True,
+    help="Stop waiting if the node does not answer within this time.",
 )
 @url_option
 @json_option
 def add(node: str, file: str, timeout: float, url: str | None, as_json: bool) -> None:
     """Add NODE, and wait until it has caught up and votes.
 
-    Start it first, with an empty store. It goes on catching up if this command is interrupted.
+    Start the node first, with an empty store. It continues to catch up if this command is interrupted.
     """
     from openmessaging.server.cluster.file import read_cluster_file
 
@@ -91,7 +95,7 @@ def add(node: str, file: str, timeout: float, url: str | None, as_json: bool) ->
 @url_option
 @json_option
 def remove(node: str, url: str | None, as_json: bool) -> None:
-    """Remove NODE, whether it runs or not. Refused if no running majority would remain."""
+    """Remove NODE, whether it is running or not. The command fails if no running majority would remain."""
     after = _run(url, lambda admin: admin.remove(node))
     _report(after, as_json, f"node {node} is removed; stop it, and delete it from the cluster file")
 

@@ -39,11 +39,17 @@ class Copy(msgspec.Struct, frozen=True, rename="camel"):
 @click.command("recover")
 @click.argument("directory", type=_DIRECTORY)
 @click.option(
-    "--compare", multiple=True, type=_DIRECTORY, metavar="DIR", help="The directory of another survivor. Repeatable."
+    "--compare",
+    multiple=True,
+    type=_DIRECTORY,
+    metavar="DIR",
+    help="The directory of another surviving node; may be repeated.",
 )
-@click.option("--url", envvar="OMS_URL", metavar="URL", help="Also compare with the nodes that run.  [env: OMS_URL]")
+@click.option(
+    "--url", envvar="OMS_URL", metavar="URL", help="Also compare with the running nodes at this URL.  [env: OMS_URL]"
+)
 @click.option("--dry-run", is_flag=True, help="Only show and compare the logs.")
-@click.option("--force", is_flag=True, help="Go on although another node has more, or leads.")
+@click.option("--force", is_flag=True, help="Recover even if another node has a newer log or is the leader.")
 @yes_option
 @json_option
 def recover(
@@ -51,9 +57,9 @@ def recover(
 ) -> None:
     """Make the stopped node in DIRECTORY the only member, after a majority was lost for good.
 
-    Confirmed messages that had not reached this node are lost, so choose the survivor with the highest last term, and
-    among equals the highest last index. A log that is empty, damaged, or worse than one that it is compared with, is
-    refused. The former members can join again only with new directories.
+    Confirmed messages that had not reached this node are lost, so choose the surviving node with the highest last term.
+    If several have that term, choose the one with the highest last index. The command refuses a log that is empty,
+    damaged, or behind a log that it is compared with. The former members can join again only with new directories.
     """
     from openmessaging.ledger import recovery
     from openmessaging.storage.lock import StoreLock

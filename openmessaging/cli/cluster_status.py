@@ -29,15 +29,19 @@ url_option = click.option(
 
 
 @click.command("status")
-@click.option("--wait", type=duration, default="0s", help="Keep asking for this long until the exit code would be 0.")
+@click.option(
+    "--wait", type=duration, default="0s", help="Wait up to this long for the cluster to become healthy (exit code 0)."
+)
 @url_option
 @json_option
 def status(wait: float, url: str | None, as_json: bool) -> int:
     """Show the nodes, what is wrong, and which of them may be stopped.
 
-    Exits with 0 only if any one node may be stopped: there are three or more voters, the leader commits, all members
-    are ready and up to date, each can write to its disk and open a new connection to each, and clocks, certificates and
-    users are in order. Otherwise it exits with 1. Warnings do not change the exit code.
+    The exit code is 0 if any one node may be stopped, and 1 otherwise. Warnings do not change the exit code.
+
+    A node may be stopped when the cluster has three or more voters and its leader commits. Every member must be ready
+    and up to date, and able to write to its disk and to connect to every other member. Clocks, certificates and users
+    must also pass their checks.
     """
     where, attributes, _ = connection(url, create=True)
     views, judged = asyncio.run(_ask(ClusterAdmin(where, attributes, slow_node=max(wait, SLOW_NODE)), wait))

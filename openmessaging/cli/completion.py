@@ -12,7 +12,7 @@ from openmessaging.cli.root import main
 def command(shell: str) -> None:
     """Print the script that completes commands in a shell.
 
-    Load it in the start file of SHELL.
+    Add the line for your shell to its startup file.
 
     \b
     bash (4.4 or newer):  eval "$(oms completion bash)"

@@ -35,15 +35,21 @@ def _file_option(option: str, what: str) -> Callable[[Any], Any]:
     metavar="NAME=JSON",
     help="Attribute of the connection; may be repeated.",
 )
-@click.option("--adapter", metavar="COMMAND", help="Drive an implementation in another process by the kit's protocol.")
+@click.option(
+    "--adapter",
+    metavar="COMMAND",
+    help="Test an implementation in another process, through the conformance kit's protocol.",
+)
 @click.option(
     "--guest",
     is_flag=True,
-    help="On a cluster of `oms servers`: use the least rights, and queues and groups made by the system's own client.",
+    help="On a cluster of `oms servers`: use minimal permissions, and queues and groups made by its own client.",
 )
-@click.option("--jobs", type=click.IntRange(1, 100), default=12, show_default=True, help="Cases run in parallel.")
+@click.option(
+    "--jobs", type=click.IntRange(1, 100), default=12, show_default=True, help="Number of cases to run in parallel."
+)
 @click.option("--list", "listing", is_flag=True, help="List the cases and run none.")
-@_file_option("--junit", "Write the outcomes as JUnit's XML.")
+@_file_option("--junit", "Write the outcomes as JUnit XML.")
 @_file_option("--json", "Write the outcomes as JSON.")
 @_file_option("--html", "Write the outcomes as one HTML page.")
 def command(

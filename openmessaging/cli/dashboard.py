@@ -17,15 +17,20 @@ from openmessaging.system.signals import StopSignals
 
 @click.command("dashboard")
 @click.option(
-    "--listen", default="7690", callback=address, metavar="[HOST:]PORT", help="Where.  [default: 127.0.0.1:7690]"
+    "--listen",
+    default="7690",
+    callback=address,
+    metavar="[HOST:]PORT",
+    help="The address to listen on.  [default: 127.0.0.1:7690]",
 )
 @click.option("--read-only", is_flag=True, help="Refuse all changes, and hide their buttons.")
 @store_options
 def command(listen: tuple[str, int], read_only: bool, url: str | None, as_json: bool) -> None:
-    """Serve a web page of jobs, workers, schedules and queues beside a running app.
+    """Serve a web dashboard of an app's jobs, workers, schedules and queues.
 
-    Give it the app's URL, and in OMS_EMULATE what the app emulates. Visitors act with this command's account. If
-    OMS_DASHBOARD_TOKEN is set they must sign in with it; an address that other machines reach needs that.
+    Pass the app's URL as --url, and set OMS_EMULATE to the features that the app emulates. Visitors act with this
+    command's account. If OMS_DASHBOARD_TOKEN is set, visitors must sign in with that token. The token is required on an
+    address that other machines can reach.
     """
     asyncio.run(_serve(listen, read_only, url, as_json))
 

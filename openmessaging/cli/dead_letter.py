@@ -73,7 +73,12 @@ def show(ctx: click.Context, queue: str, group: str, message_id: str, url: str |
 @click.argument("queue")
 @click.argument("group")
 @click.option("--to", metavar="QUEUE", help="Send them to this queue instead, for all its groups.")
-@click.option("--where", metavar="SQL", callback=quoted, help="Only those that match: \"price > 5 AND color = 'red'\".")
+@click.option(
+    "--where",
+    metavar="SQL",
+    callback=quoted,
+    help="Only dead letters that match, such as \"price > 5 AND color = 'red'\".",
+)
 @click.option("--rate", type=click.FloatRange(min=0, min_open=True), help="Maximum messages per second.")
 @click.option("--limit", "--max", type=click.IntRange(min=1), help="Maximum number of messages, oldest first.")
 @click.option(
@@ -99,11 +104,12 @@ def redrive(
 ) -> None:
     """Send the dead letters of GROUP of QUEUE back to that group. Other groups do not get them again.
 
-    They keep their message id, key and body, and lose the properties that said why they failed; the property
-    dead-letter.redrives counts how often they were sent back. A message whose origin is unknown stays.
+    The messages keep their id, key and body, and lose the properties that describe the failure. The property
+    dead-letter.redrives counts how often a message was sent back. A message of unknown origin stays in the dead-letter
+    queue.
 
-    A crash loses none. On Kafka and the other systems it may repeat a few, and groups that do not use this library get
-    the messages again.
+    No message is lost if the command crashes. On Kafka and the other external systems, a crash may duplicate a few
+    messages, and groups that do not use this library get the messages again.
     """
     chosen = choice(where)
     with connected(url) as access_point:

@@ -35,11 +35,13 @@ _TIMES = ("delayTime", "expireTime")
 @click.option("--pdb", "debugger", is_flag=True, help="Open Python's debugger where a function raised.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def command(target: str, queue: str, message_id: str, debugger: bool, as_json: bool) -> None:
-    """Let an app handle a message again, and show the result.
+    """Run an app's handler on one stored message, and show the result.
 
-    The message is read from QUEUE and handled on a store in memory: nothing is acknowledged, and messages that the
-    app sends are only shown. Other effects of its functions, in a database for example, are real. A dead letter is
-    handled as the message that it was. For a task, MESSAGE_ID may be the id of the job, and its later steps run too.
+    The message is read from QUEUE and handled on an in-memory store. Nothing is acknowledged, and messages that the app
+    sends are only printed. Other side effects, such as writes to a database, are real.
+
+    A dead letter is handled as the original message. For a task, MESSAGE_ID may be the job's id, and the job's later
+    steps run too.
 
     \b
     oms dead-letter list orders billing

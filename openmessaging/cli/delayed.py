@@ -51,8 +51,10 @@ def cancel(queue: str, ids: tuple[str, ...], url: str | None, as_json: bool) -> 
 @command.command("reschedule")
 @click.argument("queue")
 @click.argument("ids", metavar="MESSAGE_ID", nargs=-1, required=True)
-@click.option("--delay", type=duration, metavar="TIME", help="Deliver after this time from now, as 90s, 10m, 1h30m.")
-@click.option("--at", "deliver_at", type=moment, metavar="WHEN", help="Deliver at that time, as 2026-03-01T08:30.")
+@click.option(
+    "--delay", type=duration, metavar="TIME", help="Deliver after this time from now, such as 90s, 10m or 1h30m."
+)
+@click.option("--at", "deliver_at", type=moment, metavar="WHEN", help="Deliver at this time, such as 2026-03-01T08:30.")
 @store_options
 def reschedule(
     queue: str, ids: tuple[str, ...], delay: float | None, deliver_at: datetime | None, url: str | None, as_json: bool

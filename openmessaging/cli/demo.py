@@ -32,7 +32,9 @@ from openmessaging.demo.table import Origin, rows
 
 @click.command("demo")
 @click.option(
-    "--data", metavar="FILE", help="Flights of your own: a JSON array of date, delay, distance, origin, destination."
+    "--data",
+    metavar="FILE",
+    help="Use your own flights: a JSON array of objects with date, delay, distance, origin and destination.",
 )
 @click.option("--store", metavar="DIR", help="Keep the store in this directory. Default: a temporary one.")
 @click.option(
@@ -44,7 +46,7 @@ from openmessaging.demo.table import Origin, rows
 def command(
     ctx: click.Context, data: str | None, store: str | None, nodes: str, url: str | None, as_json: bool
 ) -> None:
-    """Run a demo: send real flights, kill a process halfway, lose nothing.
+    """Run a demo that sends flight records, kills a process, and checks that none is lost.
 
     20,000 flights are sent to the queue `flights`, keyed by origin, and a group of three members consumes them. Each
     member acknowledges the flights it has handled, and sends those more than 60 minutes late to `late-flights`.

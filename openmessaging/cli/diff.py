@@ -31,9 +31,9 @@ def command(source: str, target: str, queues: tuple[str, ...], as_json: bool) ->
 
     FROM and TO are directories or URLs, such as ./orders and kafka://HOST.
 
-    Counts and names messages of TO that are missing, extra, repeated or changed, and keys whose messages are in
-    another order. The exit code is 4 when something differs. Positions, store times and delivery counts are not
-    compared.
+    The command counts and lists the messages that are missing, extra, duplicated or changed in TO. It also lists the
+    keys whose messages are in a different order. The exit code is 4 when something differs. Positions, store times and
+    delivery counts are not compared.
     """
     with counting("read") as count:
         found = asyncio.run(_compare(source, target, queues, count))

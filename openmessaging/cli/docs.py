@@ -7,9 +7,9 @@ import click
 
 @click.command("docs")
 @click.argument("target", metavar="MODULE:APP")
-@click.option("--json", "kind", flag_value="json", default=True, help="The document as JSON (the default).")
-@click.option("--yaml", "kind", flag_value="yaml", help="The document as YAML.")
-@click.option("--html", "kind", flag_value="html", help="The document as one HTML page.")
+@click.option("--json", "kind", flag_value="json", default=True, help="Write JSON (the default).")
+@click.option("--yaml", "kind", flag_value="yaml", help="Write YAML.")
+@click.option("--html", "kind", flag_value="html", help="Write a single HTML page.")
 @click.option("--output", "-o", type=click.Path(dir_okay=False), help="File to write to; default: standard output.")
 def command(target: str, kind: str, output: str | None) -> None:
     """Write the AsyncAPI 3.0 document of an app. The app is not started."""

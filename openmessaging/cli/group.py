@@ -71,9 +71,9 @@ def describe(queue: str, group: str, url: str | None, as_json: bool) -> None:
 @click.argument("group")
 @store_options
 def pause(queue: str, group: str, url: str | None, as_json: bool) -> None:
-    """Stop delivering to GROUP of QUEUE until it is resumed, through restarts too.
+    """Stop delivering to GROUP of QUEUE until it is resumed. The pause survives restarts.
 
-    Sending goes on, and messages that consumers have already fetched are still handled.
+    Producers can still send, and messages that consumers have already fetched are still handled.
     """
     with connected(url) as access_point:
         info = access_point.resource_manager().pause_group(queue, group)
@@ -99,9 +99,9 @@ def resume(queue: str, group: str, url: str | None, as_json: bool) -> None:
 @click.argument("rate")
 @store_options
 def limit(queue: str, group: str, rate: str, url: str | None, as_json: bool) -> None:
-    """Limit the messages that all consumers of GROUP of QUEUE get together. Retries count.
+    """Limit the delivery rate of GROUP of QUEUE, over all its consumers. Retries count towards the limit.
 
-    RATE is a number per second, a text such as 50/s, 100/m, 10/h or 500/d, or none to remove the limit.
+    RATE is a number per second, a rate such as 50/s, 100/m, 10/h or 500/d, or `none` to remove the limit.
     """
     rate_limit = None if rate.lower() == "none" else per_second(rate)
     with connected(url) as access_point:
@@ -116,7 +116,7 @@ def limit(queue: str, group: str, rate: str, url: str | None, as_json: bool) -> 
 @click.option(
     "--to",
     required=True,
-    help="earliest, latest, offset:N, ts:MILLISECONDS, a time as 2026-03-01T08:30, key:KEY or last-key:KEY.",
+    help="earliest, latest, offset:N, ts:MILLISECONDS, a time (2026-03-01T08:30), key:KEY or last-key:KEY.",
 )
 @click.option("--partition", type=click.IntRange(min=0), help="Move only this partition; with --to offset:N.")
 @store_options

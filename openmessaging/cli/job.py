@@ -39,14 +39,19 @@ _LISTED_TEXT = 80
 def command() -> None:
     """List, count, show, cancel and retry jobs.
 
-    A job is a call of a task, or a message to a listener with keep_results. Exit code 3: it is unknown.
+    A job is a call of a task, or a message to a listener with keep_results. The exit code is 3 if the job is unknown.
     """
 
 
 @command.command("list")
 @selection_options
-@click.option("--limit", type=click.IntRange(1), default=50, show_default=True, help="The most jobs to list.")
-@click.option("--before", default="", metavar="CURSOR", help="Go on after the page that has named this cursor.")
+@click.option("--limit", type=click.IntRange(1), default=50, show_default=True, help="Maximum number of jobs to list.")
+@click.option(
+    "--before",
+    default="",
+    metavar="CURSOR",
+    help="List the next page, using the cursor that the previous page printed.",
+)
 @source_options
 def list_(selection: Selection, limit: int, before: str, source: Source, as_json: bool) -> None:
     """List jobs, the newest first."""
@@ -74,7 +79,7 @@ def list_(selection: Selection, limit: int, before: str, source: Source, as_json
 @selection_options
 @source_options
 def errors(selection: Selection, source: Source, as_json: bool) -> None:
-    """Group the failed jobs by task and error, the largest group first. --state retrying groups those instead."""
+    """Group failed jobs by task and error, the largest group first. Use --state retrying for retrying jobs."""
     groups = ErrorGroups()
 
     async def read_all(catalog: Catalog) -> None:
@@ -115,7 +120,13 @@ def count(queue: str | None, source: Source, as_json: bool) -> None:
 @command.command("show")
 @job_argument(required=True)
 @group_option
-@click.option("--wait", type=duration, default="0", metavar="DURATION", help="Wait so long for it to end, such as 30s.")
+@click.option(
+    "--wait",
+    type=duration,
+    default="0",
+    metavar="DURATION",
+    help="Wait up to this long for the job to end, such as 30s.",
+)
 @source_options
 def show(named: Named, group: str | None, wait: float, source: Source, as_json: bool) -> int:
     """Show the job ID: its state, arguments, what it waits for, its progress or result, and each attempt."""
@@ -140,9 +151,9 @@ def show(named: Named, group: str | None, wait: float, source: Source, as_json: 
 @target_options
 @source_options
 def cancel(job_id: str | None, selection: Selection, yes: bool, source: Source, as_json: bool) -> int:
-    """Cancel the job ID, or --all that match, whether they wait, are delayed or run.
+    """Cancel the job ID, or with --all every matching job. Waiting, delayed and running jobs can be cancelled.
 
-    Exit code 3: nothing was cancelled, as when the job is done, failed or unknown.
+    The exit code is 3 if nothing was cancelled, for example because the job is done, failed or unknown.
     """
     if job_id is None:
         return change_all(source, Action.CANCEL, selection, yes=yes, as_json=as_json)
@@ -156,9 +167,9 @@ def cancel(job_id: str | None, selection: Selection, yes: bool, source: Source, 
 @target_options
 @source_options
 def retry(job_id: str | None, selection: Selection, yes: bool, source: Source, as_json: bool) -> int:
-    """Run the failed job ID again, or --all that match, with all their attempts.
+    """Retry the failed job ID, or with --all every matching job. Each job gets all its attempts again.
 
-    Exit code 3: nothing was retried, as when the job is not a dead letter.
+    The exit code is 3 if nothing was retried, for example because the job is not a dead letter.
     """
     if job_id is None:
         return change_all(source, Action.RETRY, selection, yes=yes, as_json=as_json)

@@ -58,13 +58,15 @@ def _not_empty(_: click.Context, __: click.Parameter, text: str | None) -> str |
 
 
 job_argument = partial(click.argument, "named", nargs=-1, metavar="[QUEUE] ID", callback=_named)
-group_option = click.option("--group", help="Its consumer group, if several keep results.")
+group_option = click.option("--group", help="The job's consumer group, if several groups keep results.")
 
 
 def source_options(command: Command) -> Command:
     """Add `--app` and `--url`, which become `source`, and `--json`."""
 
-    @click.option("--app", metavar="MODULE[:NAME]", help="Connect as this app does. It is named as for `oms run`.")
+    @click.option(
+        "--app", metavar="MODULE[:NAME]", help="Use the connection settings of this app, named as for `oms run`."
+    )
     @store_options
     @wraps(command)
     def with_source(app: str | None, url: str | None, **others: Any) -> Any:
@@ -94,7 +96,7 @@ def selection_options(command: Command) -> Command:
         type=click.IntRange(1),
         default=SCAN,
         show_default=True,
-        help="On other systems, the most records to search.",
+        help="Maximum number of records to search on an external system.",
     )
     @wraps(command)
     def with_selection(state: str | None, **others: Any) -> Any:
@@ -109,7 +111,7 @@ def target_options(command: Command) -> Command:
     """Add a job's id, or `--all` with filters. They become `job_id`, which is None for all, `selection` and `yes`."""
 
     @job_argument(metavar="[[QUEUE] ID]")
-    @click.option("--all", "is_all", is_flag=True, help="All jobs that match the filters, in place of ID.")
+    @click.option("--all", "is_all", is_flag=True, help="Act on all jobs that match the filters, instead of one ID.")
     @selection_options
     @yes_option
     @wraps(command)

@@ -72,7 +72,7 @@ def dump(ctx: click.Context, directory: str, as_json: bool) -> None:
 @click.argument("target")
 @json_option
 def convert(source: str, target: str, as_json: bool) -> None:
-    """Convert DLedger's files to a log of this package, or the other way, in the new directory TARGET.
+    """Convert DLedger's files to a log of this package, or back. The result goes into the new directory TARGET.
 
     Stop the node first. A damaged SOURCE is refused, and a failure leaves nothing behind.
     """

@@ -45,7 +45,9 @@ from openmessaging.system.signals import StopSignals
     metavar="POSITION",
     help="Where to begin in queues that are new to this mirror: earliest, latest, offset:N or a time.",
 )
-@click.option("--name", help="Name under which positions are stored; a new name starts over. Default: from both URLs.")
+@click.option(
+    "--name", help="Name under which progress is stored; a new name starts over. Default: derived from both URLs."
+)
 @click.option(
     "--state",
     type=click.Path(dir_okay=False, path_type=Path),
@@ -69,7 +71,7 @@ def command(
     FROM and TO are directories or URLs, such as ./orders and kafka://HOST.
 
     Messages keep their ids, times, keys, properties, headers and order. Before it begins, the command lists what TO
-    cannot represent. The same command continues where the last one ended, even if that was killed.
+    cannot represent. Run the same command again to resume, even after a crash.
     """
     begin = as_text(position(start))
     copied, said = asyncio.run(_mirror(source, target, queues, not once, begin, name, state, yes))

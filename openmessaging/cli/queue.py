@@ -32,7 +32,7 @@ from openmessaging.runtime.drivers import BUILT_IN, resolve
 
 @click.group("queue")
 def command() -> None:
-    """Create, list, describe, update, copy, read as a table, delete and purge queues."""
+    """Create, inspect, change, copy and delete queues."""
 
 
 def settings_options(command: Callable[..., None]) -> Callable[..., None]:
@@ -59,19 +59,19 @@ def settings_options(command: Callable[..., None]) -> Callable[..., None]:
         click.option(
             "--tombstone-age",
             type=click.FloatRange(min=0),
-            help="With --compact: seconds for which an empty message, which deletes its key, is kept.",
+            help="With --compact: seconds to keep a tombstone (an empty message that deletes its key).",
         ),
         click.option(
             "--deduplication-window",
             type=click.FloatRange(min=0),
-            help="Seconds for which `send_once` does not store a second message with the same key.",
+            help="Seconds for which `send_once` remembers a key and drops its duplicates.",
         ),
         click.option(
             "--set",
             "native",
             multiple=True,
             metavar="NAME=VALUE",
-            help="A setting of the system itself, as its page lists them: min.insync.replicas=2. May be repeated.",
+            help="A native setting of the system, such as min.insync.replicas=2; may be repeated.",
         ),
     ]
     for option in reversed(options):
@@ -115,7 +115,7 @@ def _native_setting(text: str) -> tuple[str, Any]:
 @settings_options
 @store_options
 def create(queue: str, partitions: int, url: str | None, as_json: bool, **settings: Any) -> None:
-    """Create QUEUE, and the store when there is none."""
+    """Create QUEUE. The store is created too if it does not exist."""
     given = _given(url, **settings)
     with connected(url, create=True) as access_point:
         manager = access_point.resource_manager()
@@ -132,7 +132,7 @@ def create(queue: str, partitions: int, url: str | None, as_json: bool, **settin
 @settings_options
 @store_options
 def update(queue: str, url: str | None, as_json: bool, **settings: Any) -> None:
-    """Change settings of QUEUE; those not named stay.
+    """Change settings of QUEUE. Other settings keep their values.
 
     \b
     oms queue update orders --deduplication-window 600
@@ -309,7 +309,7 @@ def _bar() -> Iterator[Callable[[CopyInfo], None]]:
 def table(queue: str, follow: bool, url: str | None, as_json: bool) -> None:
     """Print QUEUE as a table: the newest message of each key, without empty ones.
 
-    A row is key, a tab, body; or the message with --json.
+    Each row is the key, a tab and the body. With --json, each row is the whole message.
     """
     with connected(url) as access_point:
         found = access_point.table(queue)

@@ -62,14 +62,16 @@ def command(
 ) -> None:
     """Receive messages from a queue, or peek at them.
 
-    Prints a body per line, as hex if it is not text, or whole messages with --json.
+    Each body is printed on one line, in hex if it is not text. With --json, whole messages are printed.
 
-    With --group, prints messages that no member of the group has acknowledged, and acknowledges each one once it is
-    printed, or read by the program behind a pipe. With --peek, prints stored messages and leaves them in the queue:
-    all, or those that --from, --until and --key select; with --group too, the next messages of that group. A --filter
-    is stored with the group when it is created.
+    With --group, the command consumes as a member of that group. It acknowledges each message after printing it or, in
+    a pipe, after the next program has read it. A --filter is stored with the group when the group is created.
 
-    Ends after --max messages or --timeout seconds without one; exit code 3 when none came.
+    With --peek, the command prints stored messages and leaves them in the queue. Select them with --from, --until and
+    --key, or add --group to see the next messages of that group.
+
+    The command ends after --max messages, or after --timeout seconds without a message. The exit code is 3 if no
+    message arrived.
 
     \b
     oms receive orders --group billing --max 10

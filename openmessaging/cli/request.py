@@ -17,18 +17,20 @@ from openmessaging.cli.output import as_text, print_json
 @click.command("request")
 @click.argument("queue")
 @click.argument("body", default="")
-@click.option("--timeout", type=duration, default="5s", show_default=True, metavar="TIME", help="Longest wait.")
-@click.option("--all", "everybody", is_flag=True, help="Ask one service of each group, and print all answers.")
-@click.option("--stream", is_flag=True, help="A stream of answers; --timeout is for each of them.")
+@click.option(
+    "--timeout", type=duration, default="5s", show_default=True, metavar="TIME", help="How long to wait for a reply."
+)
+@click.option("--all", "everybody", is_flag=True, help="Ask one service of each group, and print all replies.")
+@click.option("--stream", is_flag=True, help="Print a stream of replies. --timeout applies to each reply.")
 @click.option("--idempotent", is_flag=True, help="Retry on another service if the first one dies.")
 @click.option(
     "--call-id",
     metavar="NAME",
-    help="Store request and answer under this name. The same command then prints the stored answer.",
+    help="Store the request and its reply under this name. Repeating the command prints the stored reply.",
 )
 @click.option("--key", help="Message key.")
 @click.option(
-    "--property", "properties", multiple=True, metavar="NAME=VALUE", help="A property, text; may be repeated."
+    "--property", "properties", multiple=True, metavar="NAME=VALUE", help="A string property; may be repeated."
 )
 @store_options
 def command(
@@ -44,9 +46,9 @@ def command(
     url: str | None,
     as_json: bool,
 ) -> None:
-    """Send a request to the services of a queue, and print the answer.
+    """Send a request to the services of a queue, and print the reply.
 
-    An error from the service is printed as an error, with its code. With --all, errors are printed after the answers,
+    An error from the service is printed as an error, with its code. With --all, errors are printed after the replies,
     and the exit code is 1 when a service failed or did not answer in time.
 
     \b

@@ -23,17 +23,15 @@ if TYPE_CHECKING:
 
 @click.command("restore")
 @click.argument("backup")
-@click.option("--store", required=True, metavar="DIR", help="The store's directory: new, or empty.")
-@click.option(
-    "--to", metavar="TIME|INDEX", help="Moment to restore: a time, or the index of an entry. Default: the last one."
-)
+@click.option("--store", required=True, metavar="DIR", help="The directory to restore into. It must be new or empty.")
+@click.option("--to", metavar="TIME|INDEX", help="Restore up to this time or entry index. Default: the last entry.")
 @json_option
 def command(backup: str, store: str, to: str | None, as_json: bool) -> None:
     """Restore a backup into a new store.
 
     BACKUP is the directory that `oms backup` wrote. Groups are restored with their positions; messages in flight are
-    delivered again. Users and their rights are always those of the last backup. All data is checked, and nothing is
-    left behind when it fails.
+    delivered again. Users and their permissions always come from the latest backup. All data is checked, and a failed
+    restore leaves nothing behind.
     """
     from openmessaging.broker.maintenance.restore import digest_of, index_at, is_backed_up_state
     from openmessaging.model.driver.backup import USERS_FILE

@@ -16,13 +16,13 @@ from openmessaging.system.pipes import discard_without_console, is_broken, write
 
 _SECTIONS = {
     "Everyday commands": {
-        "demo": "Run a demo: send real flights, kill a process halfway, lose nothing.",
+        "demo": "Run a demo that sends flight records, kills a process, and checks that none is lost.",
         "run": "Run an app until SIGTERM or Ctrl-C.",
         "send": "Send messages to a queue.",
         "receive": "Receive messages from a queue, or peek at them.",
-        "queue": "Create, list, describe, update, copy, read as a table, delete and purge queues.",
+        "queue": "Create, inspect, change, copy and delete queues.",
         "job": "List, count, show, cancel and retry jobs.",
-        "dashboard": "Serve a web page of jobs, workers, schedules and queues beside a running app.",
+        "dashboard": "Serve a web dashboard of an app's jobs, workers, schedules and queues.",
         "serve": "Serve a store to other processes and machines, until SIGTERM or Ctrl-C.",
         "sql": "Query queues with SQL, and join them with one another and with files.",
     },
@@ -30,15 +30,15 @@ _SECTIONS = {
         "group": "List, describe, pause, limit, seek and delete consumer groups.",
         "dead-letter": "List, show and redrive dead letters: messages that failed too often.",
         "delayed": "List, cancel and reschedule messages that are not due yet.",
-        "schedule": "Send messages regularly, at intervals or by cron.",
-        "route": "Create, list, show, explain, pause and delete routes: from a queue through operators to queues.",
+        "schedule": "Manage schedules, which send messages at intervals or by a cron expression.",
+        "route": "Manage routes, which filter messages and copy them from one queue to others.",
         "transaction": "List prepared messages, and commit or roll back those whose producer is gone.",
-        "request": "Send a request to the services of a queue, and print the answer.",
+        "request": "Send a request to the services of a queue, and print the reply.",
         "rpc": "List and ping the services that answer requests.",
     },
     "Apps": {
-        "check": "List all that an app lacks on a system, without starting it: features, rights and guarantees.",
-        "debug": "Let an app handle a message again, and show the result.",
+        "check": "Check that a system has the features, permissions and guarantees that an app needs.",
+        "debug": "Run an app's handler on one stored message, and show the result.",
         "docs": "Write the AsyncAPI 3.0 document of an app.",
     },
     "Data": {
@@ -48,8 +48,8 @@ _SECTIONS = {
         "diff": "Compare queues of two messaging systems.",
     },
     "Servers and stores": {
-        "status": "Show the state of a server: rates, groups that lag, connections, its log.",
-        "user": "Users of a server: their tokens, roles and rights.",
+        "status": "Show a server's message rates, lagging groups, connections and storage.",
+        "user": "Manage the users of a server, and their tokens, roles and permissions.",
         "cluster": "Show the nodes of a cluster, add and remove them, and move the leadership.",
         "backup": "Back up a store into a directory, while it is in use.",
         "restore": "Restore a backup into a new store.",
@@ -75,9 +75,9 @@ Exit codes:
   3  nothing found: no message to receive, no such dead letter or delayed message
   4  queues or tables differ (`diff`, `connect verify`), or a schema is incompatible (`schema check`)
 
-With --json, results are JSON on standard output and errors JSON on standard error. `send`, `receive`,
-`dead-letter list`, `transaction list`, `store dump`, `servers up`, `servers down` and changes of delayed messages
-print a document per line, all others one.
+With --json, results go to standard output and errors to standard error, both as JSON. Most commands print one
+document. `send`, `receive`, `dead-letter list`, `transaction list`, `store dump`, `servers up`, `servers down`,
+`delayed cancel` and `delayed reschedule` print one document per line.
 """
 
 INTERRUPTED = 130

@@ -20,7 +20,7 @@ from openmessaging.system.text import decoded
 
 @click.group("route")
 def command() -> None:
-    """Create, list, show, explain, pause and delete routes: from a queue through operators to queues."""
+    """Manage routes, which filter messages and copy them from one queue to others."""
 
 
 @command.command("create")
@@ -51,9 +51,9 @@ def create(
     \b
       filter CONDITION                      keep matching messages
       deduplicate [by key] within SECONDS   keep the first of each id (or key)
-      sample 10% [by key]                   a share, always the same messages
-      set NAME = EXPRESSION; …              properties; header.messageKey sets the key
-      call FUNCTION                         in a program with create_router
+      sample 10% [by key]                   keep a deterministic sample
+      set NAME = EXPRESSION; …              set properties, or the key (header.messageKey)
+      call FUNCTION                         call a function of a program that uses create_router
 
     \b
     oms route create audit orders audit
@@ -134,8 +134,10 @@ def delete(route: str, yes: bool, url: str | None, as_json: bool) -> None:
 
 @command.command("explain")
 @click.argument("file", type=click.File("rb"), required=False)
-@click.option("--queue", help="The queue; needed without FILE, and instead of the destination that FILE names.")
-@click.option("--at", metavar="PARTITION:OFFSET", help="A message that is in the queue.")
+@click.option(
+    "--queue", help="The message's queue. It is required without FILE, and overrides the destination in FILE."
+)
+@click.option("--at", metavar="PARTITION:OFFSET", help="Use the stored message at this position.")
 @click.option("--key", help="Message key.")
 @click.option("--property", "properties", multiple=True, metavar="NAME=VALUE", help="A property; may be repeated.")
 @store_options
@@ -151,7 +153,7 @@ def explain(
     """Show what the routes would do with a message, without sending it.
 
     The message is read from FILE (JSON as in the specification), taken from a queue with --queue and --at, or made
-    from --key and --property. A VALUE that looks like a number, true or false becomes one.
+    from --key and --property. A VALUE that looks like a number, true or false is converted to that type.
 
     \b
     oms route explain message.json

@@ -34,16 +34,21 @@ def list_(queue: str | None, url: str | None, as_json: bool) -> None:
 @command.command("ping")
 @click.argument("queue", required=False)
 @click.option(
-    "--timeout", type=duration, default="2s", show_default=True, metavar="TIME", help="Longest wait for each service."
+    "--timeout",
+    type=duration,
+    default="2s",
+    show_default=True,
+    metavar="TIME",
+    help="How long to wait for each service.",
 )
 @store_options
 @click.pass_context
 def ping(ctx: click.Context, queue: str | None, timeout: float, url: str | None, as_json: bool) -> None:
     """Ping the services of QUEUE, or all, and print their counters.
 
-    Columns: requests handled, errors among them, seconds in handlers; then requests that were not handled: expired,
-    cancelled, from requesters that are gone, and taken over by another service. The exit code is 1 when a service did
-    not answer.
+    The first columns show the requests handled, how many of them failed, and the seconds spent in handlers. The others
+    count requests that were not handled because they expired, were cancelled, lost their requester, or were taken over
+    by another service. The exit code is 1 when a service did not answer.
     """
     found: list[dict[str, Any]] = []
     with connected(url) as access_point, access_point.create_producer() as producer:

@@ -65,24 +65,34 @@ def _grace(_: click.Context, __: click.Parameter, text: str | None) -> float | N
 @click.argument("target", metavar="MODULE:APP")
 @app_url_option
 @click.option("--reload", is_flag=True, help="Restart when a Python file below this directory changes.")
+@click.option("--workers", type=click.IntRange(1), default=1, show_default=True, help="Number of worker processes.")
 @click.option(
-    "--workers", type=click.IntRange(1), default=1, show_default=True, help="Processes; 1 on a store in memory."
+    "--concurrency", type=click.IntRange(1), metavar="N", help="Maximum number of jobs that a worker runs at once."
 )
-@click.option("--concurrency", type=click.IntRange(1), metavar="N", help="The most jobs that a worker runs at once.")
 @click.option("--max-jobs", type=click.IntRange(1), metavar="N", help="Replace a child process after this many jobs.")
-@click.option("--max-memory", callback=_size, metavar="SIZE", help="Replace a child process above this, such as 500MB.")
+@click.option(
+    "--max-memory",
+    callback=_size,
+    metavar="SIZE",
+    help="Replace a child process that uses more memory than this, such as 500MB.",
+)
 @click.option(
     "--grace",
     callback=_grace,
     metavar="SECONDS",
-    help="How long running jobs may go on after SIGTERM; the app's, or 30.",
+    help="Time for running jobs to finish after SIGTERM. Default: the app's setting, or 30.",
 )
 @click.option(
-    "--health", callback=address, metavar="[HOST:]PORT", help="Answer /health/live, /health/ready, /metrics, /docs."
+    "--health",
+    callback=address,
+    metavar="[HOST:]PORT",
+    help="Serve /health/live, /health/ready, /metrics and /docs at this address.",
 )
-@click.option("--once", is_flag=True, help="End when all waiting messages are handled.")
+@click.option("--once", is_flag=True, help="Exit when all waiting messages are handled.")
 @click.option("--only", multiple=True, metavar="NAME", help="Run only this listener or queue; repeat, or use commas.")
-@click.option("--except", "exclude", multiple=True, metavar="NAME", help="Run all but this listener or queue.")
+@click.option(
+    "--except", "exclude", multiple=True, metavar="NAME", help="Run everything except this listener or queue."
+)
 @click.option("--quiet", is_flag=True, help="Log warnings only.")
 @click.option("--verbose", is_flag=True, help="Also log the start of each job.")
 @click.option("--line", type=int, hidden=True)
@@ -102,10 +112,11 @@ def command(
 ) -> int:
     """Run an app until SIGTERM or Ctrl-C. Running calls then finish, and prefetched messages are released.
 
-    With --once it also ends when no messages are left to handle, for jobs started by cron.
+    With --once, the app also exits when no messages are left to handle. Use this to run it from cron.
 
-    Each worker is a process in the same consumer groups, and is replaced if it is stuck. Workers share a store in a
-    directory. A store in memory belongs to one process, so --workers must be 1 there. Tasks are chosen by their queue.
+    Each worker is a process, and all workers join the same consumer groups. A stuck worker is replaced. Workers can
+    share a store in a directory, but an in-memory store needs --workers 1. To select tasks with --only or --except,
+    name their queue.
     """
     from openmessaging.system.signals import end_by
 

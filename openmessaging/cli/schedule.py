@@ -13,10 +13,11 @@ from openmessaging.model.driver.schedule import ScheduleInfo
 
 @click.group("schedule")
 def command() -> None:
-    """Send messages regularly, at intervals or by cron.
+    """Manage schedules, which send messages at intervals or by a cron expression.
 
-    Messages are sent while a program has the store open. Those missed in between are sent when it is opened again.
-    On PostgreSQL and Redis, that program is a worker that has tasks, schedules or emulate=schedule.
+    Messages are sent while a program has the store open. Messages that came due while the store was closed are sent
+    when it is opened again. On PostgreSQL and Redis, messages are sent by a running worker that has tasks, schedules or
+    emulate=schedule.
     """
 
 
@@ -24,12 +25,12 @@ def command() -> None:
 @click.argument("name")
 @click.argument("queue")
 @click.argument("body", default="")
-@click.option("--every", type=duration, metavar="TIME", help="Time between two messages, as 90s, 10m, 1h30m.")
+@click.option("--every", type=duration, metavar="TIME", help="Time between two messages, such as 90s, 10m or 1h30m.")
 @click.option(
     "--growth", type=float, metavar="FACTOR", help="With --every: factor by which the time between messages grows."
 )
 @click.option("--cron", metavar="FIELDS", help="Minute, hour, day of month, month, day of week: '30 8 * * MON-FRI'.")
-@click.option("--zone", default="UTC", show_default=True, help="Time zone of --cron, as Europe/Berlin.")
+@click.option("--zone", default="UTC", show_default=True, help="Time zone of --cron, such as Europe/Berlin.")
 @click.option(
     "--start", type=moment, metavar="WHEN", help="Time of the first message with --every; earliest time with --cron."
 )
@@ -37,11 +38,11 @@ def command() -> None:
 @click.option("--count", type=click.IntRange(min=1), help="Number of messages after which the schedule ends.")
 @click.option(
     "--catch-up", default=1_000, show_default=True, type=click.IntRange(1, 10_000),
-    help="Number of missed messages that are still sent late, the newest ones.",
+    help="Maximum number of missed messages to send late. The newest are sent.",
 )  # fmt: skip
-@click.option("--key", help="Message key: messages of one key keep their order.")
-@click.option("--priority", type=click.IntRange(1, 10), help="1 lowest to 10 highest; 5 when left out.")
-@click.option("--replace", is_flag=True, help="Change the schedule of this name, if there is one.")
+@click.option("--key", help="Message key. Messages with the same key keep their order.")
+@click.option("--priority", type=click.IntRange(1, 10), help="Higher priorities are delivered first. Default: 5.")
+@click.option("--replace", is_flag=True, help="Replace an existing schedule with this name.")
 @store_options
 def create(name: str, queue: str, body: str, key: str | None, url: str | None, as_json: bool, **options: Any) -> None:
     """Create the schedule NAME, which sends a message with BODY to QUEUE regularly.

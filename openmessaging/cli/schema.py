@@ -34,7 +34,9 @@ url_option = click.option(
     help="The registry: an HTTP URL, a directory or oms://HOST.  [env: OMS_SCHEMA_URL, OMS_URL]",
 )
 format_option = click.option(
-    "--format", type=click.Choice(formats.FORMATS, case_sensitive=False), help="Default: by the file's suffix."
+    "--format",
+    type=click.Choice(formats.FORMATS, case_sensitive=False),
+    help="The schema's format. Default: inferred from the file's suffix.",
 )
 version_option = click.option("--version", type=click.IntRange(1), help="One version of the subject.")
 
@@ -59,7 +61,7 @@ def command() -> None:
     """Register, list and copy schemas, and check that a change is compatible.
 
     A SOURCE is a file (.avsc, .proto, or .json for JSON Schema), or module:Type for a dataclass, Struct or Pydantic
-    model. The SUBJECT of what is sent to the queue `orders` is `orders-value`.
+    model. Messages sent to the queue `orders` have the SUBJECT `orders-value`.
     """
 
 
@@ -70,7 +72,13 @@ command.add_command(schema_copy.command)
 @click.argument("subject")
 @click.argument("source")
 @format_option
-@click.option("--reference", "references", multiple=True, metavar="NAME=SUBJECT:VERSION", help="A schema that it uses.")
+@click.option(
+    "--reference",
+    "references",
+    multiple=True,
+    metavar="NAME=SUBJECT:VERSION",
+    help="Another schema that this schema refers to.",
+)
 @url_option
 @json_option
 def register(
@@ -113,7 +121,9 @@ async def list_subjects(url: str | None, as_json: bool) -> None:
 @command.command()
 @click.argument("subject", required=False)
 @version_option
-@click.option("--id", "schema_id", type=click.IntRange(1), help="The schema with this id, instead of a subject's.")
+@click.option(
+    "--id", "schema_id", type=click.IntRange(1), help="Show the schema with this id instead of a subject's schema."
+)
 @url_option
 @json_option
 @_run
@@ -134,7 +144,7 @@ async def show(subject: str | None, version: int | None, schema_id: int | None, 
 @command.command()
 @click.argument("subject")
 @version_option
-@click.option("--permanent", is_flag=True, help="Also stop answering for the ids: their messages become unreadable.")
+@click.option("--permanent", is_flag=True, help="Also delete the schema ids. Messages that use them become unreadable.")
 @yes_option
 @url_option
 @json_option
@@ -189,7 +199,13 @@ async def access_mode(subject: str | None, new: str | None, url: str | None, as_
 
 @command.command()
 @click.argument("sources", nargs=-1, required=True, metavar="[SUBJECT=]SOURCE...")
-@click.option("--git", "refs", multiple=True, metavar="REF", help="Compare with this revision instead; repeatable.")
+@click.option(
+    "--git",
+    "refs",
+    multiple=True,
+    metavar="REF",
+    help="Compare with this git revision instead of a registry; may be repeated.",
+)
 @click.option(
     "--compatibility",
     type=click.Choice(["BACKWARD", "FORWARD", "FULL"], case_sensitive=False),

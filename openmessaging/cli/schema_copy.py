@@ -59,12 +59,12 @@ def _side(name: str, url: str, *, create: bool = False, prefix: str = "OMS_") ->
 @click.command("copy")
 @click.argument("source")
 @click.argument("target")
-@click.option("--context", metavar="NAME", help="Copy this one of Confluent's contexts; `.` is the default one.")
+@click.option("--context", metavar="NAME", help="The Confluent schema context to copy. `.` is the default context.")
 @click.option(
     "--max-id",
     type=click.IntRange(1, MAX_ID),
     metavar="ID",
-    help="Reserve the ids up to this one, besides those known.",
+    help="Also reserve all schema ids up to this one.",
 )
 @click.option("--check", is_flag=True, help="Only compare; change nothing.")
 @json_option

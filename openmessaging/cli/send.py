@@ -30,10 +30,10 @@ class _Command(click.Command):
 @click.command("send", cls=_Command)
 @click.argument("queue")
 @click.argument("body", nargs=-1)
-@click.option("--key", help="Message key: messages of one key keep their order.")
-@click.option("--priority", type=click.IntRange(1, 10), help="1 lowest to 10 highest; 5 when left out.")
-@click.option("--delay", type=duration, metavar="TIME", help="Deliver after this time, as 90s, 10m, 1h30m.")
-@click.option("--at", "deliver_at", type=moment, metavar="WHEN", help="Deliver at that time, as 2026-03-01T08:30.")
+@click.option("--key", help="Message key. Messages with the same key keep their order.")
+@click.option("--priority", type=click.IntRange(1, 10), help="Higher priorities are delivered first. Default: 5.")
+@click.option("--delay", type=duration, metavar="TIME", help="Deliver after this time, such as 90s, 10m or 1h30m.")
+@click.option("--at", "deliver_at", type=moment, metavar="WHEN", help="Deliver at this time, such as 2026-03-01T08:30.")
 @click.option(
     "--expire",
     "ttl",
@@ -42,14 +42,14 @@ class _Command(click.Command):
     help="Drop the message if no one has received it within this time.",
 )
 @click.option(
-    "--property", "properties", multiple=True, metavar="NAME=VALUE", help="A property, text; may be repeated."
+    "--property", "properties", multiple=True, metavar="NAME=VALUE", help="A string property; may be repeated."
 )
 @click.option("--stdin", "lines", is_flag=True, help="Each line of standard input is a message.")
 @click.option(
     "--jsonl", is_flag=True, help="Each line of standard input is a message in JSON, as `receive --json` prints."
 )
 @click.option(
-    "--batch", default=500, show_default=True, type=click.IntRange(1, 10_000), help="Messages stored in one step."
+    "--batch", default=500, show_default=True, type=click.IntRange(1, 10_000), help="Number of messages in each batch."
 )
 @store_options
 def command(

@@ -30,7 +30,7 @@ def _addresses(context: click.Context, option: click.Parameter, given: Sequence[
 
 
 @click.command("serve")
-@click.option("--config", "file", metavar="FILE", envvar="OMS_SERVE_CONFIG", help="A TOML file with all options.")
+@click.option("--config", "file", metavar="FILE", envvar="OMS_SERVE_CONFIG", help="A TOML configuration file.")
 @click.option("--store", metavar="DIR", help="The store's directory. Default: in the user's data directory.")
 @click.option(
     "--listen",
@@ -44,9 +44,9 @@ def _addresses(context: click.Context, option: click.Parameter, given: Sequence[
     callback=_addresses,
     multiple=True,
     metavar="[HOST:]PORT",
-    help="Also serve Kafka's clients. May be repeated.",
+    help="Also serve Kafka clients. May be repeated.",
 )
-@click.option("--cluster", metavar="FILE", help="Be a node of the cluster that this TOML file describes.")
+@click.option("--cluster", metavar="FILE", help="Run as a node of the cluster that this TOML file describes.")
 @click.option("--node", metavar="NAME", help="This node's name in the cluster file, which gives its addresses.")
 @click.option("--unix", metavar="PATH", help="Also listen on a Unix socket, for this user only.")
 @click.option(
@@ -59,7 +59,7 @@ def _addresses(context: click.Context, option: click.Parameter, given: Sequence[
     "--log-level", type=click.Choice(["debug", "info", "warning", "error"]), help="Lowest level that is logged."
 )
 @click.option("--check", is_flag=True, help="Only check the configuration, and the certificate.")
-@click.option("--json", "as_json", is_flag=True, help='Print {"url": …} to standard output once it answers.')
+@click.option("--json", "as_json", is_flag=True, help='Print {"url": …} to standard output when the server is ready.')
 def command(file: str | None, check: bool, as_json: bool, **given: Any) -> int:
     """Serve a store to other processes and machines, until SIGTERM or Ctrl-C.
 
@@ -67,7 +67,7 @@ def command(file: str | None, check: bool, as_json: bool, **given: Any) -> int:
     remote ones are refused; `oms user add` creates the first user. Remote clients need users and TLS. SIGHUP reloads
     users and certificates.
 
-    Options override the variables OMS_SERVE_SECTION_KEY, which override the file.
+    Options override the environment variables OMS_SERVE_<SECTION>_<KEY>, which override the configuration file.
     """
     import asyncio
 

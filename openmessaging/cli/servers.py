@@ -43,7 +43,7 @@ def command() -> None:
 @command.command("list")
 @json_option
 def list_servers(as_json: bool) -> None:
-    """List the systems that can be started here, those that run, and their memory."""
+    """List the systems that can be started here, which of them are running, and their memory use."""
     from openmessaging.testing.servers import SETUPS, Missing
     from openmessaging.testing.servers.background import running
 

@@ -30,7 +30,7 @@ _FORMATS = (".csv", ".jsonl", ".parquet")
 @click.option("--skip-unreadable", is_flag=True, help="Leave out bodies that cannot be read, and count them.")
 @click.option("--infer-all", is_flag=True, help="Infer the columns from all messages instead of a sample.")
 @click.option("--registry", metavar="URL", help="The schema registry, if it is not the store's own.")
-@click.option("--memory-limit", metavar="SIZE", help="Spill to temporary files beyond this, such as 500MB.")
+@click.option("--memory-limit", metavar="SIZE", help="Spill to temporary files above this much memory, such as 500MB.")
 @store_options
 def command(
     query: str,
@@ -43,9 +43,9 @@ def command(
 ) -> None:
     """Query queues with SQL, and join them with one another and with files.
 
-    QUERY is in DuckDB's SQL; - reads it from standard input.
-    Columns are the fields of the bodies, and _key, _time, _partition, _offset and _properties. No consumer group moves.
-    With --json, each row is an object on a line. Needs the extra `sql`.
+    QUERY is in DuckDB's SQL; - reads it from standard input. A queue's columns are the fields of its message bodies,
+    plus _key, _time, _partition, _offset and _properties. A query does not consume messages. With --json, each row is
+    printed as one object per line. The command needs the `sql` extra.
 
     \b
     oms sql "select origin, avg(delay) from flights group by 1" --url ./store

@@ -38,9 +38,9 @@ _TIMEOUT = 5.0
 @click.option("--ready", is_flag=True, help="Only check that the server is ready, for health checks: exit code 0 or 1.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def command(url: str | None, key: str | None, seconds: float, ready: bool, as_json: bool) -> int:
-    """Show the state of a server: rates, groups that lag, connections, its log.
+    """Show a server's message rates, lagging groups, connections and storage.
 
-    URL is the server's HTTP address, as http://127.0.0.1:8080. Default: the port of OMS_SERVE_HTTP_LISTEN on this
+    URL is the server's HTTP address, such as http://127.0.0.1:8080. Default: the port of OMS_SERVE_HTTP_LISTEN on this
     machine. For https, OMS_TLS_AUTHORITY, OMS_TLS_CERTIFICATE and OMS_TLS_KEY apply as for other commands.
     """
     import json

@@ -105,8 +105,9 @@ def _live(directory: str) -> list[Holder] | None:
 def verify(ctx: click.Context, directory: str, as_json: bool) -> None:
     """Check every entry, snapshot and index of the store in DIRECTORY. The exit code is 1 when damage is found.
 
-    Entries are decoded and replayed as when the store is opened. Damage concerns data whose send has returned. Traces
-    of a crash, files that are rebuilt from the log, and values that are converted are mentioned but are no damage.
+    Entries are decoded and replayed as when the store is opened. Only harm to confirmed data counts as damage.
+    Leftovers of a crash, files that will be rebuilt from the log, and values that will be converted are reported as
+    notes.
     """
     report = verify_store(directory)
     if as_json:
@@ -150,8 +151,10 @@ def dump(ctx: click.Context, directory: str, as_json: bool) -> None:
 @json_option
 @click.pass_context
 def repair(ctx: click.Context, directory: str, as_json: bool) -> None:
-    """Remove damaged messages from the store in DIRECTORY, and print which. No process may have it open. Copy the
-    directory first, or restore a backup instead if you have one. The directory of a cluster's node is refused.
+    """Remove damaged messages from the store in DIRECTORY, and list them.
+
+    No process may have the store open. Restore a backup instead if you have one; otherwise copy the directory first.
+    The directory of a cluster node cannot be repaired.
 
     The exit code is 1 when there is other damage, which is left as it is.
     """

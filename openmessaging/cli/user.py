@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 @click.group("user")
 def command() -> None:
-    """Users of a server: their tokens, roles and rights.
+    """Manage the users of a server, and their tokens, roles and permissions.
 
     A grant is 'ACTIONS RESOURCE'. ACTIONS is * or a comma-separated list of send, receive, browse, look, manage and
     admin. RESOURCE is NAMESPACE://QUEUE, optionally with /GROUP, where * matches any characters; * alone is everything.
@@ -44,12 +44,12 @@ def _where(function: Function) -> Function:
     """`--store`, `--users` and `--json`."""
     for option in (
         json_option,
-        click.option("--users", metavar="FILE", envvar="OMS_SERVE_SECURITY_USERS", help="The file of users."),
+        click.option("--users", metavar="FILE", envvar="OMS_SERVE_SECURITY_USERS", help="The users file."),
         click.option(
             "--store",
             metavar="DIR",
             envvar="OMS_SERVE_STORE_PATH",
-            help="The store's directory, in which users.json is the file of users.",
+            help="The store's directory, which holds the users file users.json.",
         ),
     ):
         function = option(function)
@@ -97,7 +97,7 @@ def _user(users: Users, name: str) -> User:
     "subjects",
     multiple=True,
     metavar="SUBJECT",
-    help="Subject of the client certificate that signs this user in, as O=Shop,CN=till 3.",
+    help="Subject of the client certificate that signs this user in, such as O=Shop,CN=till 3.",
 )
 @click.option("--password", is_flag=True, help="Prompt for a password, or read it from standard input.")
 @click.option("--no-token", is_flag=True, help="Create no token.")
@@ -183,10 +183,10 @@ def delete(name: str, yes: bool, store: str | None, users: str | None, as_json: 
     "--expires",
     type=duration,
     metavar="TIME",
-    help="Time after which the token expires, as 90d or 12h.  [default: never]",
+    help="Time after which the token expires, such as 90d or 12h.  [default: never]",
 )
 @click.option("--grant", "grants", multiple=True, metavar="GRANT", help="Grant that limits the token; may be repeated.")
-@click.option("--note", default="", metavar="TEXT", help="Note that `oms user list` shows.")
+@click.option("--note", default="", metavar="TEXT", help="A comment that `oms user list` shows with the token.")
 @_where
 def token(
     name: str,
@@ -197,7 +197,7 @@ def token(
     users: str | None,
     as_json: bool,
 ) -> None:
-    """Make another token for the user NAME and print it."""
+    """Create another token for the user NAME and print it."""
     with _changed(store, users) as read:
         made = _new_token(_user(read, name), expires, grants, note)
     print_result({"name": name, "token": made}, made, as_json)
@@ -215,7 +215,7 @@ def token(
 )
 @_where
 def rotate(name: str, keep: float, store: str | None, users: str | None, as_json: bool) -> None:
-    """Make a new token for the user NAME, and let the old ones expire after a time in which programs can switch."""
+    """Create a new token for the user NAME. The old tokens expire after a grace period, so programs can switch."""
     now_ms = SystemClock().now_ms()
     with _changed(store, users) as read:
         user = _user(read, name)
@@ -246,7 +246,7 @@ def password(name: str, none: bool, store: str | None, users: str | None, as_jso
 @click.argument("grants", nargs=-1, required=True, metavar="GRANT...")
 @_where
 def grant(name: str, grants: tuple[str, ...], store: str | None, users: str | None, as_json: bool) -> None:
-    """Give the user or @ROLE NAME more rights: grants, or for users a @ROLE. A role is created by its first grant."""
+    """Add grants to the user or @ROLE NAME. A user can also be given a @ROLE. A role is created by its first grant."""
     from openmessaging.endpoint.security.users import ADMIN, Role
 
     with _changed(store, users) as read:
@@ -262,7 +262,7 @@ def grant(name: str, grants: tuple[str, ...], store: str | None, users: str | No
 @click.argument("what", nargs=-1, required=True, metavar="GRANT|TOKEN...")
 @_where
 def revoke(name: str, what: tuple[str, ...], store: str | None, users: str | None, as_json: bool) -> None:
-    """Take rights from the user or @ROLE NAME: grants as `list` shows them, a @ROLE, or tokens by their ids."""
+    """Remove grants, roles or tokens from the user or @ROLE NAME. Write grants and token ids as `list` shows them."""
     with _changed(store, users) as read:
         grantee = read.roles.get(name[1:]) if name.startswith("@") else _user(read, name)
         if grantee is None:

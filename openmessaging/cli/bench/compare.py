@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     "--driver-files",
     nargs=2,
     metavar="A B",
-    help="The driver files of results of the Java benchmark, which do not state their durability.",
+    help="Driver files that give the durability of the Java benchmark's results.",
 )
 @click.option(
     "--check",

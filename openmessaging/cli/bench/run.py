@@ -71,13 +71,18 @@ def _ending_in_order() -> Iterator[None]:
     help="A system to start, a URL, a driver file or module:Class. Repeat it, or separate names by commas.",
 )
 @click.option("--output", metavar="DIR", default="bench-results", help="The directory for results and their report.")
-@click.option("--repeats", type=click.IntRange(1), default=1, help="Runs of each workload on each system, in turns.")
+@click.option(
+    "--repeats",
+    type=click.IntRange(1),
+    default=1,
+    help="Number of runs of each workload on each system. The systems alternate.",
+)
 @click.option("--time-scale", type=float, default=1.0, help="A factor for durations and backlogs, such as 0.1.")
 @click.option(
     "--rate",
     type=_rate,
     metavar="RATE",
-    help="Messages a second instead of the workloads'; 0 searches, max has no schedule.",
+    help="Override the rate, in messages per second. 0 searches for the highest rate; max is unthrottled.",
 )
 @click.option(
     "--max-p99",

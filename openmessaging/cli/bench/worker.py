@@ -18,7 +18,7 @@ from openmessaging.cli.output import escape_controls, print_json
     default="127.0.0.1:8080",
     show_default=True,
     callback=address,
-    help="Its address. Any but loopback needs a token.",
+    help="The address to listen on. A non-loopback address needs a token.",
 )
 @click.option(
     "--token",
@@ -26,7 +26,7 @@ from openmessaging.cli.output import escape_controls, print_json
     envvar="OMS_BENCH_TOKEN",
     help="A secret that coordinators must send. The variable hides it from `ps`.  [env: OMS_BENCH_TOKEN]",
 )
-@click.option("--json", "as_json", is_flag=True, help='Print {"url": …} to standard output once it answers.')
+@click.option("--json", "as_json", is_flag=True, help='Print {"url": …} to standard output when the worker is ready.')
 def command(listen: tuple[str, int], token: str | None, as_json: bool) -> None:
     """Produce and consume for `oms bench run --workers URL,...`, or for the coordinator of the Java benchmark.
 

@@ -16,5 +16,6 @@ def command() -> None:
     oms connect dry-run first.yaml
     oms connect run first.yaml
 
-    `run` needs nothing else. For pipelines that stay, start one or more `worker` processes and `apply` the files.
+    `run` runs a pipeline in its own process. For long-running pipelines, start one or more `worker` processes and
+    `apply` the files.
     """

@@ -26,9 +26,10 @@ from openmessaging.model.message import Message
 @files_argument
 @json_option
 def lint_files(files: tuple[str, ...], as_json: bool) -> int:
-    """List every fault of pipeline files, with its line. The exit code is 1 if there is one.
+    """Check pipeline files, and list each error with its line. The exit code is 1 if there is an error.
 
-    It connects to nothing, and references in settings need no values. A secret that is written out is a fault.
+    The command connects to nothing, so references such as ${DB_PASSWORD} need no values. A secret in plain text is an
+    error.
     """
     faults = [fault for file in files for fault in lint(file, stored=True)]
     if as_json:
@@ -78,8 +79,8 @@ def test(files: tuple[str, ...], as_json: bool) -> int:
 def dry_run(file: str, count: int, timeout: float, url: str | None, as_json: bool) -> int:
     """Connect to the source and the sinks, and show the first records as they would arrive. Nothing is written.
 
-    It reads from the beginning, whatever the offsets are. Only a pipeline without a source uses --url. The exit code is
-    1 if a record or sink fails, and 3 if no record comes.
+    The source is read from the beginning, ignoring stored offsets. Only a pipeline without a source uses --url. The
+    exit code is 1 if a record or sink fails, and 3 if no record comes.
     """
     pipeline = checked(file, resolve=True)
     if pipeline.source:

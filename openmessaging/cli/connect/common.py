@@ -37,7 +37,7 @@ files_argument = click.argument("files", metavar="FILE...", type=click.Path(), n
 
 def system_options(function: Function) -> Function:
     """`--url`, `--state` and `--json`."""
-    about = "Where pipelines and offsets are kept, if not at --url.  [env: OMS_CONNECT_STATE]"
+    about = "The system that stores pipelines and offsets. Default: --url.  [env: OMS_CONNECT_STATE]"
     return store_options(click.option("--state", envvar="OMS_CONNECT_STATE", metavar="URL", help=about)(function))
 
 

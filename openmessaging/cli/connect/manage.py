@@ -64,7 +64,7 @@ async def apply(files: tuple[str, ...], dry_run: bool, url: str | None, state: s
     """Store pipelines for the workers, and show what changes.
 
     A changed pipeline restarts from its offsets. References such as ${DB_PASSWORD} are stored as they are, and a secret
-    that is written out is refused. If any file has a fault, nothing is stored.
+    in plain text is refused. If any file has an error, nothing is stored.
     """
     pipelines = _storable(files)
     results = []
@@ -133,8 +133,8 @@ async def list_pipelines(url: str | None, state: str | None, as_json: bool) -> N
 async def status(pipeline: str, url: str | None, state: str | None, as_json: bool) -> int:
     """Show the tasks of a pipeline, and how far it is behind. The exit code is 1 if a task has failed.
 
-    If no process runs the pipeline, this asks the source's database for its backlog. For one that is not applied, or
-    has a source of your own, that needs its FILE.
+    If the pipeline is not running, the command asks the source's database for the backlog. To get that backlog for a
+    pipeline that is not applied or has a custom source, give its FILE instead of its NAME.
     """
     async with _control(url, state) as control:
         found = await control.status(_name(pipeline))
@@ -330,13 +330,14 @@ def _print_offsets(found: Offsets) -> None:
 
 @click.command("replay", cls=Command)
 @pipeline_argument
-@click.option("--force", is_flag=True, help="Also replay changes of rows that may have changed again since.")
+@click.option("--force", is_flag=True, help="Also replay row changes that may have been superseded.")
 @system_options
 async def replay(pipeline: str, force: bool, url: str | None, state: str | None, as_json: bool) -> int:
     """Process the dead letters of a pipeline again, in this process.
 
-    A change of a row that has changed again is dropped, since it would undo the later one.
-    Those that fail again stay, and the exit code is then 1. It is 3 if there are none.
+    A row change is dropped if the row has changed again since, because replaying it would undo the later change. Dead
+    letters that fail again stay in their queue, and the exit code is then 1. The exit code is 3 if there are no dead
+    letters.
     """
     given = pipeline_or_name(pipeline)
     if isinstance(given, Pipeline):

@@ -32,9 +32,9 @@ from openmessaging.system.signals import StopSignals
 async def run_file(file: str, from_start: bool, url: str | None, state: str | None, as_json: bool) -> int:
     """Run a pipeline in this process, until its input ends, SIGTERM or Ctrl-C.
 
-    It resumes where the last run of a pipeline with this name ended, even if that was killed or had other settings.
-    One that copies files to a directory starts over if that directory is new.
-    The summary goes to standard error. The exit code is 130 if input of a known size was left unfinished.
+    The pipeline resumes where the last run with the same name ended, even if that run was killed or had other settings.
+    A pipeline that copies files to a directory starts over if the directory is new. The summary goes to standard error.
+    The exit code is 130 if input of a known size was left unfinished.
     """
     pipeline = checked(file, resolve=True)
     async with systems(url, state, create=True) as (mq, kept):

@@ -40,10 +40,14 @@ _NOTE_EVERY = 10.0
     default="5s",
     show_default=True,
     metavar="TIME",
-    help="Look again at rows that differ, until none has become equal for so long.",
+    help="Keep rechecking rows that differ, until none has caught up for this long.",
 )
 @click.option(
-    "--limit", type=click.IntRange(0), default=20, show_default=True, help="The most differences to list for a table."
+    "--limit",
+    type=click.IntRange(0),
+    default=20,
+    show_default=True,
+    help="Maximum number of differences to list per table.",
 )
 @system_options
 def verify(
@@ -161,7 +165,12 @@ def _progress() -> Iterator[Callable[[str, int, int], None]]:
 @click.command("recopy", cls=Command)
 @pipeline_argument
 @tables_argument
-@click.option("--all", "everything", is_flag=True, help="Every table, and from a new position in the database's log.")
+@click.option(
+    "--all",
+    "everything",
+    is_flag=True,
+    help="Copy every table again, starting from a new position in the database's log.",
+)
 @yes_option
 @system_options
 def recopy(
@@ -173,10 +182,10 @@ def recopy(
     state: str | None,
     as_json: bool,
 ) -> Any:
-    """Empty the copies of some tables and copy them again. The other tables keep their place.
+    """Empty the copies of some tables and copy them again. The other tables keep their offsets.
 
-    Workers start at once, unless the pipeline is paused. One that `run` runs must be stopped first, and does it in
-    its next run.
+    Workers start copying at once, unless the pipeline is paused. If you run the pipeline with `oms connect run`, stop
+    it first. Its next run copies the tables.
     """
     if bool(tables) == everything:
         raise click.UsageError("Name the tables, or give --all.")
