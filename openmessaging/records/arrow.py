@@ -240,7 +240,11 @@ def preparer(schema: Schema, *, stored: bool = False) -> Convert:
 
 
 def widened(array: Any, kind: Any, path: tuple[str, ...] = ()) -> Any:
-    """An array as the Arrow type that its column has grown to. Raises Unfit if a value would change."""
+    """Return an array converted to the Arrow type that its column has grown to.
+
+    Raises:
+        Unfit: A value would change.
+    """
     old = array.type
     if old == kind:
         return array
@@ -248,26 +252,51 @@ def widened(array: Any, kind: Any, path: tuple[str, ...] = ()) -> Any:
         return pa.chunked_array([widened(each, kind, path) for each in array.chunks], kind)
     if array.null_count == len(array):
         return pa.nulls(len(array), kind)
+
     if pa.types.is_struct(kind):
-        parts = array.flatten() if pa.types.is_struct(old) else []  # or it was the text "{}"
-        # Fields that have been renamed have kept their places.
-        named = dict(zip(old.names if parts and {*old.names} <= {*kind.names} else kind.names, parts, strict=False))
-        parts = [widened(named.get(each.name, pa.nulls(len(array))), each.type, (*path, each.name)) for each in kind]
-        return pa.StructArray.from_arrays(parts, fields=list(kind), mask=array.is_null())
+        return _widened_struct(array, kind, path)
     if old.id == kind.id and (pa.types.is_list(kind) or pa.types.is_map(kind)):
-        array = pa.concat_arrays([array])  # `from_arrays` takes no mask beside the offsets of a slice
-        items = widened(array.values, kind.field(0).type, path)
-        parts = items.flatten() if pa.types.is_map(kind) else [items]
-        return type(array).from_arrays(array.offsets, *parts, type=kind, mask=array.is_null())
+        return _widened_collection(array, kind, path)
     if getattr(kind, "storage_type", None) == old:
         return pa.ExtensionArray.from_storage(kind, array)
+    return _widened_by_value(array, kind, path)
+
+
+def _widened_struct(array: Any, kind: Any, path: tuple[str, ...]) -> Any:
+    # An array that is not of structs holds empty objects, as the string "{}".
+    children = array.flatten() if pa.types.is_struct(array.type) else []
+
+    # If fields have been renamed, they have kept their places.
+    has_same_names = children and {*array.type.names} <= {*kind.names}
+    names = array.type.names if has_same_names else kind.names
+    by_name = dict(zip(names, children, strict=False))
+
+    parts = [widened(by_name.get(each.name, pa.nulls(len(array))), each.type, (*path, each.name)) for each in kind]
+    return pa.StructArray.from_arrays(parts, fields=list(kind), mask=array.is_null())
+
+
+def _widened_collection(array: Any, kind: Any, path: tuple[str, ...]) -> Any:
+    # This makes a copy, because `from_arrays` takes no mask together with the offsets of a slice.
+    array = pa.concat_arrays([array])
+
+    items = widened(array.values, kind.field(0).type, path)
+    parts = items.flatten() if pa.types.is_map(kind) else [items]
+    return type(array).from_arrays(array.offsets, *parts, type=kind, mask=array.is_null())
+
+
+def _widened_by_value(array: Any, kind: Any, path: tuple[str, ...]) -> Any:
+    """Convert an array through Python's values, which works for any two types."""
     values = to_values(array)
     if kind == pa.uuid():
         return pa.array([None if each is None else _uuid(each, path) for each in values], kind)
+
     if pa.types.is_map(kind):
         values = [{} if each == "{}" else each and _without_nulls(each) for each in values]
-    is_json = pa.types.is_string(kind) and old != pa.uuid() and not pa.types.is_time(old)
-    return to_array(values, PLAIN[FieldType.JSON] if is_json else from_arrow(kind), path, stored=not is_json)
+
+    becomes_json = pa.types.is_string(kind) and array.type != pa.uuid() and not pa.types.is_time(array.type)
+    if becomes_json:
+        return to_array(values, PLAIN[FieldType.JSON], path, stored=False)
+    return to_array(values, from_arrow(kind), path, stored=True)
 
 
 def _without_nulls(row: dict[str, Any]) -> dict[str, Any]:

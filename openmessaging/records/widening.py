@@ -81,23 +81,28 @@ def as_column(schema: Schema) -> Schema:
 
 
 def widen(before: Schema, after: Schema, path: tuple[str, ...] = (), report: Report = None) -> Schema:
-    """The narrowest column for the values of two. New fields follow the old ones. Raises Conflict."""
+    """Return the narrowest column type that holds the values of two types. New fields follow the old ones.
+
+    Raises:
+        Conflict: No type holds both, and there is no `report`.
+    """
     if after is UNKNOWN or after is before:
         return before
     if before is UNKNOWN:
         return after
+
     kinds = {before.field_type, after.field_type}
     if kinds == {"struct"}:
-        known = fields_of(before)
-        parts = fields_of(after).items()
-        return _grown(before, {name: widen(known.get(name, UNKNOWN), it, (*path, name), report) for name, it in parts})
+        return _wider_struct(before, after, path, report)
     if kinds <= _OBJECTS or kinds == {"array"}:
-        before, after = _as_map(before, path, report), _as_map(after, path, report)
-        keys = before.key_schema and widen(before.key_schema, after.key_schema or UNKNOWN, path, report)
-        items = widen(before.value_schema or UNKNOWN, after.value_schema or UNKNOWN, path, report)
-        return _with_items(before, keys, items)
-    if kinds <= _NUMBERS and not (kinds & _FLOATS and _LARGE in (before, after)):
-        return before if (wider := _wider_number(before, after)) == before else wider
+        return _wider_collection(before, after, path, report)
+
+    if kinds <= _NUMBERS:
+        would_round = kinds & _FLOATS and _LARGE in (before, after)
+        if not would_round:
+            wider = _wider_number(before, after)
+            return before if wider == before else wider
+
     if kinds == {"string", "uuid"} or (kinds == {"string"} and before.name != after.name):
         return _TEXT
     if len(kinds) == 1 or before == MIXED or (before.field_type, after.field_type) == ("string", "time"):
@@ -181,6 +186,25 @@ def _grown(struct: Schema, fields: dict[str, Schema]) -> Schema:
     return replace(struct, fields=tuple(Field(*each) for each in (known | fields).items()))
 
 
+def _wider_struct(before: Schema, after: Schema, path: tuple[str, ...], report: Report) -> Schema:
+    known = fields_of(before)
+    fields = {}
+    for name, schema in fields_of(after).items():
+        fields[name] = widen(known.get(name, UNKNOWN), schema, (*path, name), report)
+
+    return _grown(before, fields)
+
+
+def _wider_collection(before: Schema, after: Schema, path: tuple[str, ...], report: Report) -> Schema:
+    """Widen two arrays or maps. A struct that meets a map becomes a map."""
+    before = _as_map(before, path, report)
+    after = _as_map(after, path, report)
+
+    keys = before.key_schema and widen(before.key_schema, after.key_schema or UNKNOWN, path, report)
+    items = widen(before.value_schema or UNKNOWN, after.value_schema or UNKNOWN, path, report)
+    return _with_items(before, keys, items)
+
+
 def _with_items(schema: Schema, keys: Schema | None, items: Schema) -> Schema:
     is_same = keys is schema.key_schema and items is schema.value_schema
     return schema if is_same else replace(schema, key_schema=keys, value_schema=items)
@@ -211,31 +235,59 @@ def _of_objects(objects: list[dict[Any, Any]], known: Schema, path: tuple[str, .
 
 
 def _of_numbers(numbers: list[Any], known: Schema, path: tuple[str, ...], report: Report) -> Schema:
-    kind = known.field_type
+    """Return the column type `known`, widened to hold numbers. It becomes a decimal, a double or an integer."""
     floats = [each for each in numbers if isinstance(each, float)]
     # No wider type would hold a decimal that is not a number.
     exact = [each for each in numbers if isinstance(each, int) or (isinstance(each, Decimal) and each.is_finite())]
-    if kind == "float64" and accepts(cast(known), exact):
+    if _already_holds(known, numbers, exact):
         return known
-    is_small = kind in ("int8", "int16", "int32") and set(map(type, numbers)) == {int}
-    if (is_small or kind == "float32") and accepts(cast(known), numbers):
-        return known
-    has_decimals = kind == "decimal" or any(isinstance(each, Decimal) for each in numbers)
-    if kind not in _FLOATS and (has_decimals or any(map(is_long, floats))) and all(map(isfinite, floats)):
-        if "precision" in known.parameters and accepts(cast(known), [*exact, *map(to_number, floats)]):
-            return known
-        found = _of_decimals(exact + floats, known)
-        if not floats or "precision" not in found.parameters:
-            return widen(known, found)
-    if floats or kind in _FLOATS:
-        if not accepts(cast(_DOUBLE), exact):
-            other = PLAIN[FieldType.DECIMAL] if has_decimals else _LARGE
-            return _mixed(Conflict(path, _DOUBLE, other), report)
+
+    is_float_column = known.field_type in _FLOATS
+    has_decimals = known.field_type == "decimal" or any(isinstance(each, Decimal) for each in numbers)
+    if not is_float_column and (has_decimals or any(map(is_long, floats))):
+        decimal = _as_decimal_column(known, exact, floats)
+        if decimal is not None:
+            return decimal
+
+    if not floats and not is_float_column:
+        return _of_integers(exact, known)
+
+    if accepts(cast(_DOUBLE), exact):
         return widen(known, _DOUBLE, path, report)
-    most = max(int(max(exact)), ~int(min(exact)))
-    if most >= 1 << 63:
-        return widen(known, _of_decimals(exact, known))
-    return widen(known, _LARGE if most >= 1 << 53 else PLAIN[FieldType.INT64])
+
+    other = PLAIN[FieldType.DECIMAL] if has_decimals else _LARGE
+    return _mixed(Conflict(path, _DOUBLE, other), report)
+
+
+def _already_holds(known: Schema, numbers: list[Any], exact: list[Any]) -> bool:
+    """Return whether a column of floats or of small integers holds the numbers as it is."""
+    if known.field_type == "float64":
+        return accepts(cast(known), exact)
+
+    are_small_integers = known.field_type in ("int8", "int16", "int32") and set(map(type, numbers)) == {int}
+    return (are_small_integers or known.field_type == "float32") and accepts(cast(known), numbers)
+
+
+def _as_decimal_column(known: Schema, exact: list[Any], floats: list[float]) -> Schema | None:
+    """Return `known` widened to a decimal, or None if the floats are infinite or would need too many digits."""
+    if not all(map(isfinite, floats)):
+        return None
+    if "precision" in known.parameters and accepts(cast(known), [*exact, *map(to_number, floats)]):
+        return known
+
+    found = _of_decimals(exact + floats, known)
+    if floats and "precision" in found.parameters:
+        return None
+    return widen(known, found)
+
+
+def _of_integers(integers: list[Any], known: Schema) -> Schema:
+    magnitude = max(int(max(integers)), ~int(min(integers)))
+    if magnitude >= 1 << 63:
+        return widen(known, _of_decimals(integers, known))
+    if magnitude >= 1 << 53:
+        return widen(known, _LARGE)
+    return widen(known, PLAIN[FieldType.INT64])
 
 
 def _of_decimals(numbers: list[Any], known: Schema) -> Schema:

@@ -94,30 +94,49 @@ def _guid(normal: Definition) -> str:
 
 
 def find(state: State, versions: Sequence[Version], sought: Definition) -> Version | None:
-    """The version that has a definition: best the same text, else the same GUID, else another form of it.
+    """Return the version that has a definition, or None.
 
-    What is sought may leave out the metadata and rules, and have its references written out.
+    The best match has the same text, the next best the same GUID, and the last is another form of the definition. The
+    sought definition may leave out the metadata and rules, and may have its references written out.
     """
     guid, stored = identify(state, sought)
     entries = [(version, state.entries[version.id]) for version in reversed(versions)]
-    if same := [(version, entry) for version, entry in entries if entry.guid == guid]:
-        return min(same, key=lambda each: each[1].definition.text != stored.text)[0]
+
+    same_guid = [(version, entry) for version, entry in entries if entry.guid == guid]
+    if same_guid:
+        version, _ = min(same_guid, key=lambda each: each[1].definition.text != stored.text)
+        return version
+
     schema = None if stored.format in UNCHECKED_FORMATS else parse(state, stored)
     nearest = None
     for version, entry in entries:
         other = entry.definition
-        if (
-            other.format == stored.format
-            and (not stored.references or set(stored.references) == set(other.references))
-            and (sought.metadata is None or _is_metadata(sought.metadata, other.metadata or {}))
-            and (sought.rule_set is None or sought.rule_set == (other.rule_set or {}))
-            and (other.text == stored.text if schema is None else _has_form(state, other, schema))
-        ):
-            if schema is None or _form(_source(state, other)) == (_digest(schema), schema.detail):
+        if not _agrees_outside_text(sought, stored, other):
+            continue
+
+        if schema is None:
+            if other.text == stored.text:
+                return version
+        elif _has_form(state, other, schema):
+            if _form(_source(state, other)) == (_digest(schema), schema.detail):
                 return version
             nearest = nearest or version
-    # A descriptor is also the .proto file that it was compiled from, as which release 0.2.0 has stored it.
+
+    # A descriptor also matches the .proto file that it was compiled from, because release 0.2.0 stored it as that file.
     return nearest if stored.text != sought.text else None
+
+
+def _agrees_outside_text(sought: Definition, stored: Definition, other: Definition) -> bool:
+    """Return whether `other` has the format, references, metadata and rules that are sought, as far as they are given.
+
+    `stored` is the form in which the sought definition would be stored.
+    """
+    return (
+        other.format == stored.format
+        and (not stored.references or set(stored.references) == set(other.references))
+        and (sought.metadata is None or _is_metadata(sought.metadata, other.metadata or {}))
+        and (sought.rule_set is None or sought.rule_set == (other.rule_set or {}))
+    )
 
 
 def _is_metadata(sought: dict[str, Any], stored: dict[str, Any]) -> bool:

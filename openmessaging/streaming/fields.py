@@ -121,29 +121,46 @@ class Fields:
         return found
 
     def column(self, name: str, known: Schema = UNKNOWN) -> list[Any]:
-        """A used field's value in each body. Long numbers keep their digits if its type or its use calls for that."""
+        """Return the value of a used field in each body.
+
+        Long numbers keep their digits if the field's type, or the way in which the query uses it, calls for that.
+        """
         written = [each[name] for each in self._written.values() if name in each]
         kinds = {part.field_type for each in (known, *written) for part in parts_of(each) if part is not UNKNOWN}
         needs_digits = self._uses.needs_digits(name)
         is_exact = needs_digits or known is DECIMAL_TEXT or not kinds.isdisjoint(("decimal", "json"))
-        texts: list[Any] = [each.get(name, b"null") for each in self._texts]
-        looks_closely = is_exact or "float64" in kinds  # so that rounding is noticed
-        found: list[Any]
-        try:
-            whole = b"[%b]" % b",".join(texts)
-            found = parse(whole) if looks_closely else msgspec.json.decode(whole)
-        except UNFIT:
-            found, looks_closely = [self._value(at, name, bytes(each)) for at, each in enumerate(texts)], True
-        for at, each in self._decoded.items():
-            found[at] = each.data.get(name)
+
+        # Doubles are parsed with all their digits too, so that rounding is noticed.
+        values, has_all_digits = self._parse_column(name, with_all_digits=is_exact or "float64" in kinds)
+
         is_double = any(each.field_type == "float64" and not keeps_digits(each) for each in written)
         if needs_digits and "json" not in kinds and not is_double:
-            return list(map(_with_decimals, found))
-        if (first := first_rounded(known, found)) is not None:
+            return list(map(_with_decimals, values))
+
+        first = first_rounded(known, values)
+        if first is not None:
             self.rounded[name] = first
-        if not is_exact and (looks_closely or self._decoded) and Decimal not in map(type, found):
-            found = with_floats(found, float)
-        return found
+
+        may_have_long_numbers = has_all_digits or self._decoded
+        if not is_exact and may_have_long_numbers and Decimal not in map(type, values):
+            return with_floats(values, float)
+        return values
+
+    def _parse_column(self, name: str, *, with_all_digits: bool) -> tuple[list[Any], bool]:
+        """Return a field's values, and whether their numbers were parsed with all their digits."""
+        texts: list[Any] = [each.get(name, b"null") for each in self._texts]
+        values: list[Any]
+        try:
+            array = b"[%b]" % b",".join(texts)
+            values = parse(array) if with_all_digits else msgspec.json.decode(array)
+        except UNFIT:
+            values = [self._value(at, name, bytes(each)) for at, each in enumerate(texts)]
+            with_all_digits = True
+
+        for at, record in self._decoded.items():
+            values[at] = record.data.get(name)
+
+        return values, with_all_digits
 
     def _value(self, at: int, name: str, text: bytes) -> Any:
         try:

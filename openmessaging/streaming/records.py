@@ -148,35 +148,72 @@ def _fits(value: Any, whole: Any) -> bool:
 
 
 def _records(table: Any, key: str, decimals_as_numbers: bool, is_guess: _IsGuess, is_open: bool) -> list[Record]:
-    names, nothing = table.schema.names, [None] * len(table)
+    """Return a record for each row of a table. `records_of` explains the arguments."""
     exact = {each.name for each in table.schema if not is_open or has_integers(each)}
-    columns = {name: _simplified(each, name in exact) for name, each in zip(names, table.columns, strict=True)}
-    keys = list(map(_key, to_values(columns[key]))) if key in names else nothing
-    given = list(map(_named, to_values(columns[PROPERTIES]))) if PROPERTIES in names else nothing
-    fields = {name: column for name, column in columns.items() if name not in MESSAGE_COLUMNS}
-    if OPERATION in fields and PROPERTIES in names:
-        operations = [(each or {}).get(base.OPERATION) for each in given]
-        if to_values(fields[OPERATION]) == operations:  # a copy of captured changes has it in its properties
-            del fields[OPERATION]
-    if [*fields] == [BODY] and fields[BODY].type in _BINARY:
-        return list(map(Record, [each or b"" for each in to_values(fields[BODY])], keys, given))
+    columns = _simplified_columns(table, exact)
+
+    keys = _cells(columns.get(key), _key, len(table))
+    own_properties = _cells(columns.get(PROPERTIES), _named, len(table))
+    fields = _body_fields(columns, own_properties)
+
+    has_raw_bodies = [*fields] == [BODY] and fields[BODY].type in _BINARY
+    if has_raw_bodies:
+        return list(map(Record, [each or b"" for each in to_values(fields[BODY])], keys, own_properties))
+
     unquoted = {each.name for each in table.schema if decimals_as_numbers or has_numbers(each)}
-    numbers = [name for name, each in fields.items() if name in unquoted or (name in exact and each.type == _WHOLE)]
+    integers = {name for name, column in fields.items() if name in exact and column.type == _WHOLE}
+    numbers = [name for name in fields if name in unquoted or name in integers]
     bodies, types = _bodies(fields, len(table), numbers)
-    typed = {name: each.type for name, each in fields.items() if _has_type(each, is_guess)}
-    may_have_gaps = any(each.null_count or each.type.num_fields for each in fields.values())
-    sent = (
-        Field(name, _as_sent(from_arrow(kind), name in unquoted, is_open and (name not in exact or kind != _WHOLE)))
-        for name, kind in typed.items()
+
+    typed_fields = tuple(
+        Field(name, _as_sent(from_arrow(column.type), name in unquoted, is_open and name not in integers))
+        for name, column in fields.items()
+        if _has_type(column, is_guess)
     )
-    schemas = _schemas(Schema(FieldType.STRUCT, tuple(sent)), bodies, may_have_gaps)
+    schemas = _schemas(Schema(FieldType.STRUCT, typed_fields), bodies, _may_have_gaps(fields))
+    return list(map(Record, bodies, keys, _all_properties(own_properties, types, schemas)))
+
+
+def _simplified_columns(table: Any, exact: set[str]) -> dict[str, Any]:
+    named = zip(table.schema.names, table.columns, strict=True)
+    return {name: _simplified(column, name in exact) for name, column in named}
+
+
+def _cells(column: Any, convert: Callable[[Any], Any], count: int) -> list[Any]:
+    """Return the converted values of a column, or None for each row if the table lacks the column."""
+    if column is None:
+        return [None] * count
+    return list(map(convert, to_values(column)))
+
+
+def _body_fields(columns: dict[str, Any], own_properties: list[Any]) -> dict[str, Any]:
+    """Return the columns that go into the bodies of the messages."""
+    fields = {name: column for name, column in columns.items() if name not in MESSAGE_COLUMNS}
+
+    # A copy of captured changes already has the operation in its properties.
+    if OPERATION in fields and PROPERTIES in columns:
+        operations = [(each or {}).get(base.OPERATION) for each in own_properties]
+        if to_values(fields[OPERATION]) == operations:
+            del fields[OPERATION]
+
+    return fields
+
+
+def _may_have_gaps(fields: dict[str, Any]) -> bool:
+    """Return whether some body may have a null or an empty list, which does not show its type."""
+    return any(column.null_count or column.type.num_fields for column in fields.values())
+
+
+def _all_properties(
+    own_properties: list[Any], types: list[str | None], schemas: list[str | None]
+) -> list[dict[str, Any] | None]:
+    """Return the properties of each message. Rows without properties of their own share one dict."""
     shared = {each: _properties(None, *each) for each in set(zip(types, schemas, strict=True))}
-    if len(shared) == 1 and not any(given):
-        properties = [*shared.values()] * len(table)
-    else:
-        notes = zip(types, schemas, strict=True)
-        properties = [_properties(own, *each) if own else shared[each] for own, each in zip(given, notes, strict=True)]
-    return list(map(Record, bodies, keys, properties))
+    if len(shared) == 1 and not any(own_properties):
+        return [*shared.values()] * len(own_properties)
+
+    pairs = zip(types, schemas, strict=True)
+    return [_properties(own, *pair) if own else shared[pair] for own, pair in zip(own_properties, pairs, strict=True)]
 
 
 def _schemas(schema: Schema, bodies: list[bytes], may_have_gaps: bool) -> list[str | None]:
@@ -240,24 +277,40 @@ def _bodies(fields: dict[str, Any], count: int, numbers: list[str]) -> tuple[lis
     """
     if not fields:
         return [b"{}"] * count, [None] * count
+
     timed = [name for name, each in fields.items() if pa.types.is_temporal(each.type)]
     exact = [name for name in numbers if pa.types.is_decimal(fields[name].type)]
     are_plain = all(name in timed or name in exact or _is_plain(each) for name, each in fields.items())
     if not are_plain or len(timed + exact) > _MOST_TIMED or any(map(_NEEDS_ESCAPE.search, fields)):
-        rows = [dict(zip(fields, each, strict=True)) for each in zip(*map(to_values, fields.values()), strict=True)]
-        written = [dumps(row | {name: _as_number(row[name]) for name in numbers}) for row in rows]
-        return [body for body, _ in written], [types for _, types in written]
+        return _bodies_by_row(fields, numbers)
+    return _bodies_by_column(fields, count, timed, exact)
+
+
+def _bodies_by_row(fields: dict[str, Any], numbers: list[str]) -> tuple[list[bytes], list[str | None]]:
+    rows = [dict(zip(fields, each, strict=True)) for each in zip(*map(to_values, fields.values()), strict=True)]
+    written = [dumps(row | {name: _as_number(row[name]) for name in numbers}) for row in rows]
+    return [body for body, _ in written], [types for _, types in written]
+
+
+def _bodies_by_column(
+    fields: dict[str, Any], count: int, timed: list[str], exact: list[str]
+) -> tuple[list[bytes], list[str | None]]:
+    """Write rows that all have the same types, which one sample row describes."""
     cells = []
     sample: dict[str, Any] = {name: Number("0.0") for name in exact if fields[name].type.scale}
     for name, column in fields.items():
         if name not in timed:
             cells.append(to_values(column))
             continue
+
         distinct = pc.unique(column)
         sample[name] = next(iter(distinct.drop_null()[:1].to_pylist()), None)
         texts = _texts(distinct)
         cells.append([texts[at] for at in pc.index_in(column, distinct).to_pylist()])
-    return list(map(_encode, map(_row_class(tuple(fields)), *cells))), [dumps(sample)[1]] * count
+
+    bodies = list(map(_encode, map(_row_class(tuple(fields)), *cells)))
+    _, types = dumps(sample)
+    return bodies, [types] * count
 
 
 def _texts(times: Any) -> list[Any]:

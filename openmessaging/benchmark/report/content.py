@@ -274,34 +274,41 @@ class Report:
         return facts
 
     def _conditions(self, details: Sequence[Details]) -> Iterator[tuple[str, str]]:
+        """Yield the conditions under which the runs were measured, each as a title and a description."""
+        yield from self._hosts(details)
+        yield from self._disks(details)
+        yield from _load(details)
+        yield from _ceiling(details)
+
+    def _hosts(self, details: Sequence[Details]) -> Iterator[tuple[str, str]]:
         workers = [worker for each in details for worker in each.workers]
-        if workers:
-            hosts = (replace(each.host, name="") if self._anonymous else each.host for each in workers)
-            yield "Host", "; ".join(dict.fromkeys(f"{fairness.machine(host)}, {host.python}" for host in hosts))
-            counts = "\N{EN DASH}".join(map(str, sorted({len(each.workers) for each in details if each.workers})))
-            bound = 2 * max(each.clock_bound_ms for each in workers)
-            is_local = all(each.same_host for each in workers)
-            yield "Workers", f"{counts}, " + ("on the same host" if is_local else f"clocks within {number(bound)} ms")
+        if not workers:
+            return
+
+        hosts = [worker.host for worker in workers]
+        if self._anonymous:
+            hosts = [replace(host, name="") for host in hosts]
+        yield "Host", "; ".join(dict.fromkeys(f"{fairness.machine(host)}, {host.python}" for host in hosts))
+
+        counts = "\N{EN DASH}".join(map(str, sorted({len(each.workers) for each in details if each.workers})))
+        if all(worker.same_host for worker in workers):
+            yield "Workers", f"{counts}, on the same host"
+        else:
+            bound = 2 * max(worker.clock_bound_ms for worker in workers)
+            yield "Workers", f"{counts}, clocks within {number(bound)} ms"
+
+    def _disks(self, details: Sequence[Details]) -> Iterator[tuple[str, str]]:
         probed = [each.disk for each in details if each.disk]
-        if disks := [each for each in probed if each.holds_data] or probed:
-            names = (each.file_system + ("" if self._anonymous else f" on {each.device}") for each in disks)
-            whose = "" if disks[0].holds_data else " (the client's, which may not be the system's)"
-            p50, p99 = span([each.sync_p50_ms for each in disks]), span([each.sync_p99_ms for each in disks])
-            probe = f"writing and syncing 4 KiB before each run: p50 {p50} ms, p99 {p99} ms"
-            yield "Disk", f"{', '.join(dict.fromkeys(names))}{whose}; {probe}"
-        if details:
-            withheld = [each.cpu.withheld_share for each in details]
-            yield "Withheld CPU", f"{median(withheld):.1%} in the median run, {max(withheld):.1%} at most"
-            share, lag = max(each.cpu.client_share for each in details), max(each.loop_lag.p99 for each in details)
-            yield (
-                "Client",
-                f"a worker used at most {share:.0%} of a core; its timers' p99 lag was at most {number(lag)} ms",
-            )
-        if sizes := sorted({size for each in details for size in each.ceiling}):
-            rates = {size: [each.ceiling[size] for each in details if size in each.ceiling] for size in sizes}
-            spans = {size: dict.fromkeys((f"{min(each):,.0f}", f"{max(each):,.0f}")) for size, each in rates.items()}
-            alone = " and ".join(f"{' to '.join(span)} messages of {size:,} B" for size, span in spans.items())
-            yield "Generator's ceiling", f"{alone} in a CPU second, on a system that costs nothing"
+        disks = [disk for disk in probed if disk.holds_data] or probed
+        if not disks:
+            return
+
+        names = (disk.file_system + ("" if self._anonymous else f" on {disk.device}") for disk in disks)
+        whose = "" if disks[0].holds_data else " (the client's, which may not be the system's)"
+        p50 = span([disk.sync_p50_ms for disk in disks])
+        p99 = span([disk.sync_p99_ms for disk in disks])
+        probe = f"writing and syncing 4 KiB before each run: p50 {p50} ms, p99 {p99} ms"
+        yield "Disk", f"{', '.join(dict.fromkeys(names))}{whose}; {probe}"
 
     def _public(self, text: str) -> str:
         if not self._anonymous:
@@ -309,6 +316,31 @@ class Report:
         for name in {worker.host.name for each in _details(self._series) for worker in each.workers} - {""}:
             text = re.sub(rf"(?<![\w-]){re.escape(name)}(?![\w-])", "a host", text)
         return _PATH.sub("", text)
+
+
+def _load(details: Sequence[Details]) -> Iterator[tuple[str, str]]:
+    """Yield how much CPU time the host withheld, and how busy the load generator was."""
+    if not details:
+        return
+
+    withheld = [each.cpu.withheld_share for each in details]
+    yield "Withheld CPU", f"{median(withheld):.1%} in the median run, {max(withheld):.1%} at most"
+
+    share = max(each.cpu.client_share for each in details)
+    lag = max(each.loop_lag.p99 for each in details)
+    yield "Client", f"a worker used at most {share:.0%} of a core; its timers' p99 lag was at most {number(lag)} ms"
+
+
+def _ceiling(details: Sequence[Details]) -> Iterator[tuple[str, str]]:
+    """Yield the rates that the load generator reaches on its own, for each size of message."""
+    ranges = []
+    for size in sorted({size for each in details for size in each.ceiling}):
+        rates = [each.ceiling[size] for each in details if size in each.ceiling]
+        distinct_ends = dict.fromkeys((f"{min(rates):,.0f}", f"{max(rates):,.0f}"))
+        ranges.append(f"{' to '.join(distinct_ends)} messages of {size:,} B")
+
+    if ranges:
+        yield "Generator's ceiling", f"{' and '.join(ranges)} in a CPU second, on a system that costs nothing"
 
 
 def _details(series: Iterable[Series]) -> list[Details]:

@@ -9,25 +9,40 @@ from openmessaging.benchmark.results.series import Series, differing, grouped, s
 
 
 def cautions(series: Sequence[Series]) -> Iterator[str]:
-    """The reasons for which the figures of some series may differ although the systems do not."""
+    """Yield the reasons why the figures of some series may differ although the systems do not."""
+    yield from _between_systems(series)
+    for each in series:
+        yield from _between_repeats(each)
+
+
+def _between_systems(series: Sequence[Series]) -> Iterator[str]:
     if len(series) > 1:
         yield from _durability(series)
         for key in differing([each.settings for each in series]):
             values = (f"{setting(each.settings[key])} ({each.system})" for each in series if key in each.settings)
             yield f"workloads differ: {key} is {', '.join(values)}"
+
     machines = {frozenset(_machines(each)) for each in series} - {frozenset()}
     if len(machines) > 1:
         yield f"hosts differ: {_by_text([(each, ' and '.join(_machines(each)) or 'unknown') for each in series])}"
-    if len({each.example.details is None for each in series}) > 1:
+
+    is_of_java_benchmark = {each.example.details is None for each in series}
+    if len(is_of_java_benchmark) > 1:
         yield "load generators differ: only some results are of the Java benchmark, and their hosts are unknown"
-    for each in series:
-        details = [run.details for run in each.runs if run.details]
-        if len({run.durability.level for run in each.runs}) > 1:
-            yield f"durability differs: between the repeats on {each.system}"
-        if keys := differing([one.versions for one in details]):
-            yield f"versions differ: {', '.join(keys)}, between the repeats on {each.system}"
-        if len({frozenset(machine(worker.host) for worker in one.workers) for one in details}) > 1:
-            yield f"hosts differ: between the repeats on {each.system}"
+
+
+def _between_repeats(series: Series) -> Iterator[str]:
+    if len({run.durability.level for run in series.runs}) > 1:
+        yield f"durability differs: between the repeats on {series.system}"
+
+    details = [run.details for run in series.runs if run.details]
+    keys = differing([each.versions for each in details])
+    if keys:
+        yield f"versions differ: {', '.join(keys)}, between the repeats on {series.system}"
+
+    machines = {frozenset(machine(worker.host) for worker in each.workers) for each in details}
+    if len(machines) > 1:
+        yield f"hosts differ: between the repeats on {series.system}"
 
 
 def _durability(series: Sequence[Series]) -> Iterator[str]:

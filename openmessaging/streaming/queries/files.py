@@ -13,7 +13,7 @@ import re
 import tempfile
 import threading
 import weakref
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from itertools import pairwise
 from typing import Any
 
@@ -28,11 +28,11 @@ from openmessaging.connectors.builtin.files.source import read_files
 from openmessaging.connectors.interface import ConnectException, Context
 from openmessaging.connectors.plugins import Plugin
 from openmessaging.connectors.validation import typed, unknown
-from openmessaging.model.errors import bad_argument
+from openmessaging.model.errors import OMSRuntimeException, bad_argument
 from openmessaging.records.arrow import Unfit, to_array
 from openmessaging.records.digits import keeps_digits
 from openmessaging.records.inference import PLAIN, UNKNOWN
-from openmessaging.records.record import Field, FieldType, Schema
+from openmessaging.records.record import Field, FieldType, Record, Schema
 from openmessaging.records.widening import MIXED, infer, infer_rows
 from openmessaging.streaming.fitting import first_rounded, has_doubles
 from openmessaging.streaming.queries.file_rows import FileRows, where_settings_go
@@ -46,56 +46,96 @@ _NAME = re.compile(r"(.*?)(?: (\{.*\}))?", re.DOTALL)
 _SETTINGS = ("format", "encoding", *(each.name for each in dataclasses.fields(TableSettings)))
 _IN_MEMORY_BYTES = 8 << 20
 _SLOW_BYTES = 50_000_000
+_DUCKDB_READERS = {"csv": "read_csv", "json": "read_json", "jsonl": "read_json"}
+"""DuckDB's own function for each format that it can read too."""
 _EXACT_DIGITS = 15
 """A double gives back any decimal number of this many digits."""
 _FILENAME, _VALUE = "filename", "json"
-"""DuckDB's names for a row's file, and for a record that is no object."""
+"""DuckDB's names for a row's file, and for a record that is not an object."""
 
 
 def file_table(name: str, statement: str = "", earlier: FileTable | None = None) -> FileTable | None:
-    """The table of a file or glob, which DuckDB can read many times; None for a name that is left to DuckDB.
+    """Return the table of a file or glob, which DuckDB can read many times, or None if the name is left to DuckDB.
 
     Args:
-        name: as it stands in the statement, without its quotes.
-        statement: the SQL. If it has the word `filename`, the table has that column, as in DuckDB.
-        earlier: what the last call returned. It is returned again unless the files have changed.
+        name: The name as it stands in the statement, without its quotes.
+        statement: The SQL. If it has the word `filename`, the table has that column, as in DuckDB.
+        earlier: What the last call returned. It is returned again unless the files have changed.
 
-    Raises OMSRuntimeException 1418. The files are read at once, so the table raises nothing later.
+    Raises:
+        OMSRuntimeException: The files cannot be read (`ErrorKind.BAD_ARGUMENT`). They are read at once, so the table
+            raises nothing later.
     """
-    path, given = _parts(name)
+    path, settings = _parts(name)
     kind = named_format(path.replace("?", "_"))
-    if "://" in path or (not given and kind in (None, "text", "parquet")):
+    if "://" in path or (not settings and kind in (None, "text", "parquet")):
         return None
+
     location = Local(path)
-    if os.path.exists(location.path) and not (os.path.isfile(location.path) or os.path.isdir(location.path)):
-        return None  # a pipe can be read only once
+    if _is_pipe_or_device(location.path):  # It can be read only once.
+        return None
+
     try:
         with accessing(path, "Check the name and the permissions"):
             files = [each for each in location.find() if each.name == location.path or not is_side_file(each.name)]
-        if not files and not given and kind not in ("xlsx", "avro"):
-            return None  # `main.json` may be a table
+
         if not files:
+            may_be_a_table = not settings and kind not in ("xlsx", "avro")  # as `main.json` may
+            if may_be_a_table:
+                return None
             raise bad_argument(f"there is no file at {location.path}", next_step="Correct the name", field="query")
+
         if earlier and earlier.files == files and all(each.reliable for each in files):
             return earlier
-        settings = _settings(given)
-        form, encoding = settings.pop("format"), settings.pop("encoding")
-        root = "" if os.path.isabs(os.path.expanduser(path)) else os.getcwd()
-        readers = FileRows(Context(), form, encoding, TableSettings(**settings), location, root=root)
-        readers.listing = [(each, readers.format_of(each.name)) for each in files]
-        if files[0].name == location.path and not files[0].size and readers.listing[0][1] in ("csv", "json"):
-            raise bad_argument(f"{location.path} is empty", next_step="Check the program that wrote it", field="query")
-        if kind in ("csv", "json", "jsonl") and (size := sum(each.size for each in files)) > _SLOW_BYTES:
-            text = "Checking all %d MB of %s may take minutes. read_%s(...) is much faster, but guesses the types"
-            _log.warning(text, size // 10**6, path, kind.removesuffix("l"))
+
+        readers = _readers(path, location, files, settings)
+        _warn_if_slow(path, kind, files)
         with_filename = bool(re.search(rf"\b{_FILENAME}\b", statement, re.IGNORECASE))
         return FileTable(readers, with_filename=with_filename)
     except (ConnectException, Unfit) as cause:
-        reason = f"{path}: the column {cause}" if isinstance(cause, Unfit) else str(cause).replace("`path`", "the name")
-        step = where_settings_go(reason) if "`" in reason else "Correct the file"
-        if kind in ("csv", "json", "jsonl"):
-            step += f". read_{kind.removesuffix('l')}('FILE') reads it by DuckDB's rules instead"
-        raise bad_argument(reason, next_step=step, field="query") from None
+        raise _unreadable(path, kind, cause) from None
+
+
+def _is_pipe_or_device(path: str) -> bool:
+    return os.path.exists(path) and not (os.path.isfile(path) or os.path.isdir(path))
+
+
+def _readers(path: str, location: Local, files: list[File], settings_text: str) -> FileRows:
+    """Return the readers of the files, with the settings that follow the name. An empty file is refused."""
+    settings = _settings(settings_text)
+    file_format = settings.pop("format")
+    encoding = settings.pop("encoding")
+    root = "" if os.path.isabs(os.path.expanduser(path)) else os.getcwd()
+
+    readers = FileRows(Context(), file_format, encoding, TableSettings(**settings), location, root=root)
+    readers.listing = [(each, readers.format_of(each.name)) for each in files]
+
+    first, first_format = readers.listing[0]
+    if first.name == location.path and not first.size and first_format in ("csv", "json"):
+        raise bad_argument(f"{location.path} is empty", next_step="Check the program that wrote it", field="query")
+    return readers
+
+
+def _warn_if_slow(path: str, kind: str | None, files: list[File]) -> None:
+    if kind not in _DUCKDB_READERS:
+        return
+
+    size = sum(each.size for each in files)
+    if size > _SLOW_BYTES:
+        text = "Checking all %d MB of %s may take minutes. %s(...) is much faster, but guesses the types"
+        _log.warning(text, size // 10**6, path, _DUCKDB_READERS[kind])
+
+
+def _unreadable(path: str, kind: str | None, cause: ConnectException | Unfit) -> OMSRuntimeException:
+    """Return the error for a file that cannot be read, in the words of a query instead of a pipeline."""
+    reason = f"{path}: the column {cause}" if isinstance(cause, Unfit) else str(cause).replace("`path`", "the name")
+
+    names_a_setting = "`" in reason
+    step = where_settings_go(reason) if names_a_setting else "Correct the file"
+    if kind in _DUCKDB_READERS:
+        step += f". {_DUCKDB_READERS[kind]}('FILE') reads it by DuckDB's rules instead"
+
+    return bad_argument(reason, next_step=step, field="query")
 
 
 def alias_of(name: str) -> str:
@@ -190,28 +230,44 @@ class FileTable:
 
     def _read(self, readers: FileRows, name: str, kind: Format, with_filename: bool) -> Iterator[list[dict[str, Any]]]:
         """Yield a file's rows, and widen the columns to hold them."""
-        added = {_FILENAME: os.path.relpath(name) if readers.root else name} if with_filename else {}
+        added = {}
+        if with_filename:
+            added[_FILENAME] = os.path.relpath(name) if readers.root else name
+
         rows: list[dict[str, Any]] = []
         for records in readers.chunks(name, kind):
-            rows = [each.data if isinstance(each.data, dict) else {_VALUE: each.data} for each in records]
-            if renamed := readers.unnamed(name):
-                rows = [{renamed.get(key, key): value for key, value in row.items()} for row in rows]
+            renamed = readers.unnamed(name)
+            rows = _rows_of(records, renamed)
             if added and (kind.startswith("json") or _FILENAME not in map(str.lower, rows[0])):
+                # The added column comes last, and a field of the same name keeps its own value.
                 rows = [row | added | row for row in rows]
+
             self._columns = infer_rows(rows, self._columns, _written(records[0].schema, renamed), lambda _: None)
             declared = (records[0].schema or UNKNOWN).fields
             self._price_names |= {renamed.get(each.name, each.name) for each in declared if keeps_digits(each.schema)}
-            for field in self._columns.fields:
-                is_typed = field.schema.field_type != "string" and not kind.startswith("json")
-                if field.schema is not UNKNOWN and (is_typed or readers.is_text(name, kind, field.name)):
-                    self._spellings.keep((field.name,))
-                else:
-                    self._spellings.observe([row.get(field.name) for row in rows], field.schema, (field.name,))
+            self._observe_spellings(readers, name, kind, rows)
             yield rows
+
         if not rows:
             _log.warning("%s has no records", name)
             header = dict.fromkeys(filter(None, readers.headers.get(name, ())))
             self._columns = infer_rows([header | added], self._columns, report=lambda _: None)
+
+    def _observe_spellings(self, readers: FileRows, name: str, kind: Format, rows: list[dict[str, Any]]) -> None:
+        """Look at the strings of the columns whose type the file does not settle, since they may spell another type."""
+        for field in self._columns.fields:
+            is_typed = field.schema.field_type != "string" and not kind.startswith("json")
+            if field.schema is not UNKNOWN and (is_typed or readers.is_text(name, kind, field.name)):
+                self._spellings.keep((field.name,))
+            else:
+                self._spellings.observe([row.get(field.name) for row in rows], field.schema, (field.name,))
+
+
+def _rows_of(records: Sequence[Record], renamed: dict[str, str]) -> list[dict[str, Any]]:
+    rows = [each.data if isinstance(each.data, dict) else {_VALUE: each.data} for each in records]
+    if not renamed:
+        return rows
+    return [{renamed.get(key, key): value for key, value in row.items()} for row in rows]
 
 
 def _written(schema: Schema | None, renamed: dict[str, str]) -> list[Schema]:

@@ -62,31 +62,45 @@ def named_tables(sql: str) -> list[Named]:
 
 
 def _table_places(tokens: Sequence[Token]) -> Iterator[int]:
-    """The indexes of the names that stand where a table does."""
+    """Yield the indexes of the names that stand where a table does."""
     words = ["", "", *(each.word for each in tokens)]
-    in_from, openers, is_due = [False], [""], False
+    # Both lists have an item for each level of brackets: whether it is inside a FROM clause, and the word before it.
+    in_from = [False]
+    openers = [""]
+    expects_table = False
+
     for at, token in enumerate(tokens):
         earlier, before, word = words[at : at + 3]
-        was_due, is_due = is_due, False
+        was_expected = expects_table
+        expects_table = False
+
         if word in ("(", "[", "{"):
             in_from.append(False)
             openers.append(before)
-            is_due = was_due
+            expects_table = was_expected
         elif word in (")", "]", "}") and len(openers) > 1:
-            del in_from[-1], openers[-1]
-        elif before == "." or (before == "as" and words[2] != "create"):  # there a keyword is a name
+            in_from.pop()
+            openers.pop()
+        elif before == "." or (before == "as" and words[2] != "create"):  # There a keyword is a name.
             continue
         elif word == "from":
-            if openers[-1] not in _TAKES_FROM and not (before == "distinct" and earlier in ("is", "not")):
-                is_due = in_from[-1] = True
+            if _begins_from_clause(openers[-1], earlier, before):
+                in_from[-1] = True
+                expects_table = True
         elif word in _BEFORE_A_TABLE or (word in _FIRST_BEFORE_A_TABLE and before in ("", "(")):
-            is_due = True
+            expects_table = True
         elif word in (",", ":"):
-            is_due = in_from[-1]
+            expects_table = in_from[-1]
         elif word in _ENDS_FROM and words[at + 3] != "ordinality":
             in_from[-1] = False
-        elif was_due and token.name:
+        elif was_expected and token.name:
             yield at
+
+
+def _begins_from_clause(function: str, earlier: str, before: str) -> bool:
+    """Return whether a FROM is neither part of a function such as `extract`, nor of IS DISTINCT FROM."""
+    is_comparison = before == "distinct" and earlier in ("is", "not")
+    return function not in _TAKES_FROM and not is_comparison
 
 
 def _with_time(named: Named, sql: str, tokens: Sequence[Token], last: int) -> Named:

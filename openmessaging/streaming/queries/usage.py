@@ -34,26 +34,23 @@ class Usage:
     """The fields that a statement uses. A name in it counts for each table that has such a field."""
 
     def __init__(self, statement: Statement) -> None:
-        nodes, self._is_clear = statement.nodes, statement.is_clear
-        rows = _row_names(nodes)
-        unread = _unread_stars(nodes) | _ordering_stars(nodes)
-        self._whole = {
-            each.name.lower() for each in statement.references if each.alias in rows or _takes_all(each, unread)
-        }
-        as_json = [part for node in nodes if _takes_json(node) for part in _operands(node)]
-        tested = [part for node in nodes if _takes_any_type(node) for part in _operands(node)]
-        cast = [part for node in nodes if _DECIMAL.search(_cast_of(node)) for part in walk(node)]
-        objects = [{"column_names": each["column_names"][:-1]} for each in nodes if kind_of(each) == "COLUMN_REF"]
-        untouched = set(map(id, (*as_json, *tested, *_only_shown(statement.tree), *_handed_on(statement))))
+        nodes = statement.nodes
+        self._is_clear = statement.is_clear
+        self._whole = _tables_read_whole(statement)
+
+        # If DuckDB could not parse the statement, each of its words may be a field.
         words = [] if statement.tree else [each.name for each in tokens_of(statement.sql) if each.name]
-        converted = {id(part) for node in nodes if _takes_text(node) for part in _operands(node)} | _result_keys(nodes)
+
+        converted = set(map(id, _operands_where(_takes_text, nodes))) | _result_keys(nodes)
         self._is_uncast = _among((each for each in nodes if id(each) not in converted), words)
-        computed = [each for each in nodes if id(each) not in untouched]
+
+        as_json = _operands_where(_takes_json, nodes)
+        as_decimals = [part for node in nodes if _DECIMAL.search(_cast_of(node)) for part in walk(node)]
         self._uses = Uses(
             names=_among(nodes, words),
-            computes=_with_origins(computed + objects, nodes),
+            computes=_with_origins(_computed(statement, as_json), nodes),
             takes_json=_with_origins(as_json, nodes),
-            needs_digits=_with_origins(cast, nodes),
+            needs_digits=_with_origins(as_decimals, nodes),
         )
 
     def takes_all(self, table: str | None = None) -> bool:
@@ -69,6 +66,28 @@ class Usage:
         return replace(
             self._uses, reads=lambda it: not it or names(it), only_casts=lambda it: names(it) and not is_uncast(it)
         )
+
+
+def _tables_read_whole(statement: Statement) -> set[str]:
+    """Return the tables of which the statement needs every field, because of a `*` or a reference to a whole row."""
+    rows = _row_names(statement.nodes)
+    unread = _unread_stars(statement.nodes) | _ordering_stars(statement.nodes)
+    return {each.name.lower() for each in statement.references if each.alias in rows or _takes_all(each, unread)}
+
+
+def _computed(statement: Statement, as_json: list[Node]) -> list[Node]:
+    """Return the nodes whose values the statement computes with, and the objects whose fields it names."""
+    nodes = statement.nodes
+    tested = _operands_where(_takes_any_type, nodes)
+    untouched = set(map(id, (*as_json, *tested, *_only_shown(statement.tree), *_handed_on(statement))))
+
+    computed = [each for each in nodes if id(each) not in untouched]
+    objects = [{"column_names": each["column_names"][:-1]} for each in nodes if kind_of(each) == "COLUMN_REF"]
+    return computed + objects
+
+
+def _operands_where(matches: Callable[[Node], bool], nodes: list[Node]) -> list[Node]:
+    return [part for node in nodes if matches(node) for part in _operands(node)]
 
 
 def _among(nodes: Iterable[Node], words: Iterable[str] = ()) -> Callable[[str], bool]:

@@ -116,31 +116,21 @@ def define(
     start: str,
     name: str | None,
 ) -> Definition:
-    """Check the arguments of `App.window`. Raises OMSRuntimeException 1418 with the name of a wrong one."""
-    if not isinstance(tables, Iterable) or isinstance(tables, Mapping):
-        raise _wrong("tables", f"{shown(tables)} is not a list of queues", 'Write tables=["airports"]')
-    lookups = (tables,) if isinstance(tables, str) else tuple(tables)
-    names = [full_name(each, "default") for each in (*queues, *lookups, _text("sends_to", sends_to))]
-    if not queues or len({each.lower() for each in names}) < len(names):
-        step = "Name at least one queue, and each only once among the queues, tables and sends_to"
-        raise _wrong("queue", f"the queues are {shown([*queues, *lookups, sends_to])}", step)
-    if (size is None) == (gap is None) or (gap is not None and every is not None):
-        step = "Write size=60 for tumbling windows, size=60, every=10 for hopping ones, or gap=60 for sessions"
-        raise _wrong("size", "a window has either a size or a gap", step)
-    (length, unit), (hop, hop_unit) = _length("size", size), _length("every", size if every is None else every)
-    if unit != hop_unit:
-        step = "Give both in seconds, both in days or weeks, or both in months"
-        raise _wrong("every", f"{shown(every)} is no fixed part of {shown(size)}", step)
-    if length and hop and not hop <= length <= _MOST_OVERLAP * hop:
-        raise _wrong("every", f"it must be from size / {_MOST_OVERLAP:,} to size", "Change it or the size")
+    """Check the arguments of `App.window`, and return the window's definition.
+
+    Raises:
+        OMSRuntimeException: An argument is wrong (`ErrorKind.BAD_ARGUMENT`). The error names it.
+    """
+    lookups = _lookups(tables)
+    _check_queues(queues, lookups, sends_to)
+    length, hop, unit = _shape(size, every, gap)
+
     times = _by_queue("time", time, queues, queues)
     schemas = _by_queue("schema", schema, queues, (*queues, *lookups))
-    for kind in schemas.values():
-        if kind not in (None, str, bytes) and declared(kind) is None:
-            step = "Give a dataclass, a msgspec Struct, a TypedDict, str or bytes"
-            raise _wrong("schema", f"{shown(kind)} has no fields to make columns of", step)
+    _check_schemas(schemas.values())
     if not isinstance(changes, bool):
         raise _wrong("changes", f"{shown(changes)} is not True or False", "Write changes=True, or leave it out")
+
     made = Definition(
         name=check_name(sends_to.rpartition("://")[2] if name is None else name, "name"),
         times={queue: _text("time", times.get(queue, TIME)) for queue in queues},
@@ -160,9 +150,50 @@ def define(
         changes=changes,
         start=_text("start", start),
     )
+
     for queue in (made.checkpoint_queue, made.invalid_queue):
         check_name(queue, "name")
     return made
+
+
+def _lookups(tables: str | Iterable[str]) -> tuple[str, ...]:
+    if not isinstance(tables, Iterable) or isinstance(tables, Mapping):
+        raise _wrong("tables", f"{shown(tables)} is not a list of queues", 'Write tables=["airports"]')
+    return (tables,) if isinstance(tables, str) else tuple(tables)
+
+
+def _check_queues(queues: tuple[str, ...], lookups: tuple[str, ...], sends_to: str) -> None:
+    names = [full_name(each, "default") for each in (*queues, *lookups, _text("sends_to", sends_to))]
+    has_repeats = len({each.lower() for each in names}) < len(names)
+    if not queues or has_repeats:
+        step = "Name at least one queue, and each only once among the queues, tables and sends_to"
+        raise _wrong("queue", f"the queues are {shown([*queues, *lookups, sends_to])}", step)
+
+
+def _shape(
+    size: Seconds | str | None, every: Seconds | str | None, gap: Seconds | None
+) -> tuple[int | None, int | None, _Unit]:
+    """Return the length of a window, the distance between two starts, and their unit. Sessions have neither."""
+    if (size is None) == (gap is None) or (gap is not None and every is not None):
+        step = "Write size=60 for tumbling windows, size=60, every=10 for hopping ones, or gap=60 for sessions"
+        raise _wrong("size", "a window has either a size or a gap", step)
+
+    length, unit = _length("size", size)
+    hop, hop_unit = _length("every", size if every is None else every)
+    if unit != hop_unit:
+        step = "Give both in seconds, both in days or weeks, or both in months"
+        raise _wrong("every", f"{shown(every)} is not a fixed fraction of {shown(size)}", step)
+
+    if length and hop and not hop <= length <= _MOST_OVERLAP * hop:
+        raise _wrong("every", f"it must be from size / {_MOST_OVERLAP:,} to size", "Change it or the size")
+    return length, hop, unit
+
+
+def _check_schemas(schemas: Iterable[Any]) -> None:
+    for kind in schemas:
+        if kind not in (None, str, bytes) and declared(kind) is None:
+            step = "Give a dataclass, a msgspec Struct, a TypedDict, str or bytes"
+            raise _wrong("schema", f"{shown(kind)} has no fields to make columns of", step)
 
 
 def _length(field: str, given: Any) -> tuple[int | None, _Unit]:

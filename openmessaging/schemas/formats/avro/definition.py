@@ -72,34 +72,51 @@ class Definition:
                 self._index(node.get(key), namespace)
 
     def _type(self, node: Any, namespace: str, path: str) -> Any:
+        """Check one type of the schema, and return it with its names resolved."""
         match node:
             case str():
                 return node if node in PRIMITIVES else self._look_up(node, namespace, path)
             case list():
-                if any(isinstance(each, list) for each in node):
-                    raise invalid(f"{path}: a union directly contains a union", "Merge the two")
-                union = [self._type(each, namespace, path) for each in node]
-                _distinct(map(type_name, self.branches(union)), "branch", path)
-                names = [each["name"] for each in self.branches(union) if each["type"] in NAMED]
-                counts = Counter(name.rpartition(".")[2] for name in names)
-                self.namesakes.update(name for name in names if counts[name.rpartition(".")[2]] > 1)
-                return union
+                return self._union(node, namespace, path)
             case {"type": "array" | "map" as kind}:
-                key, step = ("items", "[]") if kind == "array" else ("values", ".*")
-                if key not in node:
-                    raise invalid(f'{path}: the {kind} has no "{key}"')
-                inner = self._type(node[key], namespace, path + step)
-                if kind == "array" and _plain_name(inner) in self._empty:
-                    reason = f"{path}: the items take no bytes, so a tiny message could hold billions of them"
-                    self.flaws[f"empty items {path}"] = invalid(reason, 'Make the items a union, such as ["null"]')
-                    self.empty_item_width = max(self.empty_item_width, 1 + self._widths.get(_plain_name(inner), 0))
-                return {**node, key: inner}
+                return self._collection(node, kind, namespace, path)
             case {"type": "record" | "error" | "enum" | "fixed"}:
                 return self._define(node, namespace, path)
             case {"type": str(kind)}:
-                self._check_decimal(node := dict(node), path)
-                return node if kind in PRIMITIVES and len(node) > 1 else self._type(kind, namespace, path)
+                node = dict(node)
+                self._check_decimal(node, path)
+                has_attributes = len(node) > 1
+                if kind in PRIMITIVES and has_attributes:
+                    return node
+                return self._type(kind, namespace, path)
+
         raise invalid(f"{path}: {shortened(node)} is not an Avro type")
+
+    def _union(self, node: list[Any], namespace: str, path: str) -> list[Any]:
+        if any(isinstance(each, list) for each in node):
+            raise invalid(f"{path}: a union directly contains a union", "Merge the two")
+
+        union = [self._type(each, namespace, path) for each in node]
+        _distinct(map(type_name, self.branches(union)), "branch", path)
+
+        names = [each["name"] for each in self.branches(union) if each["type"] in NAMED]
+        short_names = Counter(name.rpartition(".")[2] for name in names)
+        self.namesakes.update(name for name in names if short_names[name.rpartition(".")[2]] > 1)
+        return union
+
+    def _collection(self, node: Any, kind: str, namespace: str, path: str) -> dict[str, Any]:
+        """Check an array or a map."""
+        key, step = ("items", "[]") if kind == "array" else ("values", ".*")
+        if key not in node:
+            raise invalid(f'{path}: the {kind} has no "{key}"')
+
+        inner = self._type(node[key], namespace, path + step)
+        if kind == "array" and _plain_name(inner) in self._empty:
+            reason = f"{path}: the items take no bytes, so a tiny message could hold billions of them"
+            self.flaws[f"empty items {path}"] = invalid(reason, 'Make the items a union, such as ["null"]')
+            self.empty_item_width = max(self.empty_item_width, 1 + self._widths.get(_plain_name(inner), 0))
+
+        return {**node, key: inner}
 
     def _look_up(self, name: str, namespace: str, path: str) -> Any:
         full = f"{namespace}.{name}" if namespace and "." not in name else name

@@ -280,30 +280,56 @@ def _indexed(registry: referencing.Registry[Any]) -> referencing.Registry[Any]:
 
 
 def _modernized(source: Node, draft: int) -> Node:
-    """The constraining keywords of one schema, as draft 2020-12 spells them."""
-    if "$ref" in source and draft <= 7:
+    """Return the constraining keywords of one schema, as draft 2020-12 spells them."""
+    if "$ref" in source and draft <= 7:  # These drafts ignore the keywords next to a reference.
         return {"$ref": source["$ref"]}
+
     node = {key: value for key, value in source.items() if _SINCE.get(key, 0) <= draft}
-    if isinstance(node.get("type"), str):
-        node["type"] = [node["type"]]
-    if "const" in node:
-        only = {"enum": [node["const"]]}
-        node |= {"allOf": [*node.get("allOf", ()), only]} if "enum" in node else only
+    _expand_shorthands(node)
+    _replace_old_keywords(node, draft)
+    _replace_unevaluated(node)
+    return {key: value for key, value in node.items() if key in _KEYWORDS}
+
+
+def _replace_old_keywords(node: Node, draft: int) -> None:
+    """Replace the keywords of earlier drafts, in place."""
     if isinstance(node.get("items"), list):
         node["prefixItems"] = node.pop("items")
         if "additionalItems" in node:
             node["items"] = node["additionalItems"]
+
     for flag, bound in (("exclusiveMinimum", "minimum"), ("exclusiveMaximum", "maximum")):
-        if isinstance(node.get(flag), bool) and node.pop(flag):
-            node[flag] = node.pop(bound)
+        if isinstance(node.get(flag), bool):
+            is_exclusive = node.pop(flag)
+            if is_exclusive:
+                node[flag] = node.pop(bound)
+
     if draft <= 7:
         for name, needs in node.get("dependencies", {}).items():
-            node.setdefault("dependentRequired" if isinstance(needs, list) else "dependentSchemas", {})[name] = needs
-    if _IN_PLACE.isdisjoint(node) and "contains" not in node:
+            keyword = "dependentRequired" if isinstance(needs, list) else "dependentSchemas"
+            node.setdefault(keyword, {})[name] = needs
+
+
+def _expand_shorthands(node: Node) -> None:
+    """Write a single type and `const` in their general forms, in place."""
+    if isinstance(node.get("type"), str):
+        node["type"] = [node["type"]]
+
+    if "const" in node:
+        only = {"enum": [node["const"]]}
+        if "enum" in node:
+            node["allOf"] = [*node.get("allOf", ()), only]
+        else:
+            node.update(only)
+
+
+def _replace_unevaluated(node: Node) -> None:
+    """Replace the `unevaluated…` keywords where they mean the same as the plain ones, in place."""
+    has_evaluating_keywords = "contains" in node or not _IN_PLACE.isdisjoint(node)
+    if not has_evaluating_keywords:
         for keyword, plain in (("unevaluatedProperties", "additionalProperties"), ("unevaluatedItems", "items")):
             if keyword in node:
                 node.setdefault(plain, node.pop(keyword))
-    return {key: value for key, value in node.items() if key in _KEYWORDS}
 
 
 @cache
