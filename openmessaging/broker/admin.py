@@ -45,11 +45,14 @@ class Admin(RouteAdmin):
     # ---- namespaces and queues -----------------------------------------------------------------------------------
 
     def create_namespace(self, name: str) -> None:
-        """Create a namespace. Raises 1407 if it exists."""
+        """Create a namespace. Raises `Code.NAMESPACE_ALREADY_EXISTS` if it exists."""
         self.runner.change(lambda engine, now_ms: engine.decide_create_namespace(now_ms, name))
 
     def delete_namespace(self, name: str) -> None:
-        """Delete a namespace. Raises 1405 if it is missing, 1400 if it has queues."""
+        """Delete a namespace.
+
+        Raises `Code.NAMESPACE_NOT_FOUND` if it is missing, `Code.BAD_REQUEST` if it has queues.
+        """
         self.runner.change(lambda engine, now_ms: engine.decide_delete_namespace(now_ms, name))
 
     def list_namespaces(self) -> list[str]:
@@ -57,17 +60,20 @@ class Admin(RouteAdmin):
         return self.runner.read(lambda engine: sorted(engine.namespaces))
 
     def create_queue(self, name: str, partitions: int, config: dict[str, Any]) -> None:
-        """Create a queue. Raises 1406 if it exists, 1405 if its namespace is missing."""
+        """Create a queue.
+
+        Raises `Code.DESTINATION_ALREADY_EXISTS` if it exists, `Code.NAMESPACE_NOT_FOUND` if its namespace is missing.
+        """
         self.runner.change(lambda engine, now_ms: engine.decide_create_queue(now_ms, name, partitions, config))
 
     def update_queue(self, name: str, config: dict[str, Any]) -> None:
-        """Change settings; raises 1404 when missing, 1418 for a wrong setting."""
+        """Change a queue's settings. Raises as `Engine.decide_update_queue`."""
         if config.get("filter"):
             compile_condition(config["filter"])  # outside the lock: it may import the parser
         self.runner.change(lambda engine, now_ms: engine.decide_update_queue(now_ms, name, config))
 
     def delete_queue(self, name: str) -> None:
-        """Delete a queue. Raises 1404 if it is missing."""
+        """Delete a queue. Raises `Code.DESTINATION_NOT_FOUND` if it is missing."""
         runner = self.runner
         partitions: list[int] = []
         trims: list[Trim] = []
@@ -86,7 +92,10 @@ class Admin(RouteAdmin):
                 runner.indexes.drop(partition_id)
 
     def purge_queue(self, name: str) -> int:
-        """Drop all messages, with the notes and cancellations of their jobs; returns how many. Raises 1404."""
+        """Drop all messages, with the notes and cancellations of their jobs; returns how many.
+
+        Raises `Code.DESTINATION_NOT_FOUND`.
+        """
         trims: list[Trim] = []
         starts: dict[int, int] = {}
 
@@ -131,7 +140,7 @@ class Admin(RouteAdmin):
             self.runner.job_waiters.wake_all()
 
     def list_queues(self, namespace: str) -> list[str]:
-        """Full names, sorted. Raises 1405 when the namespace is missing."""
+        """Full names, sorted. Raises `Code.NAMESPACE_NOT_FOUND` when the namespace is missing."""
 
         def look(engine: Engine) -> list[str]:
             engine.check_namespace(namespace)
@@ -140,11 +149,11 @@ class Admin(RouteAdmin):
         return self.runner.read(look)
 
     def describe_queue(self, name: str) -> QueueInfo:
-        """Describe a queue. Raises 1404 if it is missing."""
+        """Describe a queue. Raises `Code.DESTINATION_NOT_FOUND` if it is missing."""
         return self.runner.read(lambda engine: describe_queue(engine.queue(name)))
 
     def describe_queues(self, namespace: str) -> list[QueueInfo]:
-        """All queues of a namespace, by name. Raises 1405 when it is missing."""
+        """All queues of a namespace, by name. Raises `Code.NAMESPACE_NOT_FOUND` when it is missing."""
         found: list[QueueInfo] = []
         for name in self.list_queues(namespace):
             with self.runner.lock:  # one queue at a time, to keep other callers running
@@ -160,7 +169,10 @@ class Admin(RouteAdmin):
             return totals(self.runner.engine.queues.values())
 
     def ensure_queue(self, name: str) -> int:
-        """Return a queue's partition count, creating the queue if `auto_create` is on. Raises 1404, 1405."""
+        """Return a queue's partition count, creating the queue if `auto_create` is on.
+
+        Raises `Code.DESTINATION_NOT_FOUND`, `Code.NAMESPACE_NOT_FOUND`.
+        """
         engine = self.runner.engine
         queue = engine.queues.get(name)
         if queue is None:
@@ -171,7 +183,10 @@ class Admin(RouteAdmin):
     # ---- delayed messages ----------------------------------------------------------------------------------------
 
     def cancel_delayed(self, name: str, message_id: str) -> bool:
-        """Cancel a delayed message; False if it is too late. Raises 1404, 1418 for an invalid id."""
+        """Cancel a delayed message; False if it is too late.
+
+        Raises `Code.DESTINATION_NOT_FOUND`, `Code.BAD_PARAMETER` for an invalid id.
+        """
         return self._changed(lambda engine, now_ms: delays.decide_cancel(engine, now_ms, name, message_id))
 
     def reschedule_delayed(self, name: str, message_id: str, due_ms: int) -> bool:
@@ -179,7 +194,7 @@ class Admin(RouteAdmin):
         return self._changed(lambda engine, now_ms: delays.decide_reschedule(engine, now_ms, name, message_id, due_ms))
 
     def list_delayed(self, name: str, maximum: int) -> list[DelayedInfo]:
-        """List up to `maximum` delayed messages of a queue. Raises 1404."""
+        """List up to `maximum` delayed messages of a queue. Raises `Code.DESTINATION_NOT_FOUND`."""
         found: list[DelayedInfo] = []
         positions: dict[int, int] = {}
 
@@ -193,7 +208,10 @@ class Admin(RouteAdmin):
                 return found
 
     def find_delayed(self, name: str, message_id: str) -> DelayedInfo | None:
-        """Describe a delayed message; None if it is not pending. Raises 1404, 1418 for an invalid id."""
+        """Describe a delayed message; None if it is not pending.
+
+        Raises `Code.DESTINATION_NOT_FOUND`, `Code.BAD_PARAMETER` for an invalid id.
+        """
         return self.runner.read(lambda engine: delays.find(engine, name, message_id))
 
     def _changed(self, decide: Callable[[Engine, int], Entry | None]) -> bool:
@@ -213,17 +231,21 @@ class Admin(RouteAdmin):
     # ---- schedules -----------------------------------------------------------------------------------------------
 
     def create_schedule(self, spec: ScheduleSpec, replace: bool) -> ScheduleInfo:
-        """Create a schedule, or with `replace` change the one of its name. Raises 1404, 1405, 1413, 1416, 1418."""
+        """Create a schedule, or with `replace` change the one of its name.
+
+        Raises `Code.DESTINATION_NOT_FOUND`, `Code.NAMESPACE_NOT_FOUND`, `Code.MESSAGE_BODY_TOO_LARGE`,
+        `Code.MAXIMUM_OF_QUEUES_REACHED`, `Code.BAD_PARAMETER`.
+        """
         self._changed(lambda engine, now_ms: engine.decide_create_schedule(now_ms, spec, replace))
         return self._rescheduled(spec.name)
 
     def pause_schedule(self, name: str, paused: bool) -> ScheduleInfo:
-        """Pause or resume a schedule after sending its due messages. Raises 1404."""
+        """Pause or resume a schedule after sending its due messages. Raises `Code.DESTINATION_NOT_FOUND`."""
         self._changed(lambda engine, now_ms: schedules.decide_pause(engine, now_ms, name, paused))
         return self._rescheduled(name)
 
     def delete_schedule(self, name: str) -> None:
-        """Delete a schedule after sending its due messages. Raises 1404."""
+        """Delete a schedule after sending its due messages. Raises `Code.DESTINATION_NOT_FOUND`."""
         self._changed(lambda engine, now_ms: schedules.decide_delete(engine, now_ms, name))
 
     def list_schedules(self) -> list[ScheduleInfo]:
@@ -239,7 +261,7 @@ class Admin(RouteAdmin):
         return found
 
     def read_schedule(self, name: str) -> ScheduleSpec:
-        """A schedule's definition, with its message. Raises 1404."""
+        """A schedule's definition, with its message. Raises `Code.DESTINATION_NOT_FOUND`."""
         return self.runner.read(lambda engine: schedules.named(engine, name).spec)
 
     def _rescheduled(self, name: str) -> ScheduleInfo:
@@ -254,8 +276,8 @@ class Admin(RouteAdmin):
     def join(self, spec: SubscriptionSpec) -> Group:
         """Return a subscription's group, creating it if missing.
 
-        Raises 1404 if the queue may not be created, 1418 for a filter that is invalid or differs from the group's (None
-        accepts the group's).
+        Raises `Code.DESTINATION_NOT_FOUND` if the queue may not be created, `Code.BAD_PARAMETER` for a filter that is
+        invalid or differs from the group's (None accepts the group's).
         """
         text = spec.config.filter
         if text:
@@ -287,7 +309,7 @@ class Admin(RouteAdmin):
         return group
 
     def list_groups(self, queue: str | None = None) -> list[GroupInfo]:
-        """All groups, or those of one queue. Raises 1404 when the queue is missing."""
+        """All groups, or those of one queue. Raises `Code.DESTINATION_NOT_FOUND` when the queue is missing."""
 
         def look(engine: Engine) -> list[Group]:
             queues = engine.queues.values() if queue is None else [engine.queue(queue)]
@@ -303,7 +325,7 @@ class Admin(RouteAdmin):
         return found
 
     def describe_group(self, queue: str, group: str) -> GroupInfo:
-        """Describe a group. Raises 1404 if it is missing."""
+        """Describe a group. Raises `Code.DESTINATION_NOT_FOUND` if it is missing."""
         found = self.runner.engine.queues.get(queue)
         if found is not None and (described := found.groups.get(group)) is not None:
             read_holes(self.runner, described)
@@ -311,7 +333,10 @@ class Admin(RouteAdmin):
 
     def seek_group(self, queue: str, group: str, to: str | Sequence[int | None]) -> None:
         """Move a group to `earliest`, `latest`, `offset:<n>`, `ts:<ms>`, or an offset per partition (None: unchanged).
-        Leases on the moved partitions end. Raises 1404, 1418."""
+        Leases on the moved partitions end.
+
+        Raises `Code.DESTINATION_NOT_FOUND`, `Code.BAD_PARAMETER`.
+        """
         self.runner.check_unassigned(queue, group)
         if isinstance(to, str) and (read := _READ_POSITION.fullmatch(to)):
             self._commit_read(queue, group, int(read[1]), int(read[2]), read[3])
@@ -334,11 +359,17 @@ class Admin(RouteAdmin):
         self.runner.change(decide)
 
     def pause_group(self, queue: str, group: str, paused: bool) -> GroupInfo:
-        """Pause or resume a group. Raises 1404 if it is missing, 1418 for a route's group."""
+        """Pause or resume a group.
+
+        Raises `Code.DESTINATION_NOT_FOUND` if it is missing, `Code.BAD_PARAMETER` for a route's group.
+        """
         return self._throttle(queue, group, lambda engine, now: engine.decide_pause_group(now, queue, group, paused))
 
     def limit_group(self, queue: str, group: str, rate_limit: float | None) -> GroupInfo:
-        """Set or remove a group's rate limit. Raises 1404 if it is missing, 1418."""
+        """Set or remove a group's rate limit.
+
+        Raises `Code.DESTINATION_NOT_FOUND` if it is missing, `Code.BAD_PARAMETER`.
+        """
         return self._throttle(
             queue, group, lambda engine, now_ms: engine.decide_limit_group(now_ms, queue, group, rate_limit)
         )
@@ -359,7 +390,7 @@ class Admin(RouteAdmin):
         return self.describe_group(queue, group)
 
     def delete_group(self, queue: str, group: str) -> None:
-        """Delete a group. Raises 1404 if it is missing."""
+        """Delete a group. Raises `Code.DESTINATION_NOT_FOUND` if it is missing."""
         self.runner.check_unassigned(queue, group)
         self._change_ending_leases(lambda engine, now_ms: engine.decide_delete_group(now_ms, queue, group))
 

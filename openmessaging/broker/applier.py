@@ -26,7 +26,8 @@ class Applier:
     Index and timer files are caches that may be damaged, or newer than the snapshot. Those that cannot be used are
     rebuilt by `repair`, after the replay: a message of the snapshot may only exist as a copy in a later entry.
 
-    Raises OMSRuntimeException 1101 for files of a newer format, 1501 if they cannot be opened.
+    Raises `Code.UNSUPPORTED_VERSION` for files of a newer format, `Code.STORAGE_SERVICE_ERROR` if they cannot be
+    opened.
     """
 
     def __init__(
@@ -66,7 +67,10 @@ class Applier:
                 self.stale.add(partition.id)
 
     def replay(self, to_index: int) -> None:
-        """Apply the entries up to an index, and `repair`. Raises OMSRuntimeException 1501 for damage, 1101."""
+        """Apply the entries up to an index, and `repair`.
+
+        Raises `Code.STORAGE_SERVICE_ERROR` for damage, `Code.UNSUPPORTED_VERSION`.
+        """
         for stored in self.storage.entries(self.applied + 1, to_index):
             self.apply(stored, *decode(stored.body))
         self.applied = to_index
@@ -95,7 +99,7 @@ class Applier:
                     index_compaction(self.storage, self.indexes, engine.partitions[operation.partition_id], index)
 
     def repair(self) -> None:
-        """Rebuild the stale indexes and timers from the applied entries. Raises OMSRuntimeException 1501."""
+        """Rebuild the stale indexes and timers from the applied entries. Raises `Code.STORAGE_SERVICE_ERROR`."""
         engine = self.engine
         if stale := sorted(self.stale & engine.partitions.keys()):
             rebuild_indexes(self.storage, self.indexes, engine, self.applied, stale)

@@ -111,7 +111,11 @@ class Draft:
             self.operations.append(Routed(route.definition.name, 0, 0, count, []))
 
     def require_queue(self, name: str) -> None:
-        """Create a queue that is missing. Raises 1404 when that is switched off, 1405 without its namespace, 1416."""
+        """Create a queue that is missing.
+
+        Raises `Code.DESTINATION_NOT_FOUND` when that is switched off, `Code.NAMESPACE_NOT_FOUND` without its namespace,
+        `Code.MAXIMUM_OF_QUEUES_REACHED`.
+        """
         if self.has_queue(name):
             return
         if not self._limits.auto_create:
@@ -121,17 +125,20 @@ class Draft:
         self.create_queue(name, self._limits.default_partitions, {})
 
     def create_queue(self, name: str, partitions: int, config: dict[str, Any], *, limited: bool = True) -> None:
-        """Create a queue. `limited=False`, for auxiliary queues, skips the maximum and the name check. Raises 1405,
-        1406, 1416, 1418."""
+        """Create a queue. `limited=False`, for auxiliary queues, skips the maximum and the name check.
+
+        Raises `Code.NAMESPACE_NOT_FOUND`, `Code.DESTINATION_ALREADY_EXISTS`, `Code.MAXIMUM_OF_QUEUES_REACHED`,
+        `Code.BAD_PARAMETER`.
+        """
         state = self._state
         if self.has_queue(name):
             raise error(
                 Code.DESTINATION_ALREADY_EXISTS,
-                f"the queue {name} is there already",
+                f"the queue {name} already exists",
                 next_step="Use it, or choose another name",
             )
         if limited and "*" in name:
-            what = f"no queue is called {name}: `*` stands for all queues that match, where they are consumed"
+            what = f"invalid queue name {name}: `*` is a wildcard, which only consumers can use"
             raise bad_argument(what, next_step="Name one queue", field="queue")
         namespace = name.partition("://")[0]
         if namespace not in state.namespaces:
@@ -143,7 +150,7 @@ class Draft:
         if limited and len(state.queues) + len(self._created) >= self._limits.max_queues:
             raise error(
                 Code.MAXIMUM_OF_QUEUES_REACHED,
-                f"there are {self._limits.max_queues:,} queues",
+                f"the limit of {self._limits.max_queues:,} queues is reached",
                 next_step="Delete one that is not needed",
             )
         queue_id = state.next_queue_id + len(self._created)
@@ -158,8 +165,10 @@ class Draft:
         return created.partitions if created is not None else self._state.queues[name].count
 
     def admit(self, outgoing: OutgoingBatch) -> None:
-        """Validate a batch for its queue, creating the queue on first use. Raises as `require_queue`, and 1418 for a
-        message without a key in a compacted queue."""
+        """Validate a batch for its queue, creating the queue on first use.
+
+        Raises as `require_queue`, and `Code.BAD_PARAMETER` for a message without a key in a compacted queue.
+        """
         queue = self._state.queues.get(outgoing.destination)
         if queue is None:
             self.require_queue(outgoing.destination)
@@ -186,11 +195,13 @@ class Draft:
     def place(
         self, name: str, number: int | None, batch: Batch, priority: int | None = None, only_for: int | None = None
     ) -> None:
-        """Add a batch to a partition (None: round robin), or to its priority partition for a `priority` from 1 to 10.
-        Other priorities are ignored, also those of a wrong type that 0.1.0 or 0.2.0 let into a header. `only_for`
-        is the id of the one group that is to get the messages.
+        """Add a batch to a partition, or with None to the next one in the round robin.
 
-        Raises 1418 for a number that the queue does not have.
+        With a `priority` from 1 to 10, the batch goes to that priority's partition. Other priorities are ignored,
+        including those of a wrong type that 0.1.0 or 0.2.0 let into a header. `only_for` is the id of the only group
+        that gets the messages.
+
+        Raises `Code.BAD_PARAMETER` for a number that the queue does not have.
         """
         number = self._choose(name, number)
         queue = self._state.queues.get(name)
@@ -226,7 +237,7 @@ class Draft:
             at += piece.count
 
     def _choose(self, name: str, number: int | None) -> int:
-        """The partition a batch goes to. Raises 1418."""
+        """The partition a batch goes to. Raises `Code.BAD_PARAMETER`."""
         if number is None:
             queue = self._state.queues.get(name)
             return queue.next_partition() if queue is not None else self._next_turn(name, self.partitions(name))
@@ -294,7 +305,7 @@ class Draft:
         return None
 
     def check_partition(self, name: str, number: int | None) -> None:
-        """Raises 1418 for a partition that a queue does not have."""
+        """Raises `Code.BAD_PARAMETER` for a partition that a queue does not have."""
         count = self.partitions(name)
         if number is not None and not 0 <= number < count:
             raise no_partition(name, number, count)
@@ -315,15 +326,15 @@ class Draft:
 
 
 def check_keys(batch: Batch, queue: str) -> None:
-    """Raises OMSRuntimeException 1418 when a message of a batch for a compacted queue has no key."""
+    """Raises `Code.BAD_PARAMETER` when a message of a batch for a compacted queue has no key."""
     records = batch.decoded()[2]
     if any(record.message_key is None for record in records):
         step = "Give each message a key: only the newest message of a key stays"
-        raise bad_argument(f"{queue} is compacted, a message for it has no key", next_step=step, field="messageKey")
+        raise bad_argument(f"{queue} is compacted, but a message for it has no key", next_step=step, field="messageKey")
 
 
 def queue_named(state: State, name: str) -> Queue:
-    """A queue by its full name. Raises 1404."""
+    """A queue by its full name. Raises `Code.DESTINATION_NOT_FOUND`."""
     queue = state.queues.get(name)
     if queue is None:
         raise error(Code.DESTINATION_NOT_FOUND, f"there is no queue {name}", next_step="See `oms queue list`")
@@ -338,7 +349,7 @@ def no_namespace(name: str) -> OMSRuntimeException:
 def no_partition(queue: str, number: int, count: int) -> OMSRuntimeException:
     """The error for a partition that a queue does not have."""
     text = f"{queue} has the partitions 0 to {count - 1}, not {number}"
-    return bad_argument(text, next_step="Give one of them, or none", field="partition")
+    return bad_argument(text, next_step="Give one of those partitions, or leave the partition out", field="partition")
 
 
 def original(contents: Contents, partition_id: int, offset: int) -> Record:

@@ -1,11 +1,18 @@
-"""The engine: decides every change to messages, queues and groups, without doing any I/O.
+"""The engine decides every change to messages, queues and groups, without doing any I/O.
 
-A *decision* (`decide_…`, `tick`) validates, raises the standard's errors, and returns an `Entry` or an operation; it
-changes only soft state. The runner appends the entry to the log and calls `apply`, under one lock; a restart applies
-the same entries again. Times are passed in as `now_ms` and recorded in the entries, as are random numbers.
+A *decision* is a method named `decide_…`, or `tick`. It validates a request, raises the standard's errors, and returns
+an `Entry` or an operation. It changes only soft state, which can be rebuilt from the log. The runner then appends the
+entry to the log and calls `apply`, all under one lock. A restart applies the same entries again. Times and random
+numbers are recorded in the entries, so a replay arrives at the same state.
 
-A message's path: `decide_send` places its batch, `apply` moves the partition's end, `set_durable` makes it visible,
-`decide_receive` leases it, `decide_ack` settles it. Read `broker/runner.py` next.
+A message takes this path:
+
+1. `decide_send` gives its batch a place in a partition, and `apply` moves the partition's end.
+2. `set_durable` makes it visible.
+3. `decide_receive` leases it to a consumer.
+4. `decide_ack` settles it.
+
+Read `broker/runner.py` next.
 
 Source for resources: specification 1.0.0, "resource manager"; code table of the HTTP binding.
 """
@@ -78,11 +85,17 @@ class Engine(State):
         self.random = random.random
 
     def snapshot(self) -> bytes:
-        """Return the hard state, encoded at once. Under a lock, use `snapshot.Capture`. Raises 1501."""
+        """Return the hard state, encoded in one step. Under a lock, use `snapshot.Capture` instead.
+
+        Raises `Code.STORAGE_SERVICE_ERROR` if the state cannot be encoded.
+        """
         return snapshot.Capture(self).encode()
 
     def restore(self, state: bytes) -> None:
-        """Continue from a snapshot. Raises OMSRuntimeException 1101 for a newer format, 1501 for damaged bytes."""
+        """Replace the state with a snapshot.
+
+        Raises `Code.UNSUPPORTED_VERSION` for a newer format, and `Code.STORAGE_SERVICE_ERROR` for damaged bytes.
+        """
         snapshot.load(self, state)
 
     def apply_entry(
@@ -97,39 +110,47 @@ class Engine(State):
         """Apply an entry to the state and index its batches, whether it is new, replayed or replicated.
 
         Args:
-            entry: the entry.
-            index: its index in the log.
-            position: the position of its body.
-            spans: start and size of each batch in the body.
-            add: called for each new batch.
-            body: the stored bytes, if timers are to be read from them. A new entry has them in `Entry.dues`.
+            entry: The entry.
+            index: The entry's index in the log.
+            position: The position of the entry's body in the log.
+            spans: The start and size of each batch in the body.
+            add: Called to index each new batch.
+            body: The stored bytes, if timers must be read from them. A new entry has its timers in `Entry.dues`.
 
-        Returns the copies of older batches with their positions. They may be indexed only once they are durable.
+        Returns:
+            The copies of older batches, with their positions. They may be indexed only once they are durable.
         """
-        new = self.apply(entry, index)
+        is_new = self.apply(entry, index)
         if not spans:
             return ()
+
         copies: list[tuple[Placed, int]] = []
-        for at, placed in enumerate(entry.placed):
-            start, size = spans[at]
-            if not new[at]:
+        for number, placed in enumerate(entry.placed):
+            start, size = spans[number]
+            if not is_new[number]:
                 copies.append((placed, position + start))
                 continue
             add(placed.partition_id, placed.base_offset, placed.count, position + start, size, placed.store_ms)
             if body is not None and isinstance(self.partitions[placed.partition_id], DelayedPartition):
                 delays.index_stored(self.timers, placed, body[start : start + size])
+
         return copies
 
     def decide_send(self, now_ms: int, batches: Sequence[OutgoingBatch]) -> Entry:
-        """Place batches atomically, creating queues on first use.
+        """Give batches their places in one entry, and create their queues on first use.
 
-        Raises 1404 (creating is off), 1405 (no such namespace), 1416 (maximum of queues), 1418 (no such partition).
+        Raises:
+            OMSDestinationException: The namespace does not exist, or the queue does not and `auto_create` is off.
+            OMSRuntimeException: There are too many queues (`Code.MAXIMUM_OF_QUEUES_REACHED`), or the partition does not
+                exist (`Code.BAD_PARAMETER`).
         """
+        # The common case, one plain batch for an existing queue, needs no draft.
         if len(batches) == 1:
             outgoing = batches[0]
             queue = self.queues.get(outgoing.destination)
-            plain = outgoing.priority is None and outgoing.timing is None and outgoing.batch.size <= MAX_BATCH_BYTES
-            if queue is not None and plain and not queue.compact:
+            is_plain = outgoing.priority is None and outgoing.timing is None and outgoing.batch.size <= MAX_BATCH_BYTES
+
+            if queue is not None and is_plain and not queue.compact:
                 number = outgoing.partition
                 if number is None:
                     number = queue.next_partition()
@@ -137,6 +158,7 @@ class Engine(State):
                     partition = queue.partitions[number]
                     batch = outgoing.batch
                     return Entry(now_ms, (), (Placed(partition.id, partition.end, batch.count, now_ms),), (batch,))
+
         draft = Draft(self, self.limits, now_ms)
         for outgoing in batches:
             draft.send(outgoing)
@@ -164,21 +186,26 @@ class Engine(State):
         numbers: Collection[int] | None = None,
         holder: int = 0,
     ) -> Entry:
-        """Lease up to `max_messages`. Due retries and new messages take turns. Partitions are served round robin,
-        priorities as in `openmessaging.broker.receiving.priority`. A pause allows none, a rate limit perhaps fewer.
-        `numbers` limits the partitions of a queue without priorities.
+        """Lease up to `max_messages` to a consumer. The entry has no operations if no message is available.
 
-        The entry has no operations if nothing is available. Raises 1404 if the group was deleted.
+        Due retries alternate with new messages. Partitions are served round robin, and priorities as described in
+        `openmessaging.broker.receiving.priority`. A paused group gets nothing, and a group with a rate limit may get
+        fewer messages. `numbers` limits the receive to those partitions, in a queue without priorities.
+
+        Raises `Code.DESTINATION_NOT_FOUND` if the group was deleted.
         """
         group = self.groups.get(group.id) or self._current(group)
         if group.throttle is None:
             plan = self.receive(now_ms, group, max_messages, bound, remote, numbers, holder)
             entry = self._with_expired(plan) if plan.expired_count else Entry(now_ms, plan.operations)
         else:
-            entry, delivered = Entry(now_ms), 0
-            if allowed := throttle.allowance(group.throttle, now_ms, max_messages):
+            entry = Entry(now_ms)
+            delivered = 0
+            allowed = throttle.allowance(group.throttle, now_ms, max_messages)
+            if allowed:
                 plan = self.receive(now_ms, group, allowed, bound, remote, numbers, holder)
-                entry, delivered = self._with_expired(plan), allowed - plan.messages
+                entry = self._with_expired(plan)
+                delivered = allowed - plan.messages
             entry.operations = [*entry.operations, *throttle.after(group.throttle, now_ms, delivered)]
 
         if group.limits is not None:
@@ -186,22 +213,26 @@ class Engine(State):
         return entry
 
     def decide_peek(self, now_ms: int, group: Group, max_messages: int, bound: Bound) -> Entry:
-        """As `decide_receive`, regardless of a pause or a rate limit. Apply the entry only if it has no leases."""
+        """Decide like `decide_receive`, but ignore a pause or a rate limit.
+
+        The caller applies the entry only if it has no leases.
+        """
         turn = group.turn
         entry = self._with_expired(self.receive(now_ms, group, max_messages, bound))
         group.turn = turn  # a peek does not advance the round robin
         return entry
 
     def _with_expired(self, plan: FetchPlan) -> Entry:
-        """The entry of a plan, with the copies of its expired messages."""
+        """Return the entry for a plan, including the copies of its expired messages."""
         draft = Draft(self, self.limits, plan.now_ms)
         draft.operations += expiry.add_copies(self, draft, plan.operations, plan.group)
         return draft.entry()
 
     def hold_back(self, now_ms: int, group: Group) -> bool:
-        """Whether a pause or a rate limit forbids a delivery now. If so, the group is woken when that ends.
+        """Return whether a pause or a rate limit forbids a delivery now.
 
-        It is also woken when the rate of a task next lets a waiting job start.
+        This also schedules the group's wake-ups: for when its rate limit allows the next delivery, and for when the
+        rate limit of a task lets a waiting job start.
         """
         lanes = group.limits.lanes if group.limits else None
         if lanes is not None and lanes.next_opening_ms() > now_ms:
@@ -210,8 +241,9 @@ class Engine(State):
         until_ms = None if group.throttle is None else throttle.closed_until(group.throttle, now_ms)
         if until_ms is None:
             return False
-        if until_ms != inf and self._turns.get(group.id) != until_ms and group.may_have_more():
-            self._turns[group.id] = int(until_ms)
+
+        if until_ms != inf and self._rate_limit_wakes.get(group.id) != until_ms and group.may_have_more():
+            self._rate_limit_wakes[group.id] = int(until_ms)
             self.wake_at(int(until_ms), group.id, now_ms)
         return True
 
@@ -225,7 +257,10 @@ class Engine(State):
         numbers: Collection[int] | None = None,
         holder: int = 0,
     ) -> FetchPlan:
-        """Plan a receive, without copying expired messages. Raises 1404 if the group was deleted."""
+        """Plan a receive, without copying expired messages.
+
+        Raises `Code.DESTINATION_NOT_FOUND` if the group was deleted.
+        """
         group = self.groups.get(group.id) or self._current(group)
         plan = FetchPlan(self.next_lease_id, group, now_ms, max_messages, bound, self.contents, remote, holder)
         condition = group.condition()
@@ -244,7 +279,7 @@ class Engine(State):
             group.priorities.receive(
                 group.queue.levels,
                 max_messages,
-                lambda number: self._ready(plan, group, group.cursors[number]),
+                lambda number: self._count_deliverable(plan, group, group.cursors[number]),
                 lambda numbers, messages: self._serve_some(plan, group, numbers, messages),
             )
         else:
@@ -255,12 +290,13 @@ class Engine(State):
             if numbers is not None:
                 cursors = [cursor for cursor in cursors if cursor.partition.number in numbers]
             self._serve(plan, group, cursors)
+
         if plan.scan is not None:
             filter_scan.settle_missed(plan)
         return plan
 
     def _current(self, group: Group) -> Group:
-        """Look a group up again, since the state may have been restored meanwhile. Raises 1404."""
+        """Look a group up again, since the state may have been restored or the group deleted meanwhile."""
         found = self.groups.get(group.id)
         if found is None:
             raise error(
@@ -269,10 +305,13 @@ class Engine(State):
         return found
 
     def _serve(self, plan: FetchPlan, group: Group, cursors: Sequence[Cursor]) -> None:
-        """Lease from the cursors until the plan is full: released messages, then retries and new ones in turn."""
+        """Lease from the cursors until the plan is full.
+
+        Released messages come first. Then due retries and new messages alternate from one receive to the next.
+        """
         if group.config.order == "key":
             for cursor in cursors:
-                self._keys(group, cursor).revoke()
+                self._key_order(group, cursor).revoke()
 
         retrying = [
             cursor for cursor in cursors if cursor.waiting.size and (cursor.keys or cursor.waiting).has_due(plan.now_ms)
@@ -284,7 +323,7 @@ class Engine(State):
         wanted = plan.messages
         self._serve_due(plan, retrying, wanted, 0, 0)  # Released messages are due at time 0.
 
-        # Each kind has its own round robin. In a shared one, a partition might always get the same kind of turn.
+        # Retries and new messages have separate round robins, or a partition might always be asked for the same kind.
         retrying.sort(key=lambda cursor: cursor.last_retry_turn)
         cursors = sorted(cursors, key=lambda cursor: cursor.last_new_turn)
         retries_went_last = max(cursor.last_retry_turn for cursor in cursors) > cursors[-1].last_new_turn
@@ -330,23 +369,26 @@ class Engine(State):
                 plan.lease(cursor, start, end, deliveries)
 
     def _serve_some(self, plan: FetchPlan, group: Group, numbers: Sequence[int], messages: int) -> int:
-        """As `_serve`, from partitions by number, at most N messages; returns how many."""
+        """Lease at most `messages` from the partitions with these numbers, and return how many were leased."""
         wanted = plan.messages
         if not plan.open:
             return 0
+
         plan.messages = limit = min(messages, wanted)
         self._serve(plan, group, [group.cursors[number] for number in numbers])
+
         served = limit - plan.messages
         plan.messages = wanted - served
         if served == limit:  # the plan closed only because of the temporary limit
             plan.open = plan.messages > 0
         return served
 
-    def _ready(self, plan: FetchPlan, group: Group, cursor: Cursor) -> int:
+    def _count_deliverable(self, plan: FetchPlan, group: Group, cursor: Cursor) -> int:
         """Count a cursor's deliverable messages, up to the number wanted."""
         wanted = plan.messages
         if group.config.order == "key":
-            return self._keys(group, cursor).ready(plan.now_ms, wanted)
+            return self._key_order(group, cursor).ready(plan.now_ms, wanted)
+
         due = sum(span.end - span.start for span in cursor.waiting.due(plan.now_ms, wanted))
         return min(due + max(cursor.partition.visible - cursor.next, 0), wanted)
 
@@ -354,34 +396,36 @@ class Engine(State):
         """Go on with building a group's key order, and return whether it is complete."""
         for cursor in group.cursors:  # first: a new priority partition also replaces the key order of its family
             if cursor.keys is None:
-                self._keys(group, cursor)
+                self._key_order(group, cursor)
 
         budget = key_order.REBUILT_AT_ONCE
         for cursor in group.cursors:
-            keys = self._keys(group, cursor)
+            keys = self._key_order(group, cursor)
             if not keys.is_complete:
                 budget = keys.rebuild(budget)
             if not keys.is_complete:
                 return False
         return True
 
-    def _keys(self, group: Group, cursor: Cursor) -> KeyOrder:
-        """A cursor's key order, created together for a partition and its priority partitions if missing."""
+    def _key_order(self, group: Group, cursor: Cursor) -> KeyOrder:
+        """Return a cursor's key order. If it is missing, create it for the partition and its priority partitions."""
         if cursor.keys is None:
             family = group.family(cursor.partition.base)
             shared = InFlight() if len(family) > 1 else None
             condition = group.condition()
             misses = FilterScan(self.contents, condition).misses if condition is not None else None
-            made = [KeyOrder(each, self.contents.keys, shared, misses) for each in family]
-            for each, keys in zip(family, made, strict=True):
+            orders = [KeyOrder(each, self.contents.keys, shared, misses) for each in family]
+            for each, keys in zip(family, orders, strict=True):
                 each.keys = keys
+
         assert cursor.keys is not None
         return cursor.keys
 
     def decide_ack(self, group_id: int, lease_id: int, offsets: Sequence[int] | None) -> Settle:
-        """Settle offsets of a lease, None: all that is left. Apply it in an entry.
+        """Return the operation that settles some offsets of a lease, or with None all that it still holds.
 
-        Raises 1418 for a lease that is unknown, expired, or another group's, and for offsets it does not hold any more.
+        Raises `Code.BAD_PARAMETER` if the lease is unknown, has expired, belongs to another group, or does not hold the
+        offsets.
         """
         lease = self.held(group_id, lease_id)
         return Settle(lease_id, None if offsets is None else held_ranges(lease, offsets))
@@ -389,11 +433,15 @@ class Engine(State):
     def decide_nack(
         self, now_ms: int, group_id: int, lease_id: int, offsets: Sequence[int] | None, delay: float | None, reason: str
     ) -> Entry:
-        """Nack messages: retry them after `delay` seconds (None: the group's back-off), or dead-letter them after the
-        last attempt. Raises 1418 as `decide_ack`, and for a delay out of range."""
+        """Retry messages after `delay` seconds, or dead-letter them if this was their last attempt.
+
+        With a `delay` of None, the group's back-off applies. Raises as `decide_ack`, and `Code.BAD_PARAMETER` for a
+        delay that is out of range.
+        """
         lease = self.held(group_id, lease_id)
         spans = None if offsets is None else held_ranges(lease, offsets)
         check_nack_delay(delay)
+
         draft = Draft(self, self.limits, now_ms)
         self._fail(draft, lease, spans, delay, reason)
         return draft.entry()
@@ -401,24 +449,29 @@ class Engine(State):
     def decide_reject(
         self, now_ms: int, group_id: int, lease_id: int, offsets: Sequence[int] | None, reason: str
     ) -> Entry:
-        """Dead-letter messages regardless of remaining attempts; unreadable ones are retried as after a nack. Raises
-        1418 as `decide_ack`."""
+        """Dead-letter messages, even if they have attempts left.
+
+        Unreadable messages are retried instead, as after a nack. Raises as `decide_ack`.
+        """
         lease = self.held(group_id, lease_id)
         draft = Draft(self, self.limits, now_ms)
         self._fail(draft, lease, None if offsets is None else held_ranges(lease, offsets), None, reason, last=True)
         return draft.entry()
 
     def decide_release(self, now_ms: int, group_id: int, lease_id: int, offsets: Sequence[int] | None) -> Entry:
-        """Release unhandled messages: visible at once, the attempt not counted. Raises as `decide_ack`."""
+        """Make unhandled messages visible at once, without counting the attempt. Raises as `decide_ack`."""
         lease = self.held(group_id, lease_id)
         spans = None if offsets is None else held_ranges(lease, offsets)
         return Entry(now_ms, (Retry(lease_id, spans, 0, counted=False), *claims.refund_released(lease, spans)))
 
     def decide_extend(self, now_ms: int, group_id: int, lease_id: int, invisible_time: float) -> Entry:
-        """Set a lease's deadline, in seconds from now. Raises 1418 as `decide_ack`, and for a time out of range."""
+        """Set a lease's deadline to `invisible_time` seconds from now.
+
+        Raises as `decide_ack`, and `Code.BAD_PARAMETER` for a time that is out of range.
+        """
         self.held(group_id, lease_id)
         if not 0 < invisible_time <= MAX_SECONDS:
-            text = f"invisible_time: {invisible_time!r} is not over 0 and at most a year, in seconds"
+            text = f"invisible_time: {invisible_time!r} is not a positive number of seconds, up to a year"
             raise bad_argument(text, field="invisible_time")
         return Entry(now_ms, (Extend(lease_id, now_ms + int(invisible_time * 1000)),))
 
@@ -432,30 +485,35 @@ class Engine(State):
         max_redrives: int,
         allowed: Callable[[str], bool] | None = None,
     ) -> tuple[Entry, list[Refused]]:
-        """Redrive dead letters: send them to `target` (None: where each came from) under their old ids, and settle
-        them here, in one entry. Those that are refused stay in the lease, see `dead_letter.move`.
+        """Redrive dead letters: send them again under their old ids, and settle them here, in one entry.
 
-        Raises 1418 as `decide_ack`, 1404, 1405, 1416.
+        They go to `target`, or with None to the queues that they came from. Dead letters that `dead_letter.move`
+        refuses stay in the lease. Raises as `decide_ack` and `decide_require_queue`.
         """
         lease = self.held(group_id, lease_id)
         spans = None if offsets is None else held_ranges(lease, offsets)
+
         draft = Draft(self, self.limits, now_ms)
         moved = ranges.pairs(lease.left) if spans is None else spans
         refused = dead_letter.move(draft, self.contents, lease, moved, target, max_redrives, allowed)
+
         if refused:
             settled = [bound for pair in moved for bound in pair]
             for each in refused:
                 ranges.subtract(settled, each.offset, each.offset + 1)
             spans = ranges.pairs(settled)
+
         if spans != []:
             draft.operations.append(Settle(lease_id, spans))
         return draft.entry(), refused
 
     def tick(self, now_ms: int) -> Entry | None:
-        """End expired leases, roll back overdue transactions, and wake groups with due retries. None if there is
-        nothing to log."""
+        """End expired leases, roll back overdue transactions, and wake the groups whose retries are due.
+
+        Returns None if there is nothing to log.
+        """
         for group_id in self._wakes.pop_due(now_ms):
-            self._turns.pop(group_id, None)
+            self._rate_limit_wakes.pop(group_id, None)
             self.woken.add(group_id)
 
         expired: dict[int, HeldLease] = {}
@@ -467,43 +525,51 @@ class Engine(State):
                 dead_letters += self._fail(draft, lease, None, None, "the lease expired")
             if dead_letters >= _MAX_DEAD_LETTERS or draft.room <= 0:
                 break
-        for lease in expired.values():  # until the entry is applied they are held
+
+        # The leases stay in force until the entry is applied, so their deadlines are put back.
+        for lease in expired.values():
             self.deadlines.push(lease.deadline_ms, lease.id)
 
         draft.operations.extend(self.prepared.overdue(now_ms))
         return draft.entry() if draft.operations else time_out(self, now_ms)
 
     def prune(self, now_ms: int) -> None:
-        """Discard past wake-ups and the deadlines of finished work, on a follower. On a leader, decisions do."""
+        """Discard past wake-ups and the deadlines of finished work on a follower. On a leader, decisions do that."""
         while self._wakes.pop_due(now_ms):
             pass
         self.woken.clear()
         self.next_due()
 
     def fire(self, now_ms: int) -> Entry | None:
-        """Send due delayed and scheduled messages; None if there are none."""
+        """Return an entry that sends the delayed and scheduled messages that are due, or None if there are none."""
         draft = Draft(self, self.limits, now_ms)
         delays.fire(self, draft)
         schedules.fire(self, draft)
         return draft.entry() if draft.operations else None
 
     def next_due(self) -> int | None:
-        """When `fire` has something to do, in ms; may be in the past."""
-        timer, scheduled = self.timers.next_ms(), self.timetable.next_ms()
-        if timer is None or scheduled is None:
-            return scheduled if timer is None else timer
+        """Return the time in ms at which `fire` has something to do. It may be in the past."""
+        timer = self.timers.next_ms()
+        scheduled = self.timetable.next_ms()
+        if timer is None:
+            return scheduled
+        if scheduled is None:
+            return timer
         return min(timer, scheduled)
 
     def next_deadline(self) -> int | None:
-        """When `tick` has something to do, in ms; may be in the past."""
+        """Return the time in ms at which `tick` has something to do. It may be in the past."""
         expiry = self.deadlines.next_ms()
         wake = self._wakes.next_ms
         if self.prepared.waiting or self.transactions.open:
             rollback = self.prepared.next_end()
             abort = self.transactions.timeouts.earliest()
             return min([time for time in (expiry, wake, rollback, abort) if time is not None], default=None)
-        if expiry is None or wake is None:
-            return wake if expiry is None else expiry
+
+        if expiry is None:
+            return wake
+        if wake is None:
+            return expiry
         return min(expiry, wake)
 
     def _fail(
@@ -516,8 +582,11 @@ class Engine(State):
         *,
         last: bool = False,
     ) -> int:
-        """Schedule a retry, or dead-letter after the last attempt (forced by `last`); return the dead-letter count.
-        Messages that do not fit the entry stay leased: see `ended_ranges`."""
+        """Add a retry of failed messages to a draft, or their dead letters. Return the number of dead letters.
+
+        Messages are dead-lettered after their last attempt, or at once with `last`. Those that do not fit the entry
+        stay leased: see `ended_ranges`.
+        """
         count = 0
         if last or lease.attempt >= lease.group.config.backoff.max_delivery:
             wanted = ranges.pairs(lease.left) if spans is None else spans
@@ -526,52 +595,64 @@ class Engine(State):
             if dead_letters.whole and not dead_letters.damaged:
                 draft.operations.append(Settle(lease.id, spans))
                 return count
+
             if dead_letters.done:
                 draft.operations.append(Settle(lease.id, dead_letters.done))
             if not dead_letters.damaged:
                 return count
             if dead_letters.damaged != wanted:
                 spans = dead_letters.damaged  # retry these, so that nothing is lost or blocked
-        wait_ms = lease.group.backoff_ms(lease.attempt, self.random()) if delay is None else int(delay * 1000)
-        visible_ms = draft.now_ms + wait_ms
-        if delay == 0:  # as for a crashed consumer: the messages keep their place ahead of the new ones
+
+        if delay is None:
+            visible_ms = draft.now_ms + lease.group.backoff_ms(lease.attempt, self.random())
+        elif delay == 0:  # As after a consumer's crash, the messages keep their place ahead of the new ones.
             visible_ms = 0
+        else:
+            visible_ms = draft.now_ms + int(delay * 1000)
         draft.operations.append(Retry(lease.id, spans, visible_ms))
         return count
 
     def held(self, group_id: int, lease_id: int) -> HeldLease:
-        """A lease of a group. Raises 1418 when it is unknown, expired, or another group's."""
+        """Return a group's lease.
+
+        Raises `Code.BAD_PARAMETER` if the lease is unknown, has expired, or belongs to another group.
+        """
         lease = self.leases.get(lease_id)
         if lease is None or lease.group.id != group_id:
-            raise self._not_held(lease_id, lease)
+            raise self._receipt_error(lease_id, lease)
         return lease
 
-    def _not_held(self, lease_id: int, lease: HeldLease | None) -> OMSRuntimeException:
+    def _receipt_error(self, lease_id: int, lease: HeldLease | None) -> OMSRuntimeException:
+        """Return the error for a receipt whose lease the group does not hold."""
         if lease is not None:
             text = f"the receipt (lease {lease_id}) belongs to group {lease.group.name}"
             step = "Acknowledge with the consumer that received the message"
             return error(Code.BAD_PARAMETER, text, next_step=step, field="receipt", kind=ErrorKind.BAD_ARGUMENT)
+
         if lease_id < self.next_lease_id:
-            text = f"the receipt (lease {lease_id}) has expired, or its messages are settled or given back already"
+            text = f"the receipt (lease {lease_id}) has expired, or its messages were already acknowledged or returned"
             step = "Handle the message when it comes again, or ask for a longer invisible time"
             return error(Code.BAD_PARAMETER, text, next_step=step, field="receipt")
-        text, step = f"the receipt (lease {lease_id}) was never issued", "Use the receipt of a received message"
+
+        text = f"the receipt (lease {lease_id}) was never issued"
+        step = "Use the receipt of a received message"
         return error(Code.BAD_PARAMETER, text, next_step=step, field="receipt", kind=ErrorKind.BAD_ARGUMENT)
 
     # ---- namespaces, queues and groups ------------------------------------------------------------------------------
 
     def decide_create_namespace(self, now_ms: int, name: str) -> Entry:
-        """Create a namespace. Raises 1407 if it exists, 1417 at the maximum."""
+        """Create a namespace. Raises if it exists, or if there are too many namespaces."""
         if name in self.namespaces:
-            text = f"the namespace {name} is there already"
+            text = f"the namespace {name} already exists"
             raise error(Code.NAMESPACE_ALREADY_EXISTS, text, next_step="Use it, or choose another name")
         if len(self.namespaces) >= self.limits.max_namespaces:
-            text = f"there are {self.limits.max_namespaces:,} namespaces"
+            text = f"the limit of {self.limits.max_namespaces:,} namespaces is reached"
             raise error(Code.MAXIMUM_OF_NAMESPACES_REACHED, text, next_step="Delete one that is not needed")
+
         return Entry(now_ms, (ops.CreateNamespace(name),))
 
     def decide_delete_namespace(self, now_ms: int, name: str) -> Entry:
-        """Delete a namespace. Raises 1405 if it is missing, 1400 if it has queues."""
+        """Delete a namespace. Raises if it does not exist, or still has queues."""
         self.check_namespace(name)
         count = sum(queue.namespace == name for queue in self.queues.values())
         if count:
@@ -579,25 +660,35 @@ class Engine(State):
         return Entry(now_ms, (ops.DeleteNamespace(name),))
 
     def check_namespace(self, name: str) -> None:
-        """Raises 1405 when a namespace is missing."""
+        """Raise `Code.NAMESPACE_NOT_FOUND` if a namespace does not exist."""
         if name not in self.namespaces:
             raise no_namespace(name)
 
     def decide_create_queue(self, now_ms: int, name: str, partitions: int, config: dict[str, Any]) -> Entry:
-        """Create a queue. Raises 1406 if it exists, 1405 without its namespace, 1416 at the maximum, 1418 for a bad
-        partition count."""
+        """Create a queue.
+
+        Raises:
+            OMSDestinationException: The queue exists, or its namespace does not.
+            OMSRuntimeException: There are too many queues (`Code.MAXIMUM_OF_QUEUES_REACHED`), or the number of
+                partitions is invalid (`Code.BAD_PARAMETER`).
+        """
         draft = Draft(self, self.limits, now_ms)
         draft.create_queue(name, partitions, config)
         return draft.entry()
 
     def decide_require_queue(self, now_ms: int, name: str) -> Entry | None:
-        """Create a queue on first use; None if it exists. Raises 1404, 1405, 1416."""
+        """Create a queue on first use. Return None if it exists.
+
+        Raises:
+            OMSDestinationException: `auto_create` is off, or the namespace does not exist.
+            OMSRuntimeException: There are too many queues (`Code.MAXIMUM_OF_QUEUES_REACHED`).
+        """
         draft = Draft(self, self.limits, now_ms)
         draft.require_queue(name)
         return draft.entry() if draft.operations else None
 
     def decide_update_queue(self, now_ms: int, name: str, config: dict[str, Any]) -> Entry:
-        """Change the given settings. Raises 1404 when missing, 1418 for bad settings."""
+        """Change the given settings of a queue. Raises as `queue`, and `Code.BAD_PARAMETER` for invalid settings."""
         queue = self.queue(name)
         check_queue_config({**queue.config, **config})
         if queue.compact and not config.get("compact", True):
@@ -605,19 +696,22 @@ class Engine(State):
             raise bad_argument(text, next_step="Copy it to another queue", field="compact")
         if config.get("compact") and queue.priority_partitions:
             text = f"{name} has messages of several priorities and cannot be compacted"
-            raise bad_argument(text, next_step="Create another queue with compact", field="compact")
+            raise bad_argument(text, next_step="Create another queue with compact=True", field="compact")
         return Entry(now_ms, (ops.UpdateQueue(queue.id, config),))
 
     def decide_delete_queue(self, now_ms: int, name: str) -> Entry:
-        """Delete a queue and its groups. Dead-letter queues are kept, since their messages were not handled. Raises
-        1404, and 1400 for the source or target of a route."""
+        """Delete a queue and its groups. Dead-letter queues are kept, since their messages were not handled.
+
+        Raises as `queue`, and `Code.BAD_REQUEST` if the queue is the source or target of a route.
+        """
         self.routes.check_unused(name)
+
         # The offsets of a copy that is under way would mean nothing in the next queue of this name.
         ended = [each.name for each in self.copies.values() if name in (each.source, each.target) and each.info.left]
         return Entry(now_ms, (*map(ops.EndCopy, ended), ops.DeleteQueue(self.queue(name).id)))
 
     def decide_purge(self, now_ms: int, name: str) -> Entry:
-        """Drop all messages that are durable, the delayed ones too. Raises 1404 when missing."""
+        """Drop all durable messages of a queue, including the delayed ones. Raises as `queue`."""
         queue = self.queue(name)
         trims = [ops.Trim(each.id, each.visible) for each in (*queue.partitions, *queue.delayed_partitions.values())]
         return Entry(now_ms, trims)
@@ -625,62 +719,80 @@ class Engine(State):
     def decide_create_group(
         self, now_ms: int, queue: str, name: str, config: GroupConfig, starts: Sequence[int] | None = None
     ) -> Entry:
-        """Create a group at `config.start`, or at `starts` per partition (required for a start time). An existing group
-        keeps its settings. Creates the queue on first use.
+        """Create a consumer group, and its queue on first use. An existing group keeps its settings.
 
-        Raises 1404, 1405, 1416, and 1418 for bad settings.
+        The group starts at `config.start`, or at the offsets in `starts`, one per partition. A start time requires
+        `starts`. Raises as `decide_require_queue`, and `Code.BAD_PARAMETER` for invalid settings.
         """
         found = self.queues.get(queue)
         if found is not None and name in found.groups:
             return Entry(now_ms)
+
         check_config(config)
         draft = Draft(self, self.limits, now_ms)
         if found is None:
             draft.require_queue(queue)
-            queue_id, offsets = self.next_queue_id, [0] * draft.partitions(queue)
+            queue_id = self.next_queue_id
+            offsets = [0] * draft.partitions(queue)
         else:
-            queue_id, offsets = found.id, place(found, config.start if starts is None else starts)
-        builtins = msgspec.to_builtins(config)
-        draft.operations.append(ops.CreateGroup(queue_id, self.next_group_id, name, builtins, offsets))
+            queue_id = found.id
+            offsets = place(found, config.start if starts is None else starts)
+
+        settings = msgspec.to_builtins(config)
+        draft.operations.append(ops.CreateGroup(queue_id, self.next_group_id, name, settings, offsets))
         return draft.entry()
 
     def decide_update_group(self, now_ms: int, queue: str, name: str, config: dict[str, Any]) -> Entry:
-        """Change the given settings. Raises 1404 when missing, 1418 for bad settings and for another order."""
+        """Change the given settings of a group.
+
+        Raises as `group`, and `Code.BAD_PARAMETER` for invalid settings or a change of `order`.
+        """
         group = self.group(queue, name)
         try:
             new = merged(group.config, config)
         except msgspec.ValidationError as cause:
             raise bad_argument(f"settings of group {name}: {cause}") from cause
+
         check_config(new)
         if new.order != group.config.order:
-            text = f"group {name} has the order {group.config.order!r}, it cannot change"
+            text = f"group {name} has the order {group.config.order!r}, which cannot be changed"
             raise bad_argument(text, next_step="Delete the group and create it again", field="order")
         return Entry(now_ms, (ops.UpdateGroup(group.id, config),))
 
     def decide_pause_group(self, now_ms: int, queue: str, name: str, paused: bool) -> Entry | None:
-        """Pause or resume a group; None if nothing changes. Raises 1404 if missing, 1418 for a route's group."""
+        """Pause or resume a group. Return None if nothing changes.
+
+        Raises as `group`, and `Code.BAD_PARAMETER` for the group of a route.
+        """
         group = self.group(queue, name)
         self.routes.check_free(group.id, next_step="Pause the route: oms route pause")
         return throttle.decide_pause(now_ms, group, paused)
 
     def decide_limit_group(self, now_ms: int, queue: str, name: str, rate_limit: float | None) -> Entry | None:
-        """Set or remove a group's rate limit; None if nothing changes. Raises 1404 if missing, 1418 for a rate out of
-        range and for a route's group."""
+        """Set or remove a group's rate limit. Return None if nothing changes.
+
+        Raises as `group`, and `Code.BAD_PARAMETER` for the group of a route or a rate that is out of range.
+        """
         group = self.group(queue, name)
         self.routes.check_free(group.id, next_step="Limit the groups of its targets")
         return throttle.decide_limit(now_ms, group, rate_limit)
 
     def decide_delete_group(self, now_ms: int, queue: str, name: str) -> Entry:
-        """Delete a group but not its dead-letter queue. Raises 1404 if missing, 1418 for a route's group."""
+        """Delete a group, but not its dead-letter queue.
+
+        Raises as `group`, and `Code.BAD_PARAMETER` for the group of a route.
+        """
         group = self.group(queue, name)
         self.routes.check_free(group.id)
         return Entry(now_ms, (ops.DeleteGroup(group.id),))
 
     def decide_seek(self, now_ms: int, group: Group, to: str | Sequence[int | None]) -> Entry:
-        """Move a group to `earliest`, `latest`, `offset:<n>`, or an offset per partition (None: unchanged), clamped to
-        each partition. Leases on the moved partitions end: acks of old receipts get 1418.
+        """Move a group to another position. Its leases on the moved partitions end, so old receipts are refused.
 
-        Raises 1418 for anything else.
+        `to` is `earliest`, `latest`, `offset:<n>`, or one offset per partition, where None leaves that partition
+        unchanged. Offsets are clamped to each partition's start and end.
+
+        Raises `Code.BAD_PARAMETER` for any other position.
         """
         if isinstance(to, str):
             wanted: Sequence[int | None] = place(group.queue, to)
@@ -688,6 +800,7 @@ class Engine(State):
             offsets = place(group.queue, [0 if offset is None else offset for offset in to])
             given = [*to, *[None] * (len(offsets) - len(to))]  # partitions created since the lookup stay
             wanted = [None if each is None else offset for each, offset in zip(given, offsets, strict=True)]
+
         cursors = zip(group.cursors, wanted, strict=True)
         moves = [(cursor.partition.id, offset) for cursor, offset in cursors if offset is not None]
         return Entry(now_ms, [ops.Seek(group.id, partition_id, offset) for partition_id, offset in moves])
@@ -698,33 +811,36 @@ class Engine(State):
         Messages become visible at once, with the attempt counted. Those on their last attempt are dead-lettered first,
         which may take several entries: call again until this returns None.
         """
-        over = [lease for lease in self.leases.values() if not lease.remote]
-        if not over:
+        local_leases = [lease for lease in self.leases.values() if not lease.remote]
+        if not local_leases:
             return None
+
         draft = Draft(self, self.limits, now_ms)
-        for lease in over:
-            if lease.attempt >= lease.group.config.backoff.max_delivery:
-                if draft.room <= 0:
-                    return draft.entry()
-                spans = ranges.pairs(lease.left)
-                dead_letters = dead_letter.add_dead_letters(
-                    draft, self.contents, lease, spans, "the process that held the lease ended"
-                )
-                if dead_letters.done:
-                    draft.operations.append(
-                        ops.Settle(lease.id, None if dead_letters.done == spans else dead_letters.done)
-                    )
-                if not dead_letters.whole:
-                    return draft.entry()
-        draft.operations.append(ops.ReleaseAll(len(over) < len(self.leases)))
+        for lease in local_leases:
+            if lease.attempt < lease.group.config.backoff.max_delivery:
+                continue
+            if draft.room <= 0:
+                return draft.entry()
+
+            spans = ranges.pairs(lease.left)
+            reason = "the process that held the lease ended"
+            dead_letters = dead_letter.add_dead_letters(draft, self.contents, lease, spans, reason)
+            if dead_letters.done:
+                settled = None if dead_letters.done == spans else dead_letters.done
+                draft.operations.append(ops.Settle(lease.id, settled))
+            if not dead_letters.whole:
+                return draft.entry()
+
+        has_remote_leases = len(local_leases) < len(self.leases)
+        draft.operations.append(ops.ReleaseAll(keep_remote=has_remote_leases))
         return draft.entry()
 
     def queue(self, name: str) -> Queue:
-        """A queue by its full name. Raises 1404."""
+        """Return a queue by its full name. Raises `Code.DESTINATION_NOT_FOUND` if it does not exist."""
         return queue_named(self, name)
 
     def group(self, queue: str, name: str) -> Group:
-        """A group of a queue. Raises 1404 when either is missing."""
+        """Return a group of a queue. Raises `Code.DESTINATION_NOT_FOUND` if either does not exist."""
         group = self.queue(queue).groups.get(name)
         if group is None:
             raise error(
@@ -734,7 +850,7 @@ class Engine(State):
 
 
 class FetchPlan:
-    """Collects the `operations` of one receive: leases, and settlements of the messages that it passes over."""
+    """Collects the `operations` of one receive: its leases, and the settlements of the messages that it skips."""
 
     __slots__ = (
         "_bound",
@@ -764,9 +880,11 @@ class FetchPlan:
         holder: int = 0,
     ) -> None:
         self.operations: list[AnyOperation] = []
-        self.messages = messages  # how many are still wanted
+        self.messages = messages
+        """How many more messages may be leased."""
         self.now_ms = now_ms
         self.open = messages > 0
+        """False once the plan has reached its limit of messages, bytes or expired messages."""
         self._lease_id = lease_id
         self.group = group
         self.remote = remote
@@ -781,42 +899,51 @@ class FetchPlan:
         self.expired_count = 0  # bounded, since each is decoded under the lock
 
     def lease(self, cursor: Cursor, start: int, end: int, deliveries: int) -> None:
-        """Lease from `[start, end)` until the plan is full, splitting where the size limit requires."""
-        partition_id = cursor.partition.id
+        """Lease the offsets `[start, end)` until the plan is full. They were delivered `deliveries` times before."""
+        partition = cursor.partition
         deadline_ms = self.now_ms + self._lifetime_ms
         while self.open and start < end:
+            # Find where the next lease stops. Compaction and Kafka's transactions leave holes: offsets with no message.
             holes: list[tuple[int, int]] = []
-            if start < cursor.partition.compacted or start < cursor.partition.transactions.end:
-                stop, holes = self._contents.live(partition_id, start, end, self.messages)
+            if start < partition.compacted or start < partition.transactions.end:
+                stop, holes = self._contents.live(partition.id, start, end, self.messages)
             else:
                 stop = min(end, start + self.messages)
-            if cursor.partition.reserved:
-                others = next(reserved.for_others(cursor.partition.reserved, self.group.name, start, end), None)
-                if others is not None and others[0] == start:
-                    self.skip(cursor, [others])
-                    start = others[1]
-                    continue
-                stop = stop if others is None else min(stop, others[0])
-            stop = self._bound(partition_id, start, stop)
-            if stop <= start:
+
+            # Skip the messages that were redriven to another group, or stop before them.
+            if partition.reserved:
+                others = next(reserved.for_others(partition.reserved, self.group.name, start, end), None)
+                if others is not None:
+                    if others[0] == start:
+                        self.skip(cursor, [others])
+                        start = others[1]
+                        continue
+                    stop = min(stop, others[0])
+
+            stop = self._bound(partition.id, start, stop)
+            if stop <= start:  # The size limit is reached.
                 self.open = False
                 return
-            may_expire = start < cursor.partition.expiring and start >= cursor.partition.clean_end
-            if may_expire and holes and start < cursor.partition.compacted:  # holes and messages, each by themselves
-                may_expire = holes[0][0] > start
-                stop = min(stop, holes[0][0 if may_expire else 1])
+
+            # Settle expired messages instead of leasing them. Holes cannot expire, so they are taken separately.
+            may_expire = partition.clean_end <= start < partition.expiring
+            if may_expire and holes and start < partition.compacted:
+                hole_start, hole_end = holes[0]
+                may_expire = start < hole_start
+                stop = min(stop, hole_start if may_expire else hole_end)
             if may_expire:
-                stop, expired = expiry.first_run(self._contents, partition_id, start, stop, self.now_ms)
-                if expired:
-                    self.operations.append(Expire(self.group.id, partition_id, start, stop))
+                stop, has_expired = expiry.first_run(self._contents, partition.id, start, stop, self.now_ms)
+                if has_expired:
+                    self.operations.append(Expire(self.group.id, partition.id, start, stop))
                     self.expired_count += stop - start
                     start = stop
                     self.open = self.expired_count < expiry.PER_RECEIVE
                     continue
+
             operation = Lease(
                 self._lease_id,
                 self.group.id,
-                partition_id,
+                partition.id,
                 start,
                 stop,
                 deliveries + 1,
@@ -825,10 +952,11 @@ class FetchPlan:
                 self.holder,
             )
             self.operations.append(operation)
-            if holes:  # offsets without a message are settled at once
+            if holes:  # They are settled at once, and do not count as messages.
                 holes = [(first, min(last, stop)) for first, last in holes if first < stop]
                 self.operations.append(Settle(self._lease_id, holes))
                 self.messages += sum(last - first for first, last in holes)
+
             self._lease_id += 1
             self.messages -= stop - start
             self.open = self.messages > 0
@@ -844,19 +972,24 @@ class FetchPlan:
                     self._lease_id -= 1
 
     def select(self, cursor: Cursor, reached: int, found: list[int]) -> None:
-        """Lease the filter matches in `found` (bounds) together, and settle the other new messages below `reached`.
-        Everything from the first match beyond the size limit is left for the next receive."""
+        """Put the messages that match a filter into one lease, and settle the other new messages below `reached`.
+
+        `found` has the matches as bounds (see `ranges`). If a match exceeds the size limit, it and everything after it
+        is left for the next receive.
+        """
         kept: list[int] = []
         for start, end in ranges.pairs(found):
-            stop = self._room(cursor.partition.id, start, end)
+            stop = self._end_that_fits(cursor.partition.id, start, end)
             if stop > start:
                 kept += (start, stop)
             if stop < end:
                 reached = stop
                 self.open = False
                 break
+
         if reached == cursor.next:
             return
+
         lease_id = self._lease_id if kept else 0
         deadline_ms = self.now_ms + self._lifetime_ms
         partition_id = cursor.partition.id
@@ -872,7 +1005,8 @@ class FetchPlan:
         if spans:
             self.operations.append(Skip(self.group.id, cursor.partition.id, spans))
 
-    def _room(self, partition_id: int, start: int, end: int) -> int:
+    def _end_that_fits(self, partition_id: int, start: int, end: int) -> int:
+        """Return the offset up to which `[start, end)` fits the size limit."""
         while start < end:
             stop = self._bound(partition_id, start, end)
             if stop <= start:
@@ -882,8 +1016,10 @@ class FetchPlan:
 
 
 def ended_ranges(entry: Entry, lease_id: int) -> list[tuple[int, int]] | None:
-    """The ranges of a lease that an entry settles or retries; None means all. Dead letters that did not fit remain
-    leased for the next entry."""
+    """Return the ranges of a lease that an entry settles or retries. None means the whole lease.
+
+    Dead letters that did not fit the entry remain leased, for the next entry.
+    """
     found: list[tuple[int, int]] = []
     for operation in entry.operations:
         if isinstance(operation, Settle | Retry) and operation.lease_id == lease_id:
@@ -894,7 +1030,10 @@ def ended_ranges(entry: Entry, lease_id: int) -> list[tuple[int, int]] | None:
 
 
 def place(queue: Queue, to: str | Sequence[int]) -> list[int]:
-    """An offset per partition for a position (see `decide_seek`), between start and end of each. Raises 1418."""
+    """Resolve a position (see `decide_seek`) to one offset per partition, clamped to the partition's bounds.
+
+    Raises `Code.BAD_PARAMETER` if the position is invalid.
+    """
     partitions = queue.partitions
     if to == "earliest":
         return [partition.start for partition in partitions]
@@ -903,33 +1042,38 @@ def place(queue: Queue, to: str | Sequence[int]) -> list[int]:
     if isinstance(to, str):
         kind, _, number = to.partition(":")
         if kind != "offset" or not number.isascii() or not number.isdigit():
-            text = f"{to!r} is no position here"
+            text = f"invalid position {to!r}"
             raise bad_argument(text, next_step="Give earliest, latest, offset:<n> or ts:<ms>", field="start")
         to = [int(number)] * len(partitions)
-    if not (1 if queue.topic else queue.count) <= len(to) <= len(partitions):  # a topic can get more
-        raise bad_argument(f"{len(to)} offsets for {len(partitions)} partitions", field="start")
+    fewest = 1 if queue.topic else queue.count  # A Kafka topic may have gained partitions.
+    if not fewest <= len(to) <= len(partitions):
+        raise bad_argument(f"{len(to)} offsets were given for {len(partitions)} partitions", field="start")
+
     given = [*to, *(each.start for each in partitions[len(to) :])]  # partitions created since the lookup
     return [min(max(offset, each.start), each.stable_end) for offset, each in zip(given, partitions, strict=True)]
 
 
 def check_config(config: GroupConfig) -> None:
-    """Raises 1418 naming the first setting of a group that is out of range."""
-    rule = config.backoff
-    for field, value, good, want in (
+    """Raise `Code.BAD_PARAMETER` for the first setting of a group that is out of range."""
+    backoff = config.backoff
+    invisible_time = config.invisible_time
+    checks = (
         ("order", config.order, config.order in ("none", "key"), "none or key"),
         (
             "invisible_time",
-            config.invisible_time,
-            0 < config.invisible_time <= MAX_SECONDS,
-            "over 0 and at most a year",
+            invisible_time,
+            0 < invisible_time <= MAX_SECONDS,
+            "a positive number of seconds, up to a year",
         ),
-        ("backoff.initial", rule.initial, 0 <= rule.initial <= MAX_SECONDS, "from 0 to a year"),
-        ("backoff.factor", rule.factor, 1 <= rule.factor <= 1e6, "from 1 to 1,000,000"),
-        ("backoff.maximum", rule.maximum, 0 <= rule.maximum <= MAX_SECONDS, "from 0 to a year"),
-        ("backoff.jitter", rule.jitter, 0 <= rule.jitter <= 1, "from 0 to 1"),
-        ("backoff.max_delivery", rule.max_delivery, rule.max_delivery >= 1, "at least 1"),
-    ):
-        if not good:
-            raise bad_argument(f"{field}: {value!r} is not {want}", field=field)
+        ("backoff.initial", backoff.initial, 0 <= backoff.initial <= MAX_SECONDS, "between 0 seconds and a year"),
+        ("backoff.factor", backoff.factor, 1 <= backoff.factor <= 1e6, "from 1 to 1,000,000"),
+        ("backoff.maximum", backoff.maximum, 0 <= backoff.maximum <= MAX_SECONDS, "between 0 seconds and a year"),
+        ("backoff.jitter", backoff.jitter, 0 <= backoff.jitter <= 1, "from 0 to 1"),
+        ("backoff.max_delivery", backoff.max_delivery, backoff.max_delivery >= 1, "at least 1"),
+    )
+    for field, value, is_valid, expected in checks:
+        if not is_valid:
+            raise bad_argument(f"{field}: {value!r} is not {expected}", field=field)
+
     if config.filter:
         compile_condition(config.filter)

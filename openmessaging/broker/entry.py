@@ -1,14 +1,16 @@
-"""The format of a log entry: operations on the broker's state and batches, applied atomically.
+"""The format of a log entry. An entry holds operations on the broker's state, and batches; all apply atomically.
 
     | version u8 | batches u16 | operations bytes u32 | time ms i64 | operations: MessagePack array |
     per batch: | partition id u32 | base offset u64 | store time ms i64 | leader epoch u32 | the producer's bytes … |
 
-Integers are big-endian. A plain send has no operations: one fixed header, one placement, the producer's bytes as they
-came. A batch whose base offset is below the partition's end is a copy made when a segment was reclaimed: it moves the
-stored bytes and changes nothing else. Times and ids that matter are in the entry, so a replay needs no clock.
+Integers are big-endian. A plain send has no operations: it consists of the fixed header, one placement, and the
+producer's bytes, unchanged. All times and ids that matter are in the entry, so a replay needs no clock.
 
-An entry has the lowest version that can express it, so that a store or a cluster which uses nothing new stays readable
-for the release before. Operations are read back before they are logged, see `openmessaging.storage.readable`.
+A batch whose base offset is below the partition's end is a copy, made when a segment was reclaimed. It moves the stored
+bytes and changes nothing else.
+
+An entry has the lowest version that can express it, so that the previous release can still read a store or a cluster
+that uses nothing new. Operations are read back before they are logged: see `openmessaging.storage.readable`.
 """
 
 from __future__ import annotations
@@ -82,7 +84,7 @@ class CreateQueue(Operation, tag=3, frozen=True):
 
 
 class UpdateQueue(Operation, tag=4, frozen=True):
-    """New settings of a queue; only the given keys change."""
+    """Change the given settings of a queue."""
 
     queue_id: int
     config: dict[str, Any]
@@ -105,7 +107,7 @@ class CreateGroup(Operation, tag=6, frozen=True):
 
 
 class UpdateGroup(Operation, tag=7, frozen=True):
-    """New settings of a group; only the given keys change."""
+    """Change the given settings of a group."""
 
     group_id: int
     config: dict[str, Any]
@@ -130,7 +132,7 @@ class Lease(Operation, tag=9, frozen=True):
     remote: bool = False
     """Whether the consumer is in another process, which may outlive the store's owner."""
     holder: int = 0
-    """The subscription that can resume the lease after a reconnect; 0 for none. Releases up to 0.4 pass over it."""
+    """The subscription that can resume the lease after a reconnect; 0 for none. Releases up to 0.4 ignore it."""
 
 
 class Settle(Operation, tag=10, frozen=True):
@@ -141,7 +143,7 @@ class Settle(Operation, tag=10, frozen=True):
 
 
 class Retry(Operation, tag=11, frozen=True):
-    """Make leased messages visible again at `visible_ms`; unless `counted`, the attempt is undone."""
+    """Make leased messages visible again at `visible_ms`. The attempt counts only if `counted` is set."""
 
     lease_id: int
     ranges: list[tuple[int, int]] | None
@@ -291,19 +293,21 @@ class RecordDeduplication(Operation, tag=35, frozen=True, omit_defaults=True):
     offset: int
     count: int
     original: tuple[int, int, int]
-    """Born time, producer id and first sequence of its header: they give the ids."""
+    """The born time, producer id and first sequence number in the batch's header, which determine the message ids."""
     producer: str | None
     sequence: int
     key: str | None
     window_ms: int
     """How long keys of this queue are remembered."""
     metadata: str = ""
-    """See `Unique`. Releases up to 0.3 pass over it."""
+    """See `Unique`. Releases up to 0.3 ignore it."""
 
 
 class Select(Operation, tag=40, frozen=True):
-    """Advance a filtered group to `end` (exclusive): lease the matches in `found` (bounds, see `ranges`) and settle the
-    rest. `lease_id` is 0 if nothing matches."""
+    """Advance a filtered group to `end` (exclusive): lease the matching messages, and settle the others.
+
+    `found` has the matches as bounds (see `ranges`). `lease_id` is 0 if nothing matches.
+    """
 
     lease_id: int
     group_id: int
@@ -325,7 +329,7 @@ class Skip(Operation, tag=41, frozen=True, omit_defaults=True):
     ranges: list[tuple[int, int]]
     reserved: tuple[int, int] | None = None
     """Messages of this entry that all other groups are to skip. It is a field, not an operation, because a redrive must
-    work during a rolling upgrade: releases up to 0.2 pass over it, and deliver to every group as they always did."""
+    work during a rolling upgrade: releases up to 0.2 ignore the field, and deliver to every group."""
 
 
 class Throttle(Operation, tag=42, frozen=True):
@@ -349,16 +353,21 @@ class CreateLane(Operation, tag=45, frozen=True):
 
 
 class Generation(Operation, tag=50, frozen=True):
-    """Mark this entry's batches as output of a compaction, or copies of it. They are valid while the partition has that
-    generation. Changes no state."""
+    """Mark this entry's batches as the output of a compaction, or as copies of that output.
+
+    The batches are valid while the partition has the generation `number`. The operation changes no state.
+    """
 
     partition_id: int
     number: int
 
 
 class Compact(Operation, tag=51, frozen=True):
-    """Complete a compaction. Below `end`, the partition consists of that generation's entries from `first_index` on;
-    `holes` counts its offsets without a message."""
+    """Complete a compaction, whose generation is `number`.
+
+    Below `end`, the partition then consists of that generation's entries, from the log index `first_index` on. `holes`
+    counts the offsets that have no message.
+    """
 
     partition_id: int
     number: int
@@ -501,7 +510,7 @@ class InitTransactions(Operation, tag=94, frozen=True):
     timeout_ms: int
     user: str
     previous: tuple[int, int] | None
-    """The producer id and epoch that it had; None if it has just started."""
+    """The producer's previous id and epoch, or None if it has just started."""
 
 
 class AddToTransaction(Operation, tag=95, frozen=True):
@@ -650,7 +659,10 @@ HELD_IN_MEMORY = (Lease, Settle, Retry, Extend, Select, Skip, Throttle, CountSta
 
 
 class Entry(msgspec.Struct, gc=False):
-    """One entry, decided and not yet applied; `batches` belong to `placed`, one each, and are empty on replay."""
+    """One entry that is decided, but not yet applied.
+
+    `batches` has one batch for each item of `placed`. It is empty during a replay.
+    """
 
     now_ms: int
     operations: Sequence[AnyOperation | ClusterOperation] = ()
@@ -660,7 +672,7 @@ class Entry(msgspec.Struct, gc=False):
     """Due times (ms) of delayed batches, by index in `placed`. Not encoded: the message headers have them."""
 
     def leases(self) -> list[Lease]:
-        """The leases that this entry grants, each a contiguous range of offsets."""
+        """Return the leases that this entry grants, each as a contiguous range of offsets."""
         found: list[Lease] = []
         for operation in self.operations:
             if isinstance(operation, Lease):
@@ -678,6 +690,7 @@ class Entry(msgspec.Struct, gc=False):
                     )
                     for start, end in ranges.pairs(operation.found)
                 ]
+
         return found
 
 
@@ -698,24 +711,29 @@ _FORMATS = {
     **dict.fromkeys(get_args(TopicOperation), TOPIC_FORMAT),
     **dict.fromkeys(get_args(LimitOperation), NEWEST_FORMAT),
 }
-"""The operations that need a later format. An entry that has one ends with one."""
+"""The operations that need a later format. An entry with any of them must end with one: `encode` checks the last."""
 
 
 def encode(entry: Entry) -> tuple[list[bytes], list[tuple[int, int]]]:
-    """The body as parts, and (start, size) of each batch's bytes in it.
+    """Return the parts of an entry's body, and the start and size of each batch in that body.
 
-    The entry's operations are replaced by those read back from the body, so that the writer applies what a replay will.
-    Raises OMSRuntimeException 1418 for a value that would not be read back as it is.
+    The entry's operations are replaced by those read back from the body, so that the writer applies exactly what a
+    replay will apply.
+
+    Raises `Code.BAD_PARAMETER` for a value that would not be read back unchanged.
     """
-    operations, version = b"", FORMAT
+    operations = b""
+    version = FORMAT
     if entry.operations:
         operations, entry.operations = _OPERATIONS.encode([*entry.operations])
         version = _FORMATS.get(entry.operations[-1].__class__, FORMAT)
+
     parts = [HEAD.pack(version, len(entry.placed), len(operations), entry.now_ms)]
     if operations:
         parts.append(operations)
     if not entry.placed:
         return parts, []
+
     at = HEAD.size + len(operations)
     spans: list[tuple[int, int]] = []
     for number, placed in enumerate(entry.placed):  # faster than a strict `zip`
@@ -728,11 +746,12 @@ def encode(entry: Entry) -> tuple[list[bytes], list[tuple[int, int]]]:
         size = batch.size
         spans.append((at + PLACE.size, size))
         at += PLACE.size + size
+
     return parts, spans
 
 
 def encode_before(now_ms: int, partition_id: int, base_offset: int, operations: Sequence[AnyOperation]) -> bytes:
-    """The prefix that `encode` writes before the batch of a single-batch entry. Raises as `encode`."""
+    """Return the bytes that `encode` writes before the batch of an entry with one batch. Raises as `encode`."""
     if not operations:
         return PLAIN.pack(FORMAT, 1, 0, now_ms, partition_id, base_offset, now_ms, 0)
     encoded, _ = _OPERATIONS.encode([*operations])
@@ -740,24 +759,31 @@ def encode_before(now_ms: int, partition_id: int, base_offset: int, operations: 
 
 
 def decode(body: bytes, note: Note = log_once) -> tuple[Entry, list[tuple[int, int]]]:
-    """The entry of a body, and (start, size) of each batch's bytes in it. `note` is told of converted values.
+    """Return the entry in a body, and the start and size of each batch in that body.
 
-    Raises OMSRuntimeException 1101 for a newer format, 1501 for bytes that are no entry.
+    `note` is called for each value that had to be converted to its declared type.
+
+    Raises `Code.UNSUPPORTED_VERSION` for a newer format, and `Code.STORAGE_SERVICE_ERROR` if the bytes are not an
+    entry.
     """
     if len(body) < HEAD.size:
         raise damaged("the entry ends inside its header")
+
     version, count, operations_bytes, now_ms = HEAD.unpack_from(body)
     if not FORMAT <= version <= NEWEST_FORMAT:
         raise OMSRuntimeException(
             Code.UNSUPPORTED_VERSION, f"entry format {version} is not known", next_step="Upgrade openmessaging"
         )
+
     at = HEAD.size + operations_bytes
     if at > len(body):
         raise damaged("the entry's operations do not fit")
+
     try:
         operations = _OPERATIONS.decode(memoryview(body)[HEAD.size : at], note) if operations_bytes else []
     except msgspec.DecodeError as cause:
         raise damaged(f"the entry's operations cannot be read: {cause}") from cause
+
     placed: list[Placed] = []
     spans: list[tuple[int, int]] = []
     for _ in range(count):
@@ -769,21 +795,26 @@ def decode(body: bytes, note: Note = log_once) -> tuple[Entry, list[tuple[int, i
         placed.append(Placed(partition_id, base_offset, header.count, store_ms, leader_epoch))
         spans.append((at, header.size))
         at += header.size
+
     if at != len(body):
         raise damaged("bytes are left after the last batch")
     return Entry(now_ms, operations, placed), spans
 
 
 def damaged_batches(body: bytes) -> list[Placed]:
-    """The batches of a corrupt entry that fail their own CRC. Empty if the damage is elsewhere, in which case nothing
-    in the entry can be trusted."""
+    """Return the batches of a corrupt entry that fail their own CRC.
+
+    The list is empty if the damage is elsewhere. In that case, nothing in the entry can be trusted.
+    """
     converted: list[str] = []
     try:
         entry, spans = decode(body, converted.append)
     except OMSRuntimeException:
         return []
+
     if converted:  # here a wrong type may be part of the damage
         return []
+
     return [
         placed
         for placed, (start, size) in zip(entry.placed, spans, strict=True)

@@ -58,7 +58,8 @@ class FastPath:
         runner, engine, log, committer = self._parts
         batch = outgoing.batch
         size = len(batch.head) + len(batch.payload)
-        turn = None
+        writer_token = None
+
         try:
             with runner.lock:
                 # 1. Is this the plain case?
@@ -66,11 +67,13 @@ class FastPath:
                 queue = engine.queues.get(outgoing.destination)
                 if queue is None or size > JOIN_BYTES or position >= log.fast_end or position - start > JOIN_BYTES:
                     return None
-                if queue.topic is not None and engine.transactions.open:  # it may not become visible
+                if queue.topic is not None and engine.transactions.open:  # The batch may have to stay invisible.
                     return None
+
                 sync = runner.durable
                 if runner.closed or (sync and log._unsynced) or (started := committer.idle_now(blocking)) is None:
                     return None
+
                 partition = queue.plain_partition(outgoing)
                 if partition is None:
                     return None
@@ -80,17 +83,18 @@ class FastPath:
                 offset, index = partition.end, log._next_index
                 if attach is None:
                     operations = None
-                    before = _pack_plain(FORMAT, 1, 0, now_ms, partition.id, offset, now_ms, 0)
+                    prefix = _pack_plain(FORMAT, 1, 0, now_ms, partition.id, offset, now_ms, 0)
                 elif (operations := attach(partition)) is None:
                     return None
                 else:
-                    before = encode_before(now_ms, partition.id, offset, operations)
-                at = ENTRY_HEADER_BYTES + len(before)
-                total = at + size
+                    prefix = encode_before(now_ms, partition.id, offset, operations)
+
+                batch_at = ENTRY_HEADER_BYTES + len(prefix)
+                entry_size = batch_at + size
                 lag = index - 1 - log._durable
                 flags = KIND | (lag if lag < LAG_UNKNOWN else LAG_UNKNOWN)
-                data = _pack_header(total, ENTRY_MAGIC, total ^ 0xFFFF, flags, index, log.term)
-                data = data + before + batch.head + batch.payload + PADS[8 - (total & 7)]
+                data = _pack_header(entry_size, ENTRY_MAGIC, entry_size ^ 0xFFFF, flags, index, log.term)
+                data = data + prefix + batch.head + batch.payload + PADS[8 - (entry_size & 7)]
                 data = crc_extend(log._seed, data).to_bytes(4) + data
                 end = position + len(data)
 
@@ -101,30 +105,31 @@ class FastPath:
                         points.add(index, position)
                     group.positions.append(position)
                     group.buffers.append(data)
-                    log._next_index = index + 1  # no call in these three lines, so no signal handler runs
+                    log._next_index = index + 1  # These three lines make no call, so no signal handler runs.
                     log._last_position = position
                     log._position = end
                     if operations:
                         runner.apply_attached_locked(Entry(now_ms, operations), index)
                     partition.end += batch.count
                     engine._pending.append((index, partition, partition.end))
-                    runner.indexes.add(partition.id, offset, batch.count, position + at, size, now_ms)
+                    runner.indexes.add(partition.id, offset, batch.count, position + batch_at, size, now_ms)
                 except BaseException as cause:
                     log._unstage()
                     runner._recover(cause)
                     raise
-                staged = 1
+
+                buffer_count = 1
                 if start != position:  # acknowledgements, for example, that were waiting for a write
-                    data, staged = b"".join(group.buffers), len(group.buffers)
-                turn = committer.writer = data
+                    data, buffer_count = b"".join(group.buffers), len(group.buffers)
+                writer_token = committer.writer = data
 
             # 4. Write it.
-            in_file = start - group.segment.base_position + SEGMENT_HEADER_BYTES
+            file_offset = start - group.segment.base_position + SEGMENT_HEADER_BYTES
             try:
                 if sync:
-                    log._file.write_durable(in_file, (data,))
+                    log._file.write_durable(file_offset, (data,))
                 else:
-                    log._file.write_at(in_file, (data,))
+                    log._file.write_at(file_offset, (data,))
                     log._note_unsynced(end - start)
             except OSError as cause:
                 log._fail(cause)
@@ -136,12 +141,14 @@ class FastPath:
             # 5. Make it visible, and let the next sender write.
             with runner.lock:
                 with log._lock:
-                    del group.buffers[:staged], group.positions[:staged]
+                    del group.buffers[:buffer_count], group.positions[:buffer_count]
                     log._newest = (start, end, data)
                     log._written = end
                     if sync:
                         log._durable = index
+
                 committer.covered = started
+                # The second branch is `State.set_durable` for one send that nobody waits for.
                 if runner.receivers.waiting or runner.readers.waiting or engine._following or len(engine._pending) != 1:
                     runner._on_durable(index)
                 else:
@@ -149,13 +156,14 @@ class FastPath:
                     partition.visible = visible
                     del engine._pending[0]
                     engine.durable = index
-                if committer._waiting or committer._waiting_for_sync or committer._nested:
+
+                if committer._waiting or committer._waiting_for_sync or committer._nested_waits:
                     committer._wake_writer()
                 else:
                     committer.writer = None
         except OMSRuntimeException:
             raise
         except BaseException:  # Ctrl-C, for example: the committer's thread writes what is staged
-            committer._leave(turn)
+            committer._leave(writer_token)
             raise
         return Placement(partition.number, offset, now_ms, runner.durability)

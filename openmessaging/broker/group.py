@@ -1,7 +1,9 @@
-"""Consumer groups: settings, a cursor per partition, and leases.
+"""Consumer groups, with their settings, a cursor for each partition, and their leases.
 
-Every message below a cursor's `next` is in flight (`leases`), waiting (`waiting`), or settled, which is not stored.
-Messages from `next` on were never delivered. A lease id and an offset together form a message's receipt.
+A message below a cursor's `next` is in one of three states: in flight (`leases`), waiting for another delivery
+(`waiting`), or settled. Settled messages need no record. Messages from `next` on were never delivered.
+
+A message's receipt consists of a lease id and an offset.
 """
 
 from __future__ import annotations
@@ -29,7 +31,7 @@ if TYPE_CHECKING:
 
 MAX_BACKOFF_MS = 366 * 86_400_000
 """The longest back-off: about a year."""
-_turns = count(1)
+_delivery_numbers = count(1)
 """Numbers the deliveries. Only their order matters, so all cursors can share it."""
 
 
@@ -59,31 +61,35 @@ class Cursor:
         self.keys: KeyOrder | None = None
         self.last_new_turn = 0
         self.last_retry_turn = 0
-        """The turns in which new messages and retries were last delivered; soft state."""
+        """The numbers of the last deliveries of new messages and of retries, for the round robin; soft state."""
         self.committed: CommitOffset | None = None
         """The last commit of a Kafka client, unless the group was moved since."""
         self.watchers: tuple[list[ranges.Range], ...] = ()
-        """Lists of the index of jobs, which get the offsets that are leased, returned or settled."""
+        """Lists that belong to the job index. Each gets the offsets that are leased, returned or settled."""
 
     def floor(self) -> int:
-        """The offset below which everything is settled."""
+        """Return the offset below which every message is settled."""
         return self.pending.first() if self.pending.size else self.next
 
     def deliver(self, start: int, end: int) -> None:
-        """Pass messages, which are settled unless a lease is added for them. New ones before them become waiting."""
+        """Mark `[start, end)` as delivered. These messages count as settled, unless the caller adds a lease.
+
+        New messages before `start` are passed over, and wait for a later delivery.
+        """
         if self.watchers:
             self.report(start, end)
 
         span = self.waiting.at(start) if start < self.next else None
         if span is None or not span.is_retry:
-            self.last_new_turn = next(_turns)
-        elif span.visible_ms:  # Those of a crashed consumer go out of turn.
-            self.last_retry_turn = next(_turns)
+            self.last_new_turn = next(_delivery_numbers)
+        elif span.visible_ms:  # The messages of a crashed consumer do not count for the round robin.
+            self.last_retry_turn = next(_delivery_numbers)
 
         if start < self.next:
             self.waiting.remove(start, end)
             self.pending.remove(start, end)
             return
+
         if start > self.next:
             self.waiting.add(self.next, start, 0, 0)
             self.pending.add(self.next, start)
@@ -106,13 +112,13 @@ class Cursor:
 
 @dataclass(slots=True, eq=False)
 class HeldLease:
-    """An active lease: messages of one partition, delivered together and invisible until a deadline. `left` holds the
-    offsets still in flight, as bounds (see `ranges`)."""
+    """An active lease: messages of one partition that were delivered together, and are invisible until a deadline."""
 
     id: int
     group: Group
     cursor: Cursor
     left: list[int]
+    """The offsets that are still in flight, as bounds (see `ranges`)."""
     attempt: int
     deadline_ms: int
     remote: bool = False
@@ -130,24 +136,26 @@ class HeldLease:
         )
 
     def take(self, wanted: list[tuple[int, int]] | None) -> list[tuple[int, int]]:
-        """Remove ranges (None: all) from the lease; return those it actually held."""
+        """Remove ranges from the lease, or with None all of it. Return the ranges that it actually held."""
         left = self.left
         if wanted is None:
             taken = ranges.pairs(left)
             left.clear()
             return taken
+
         taken = []
         for start, end in wanted:
-            if left and left[0] == start and end < left[1]:  # in order, one by one
+            if left and left[0] == start and end < left[1]:  # The common case: messages are settled in order.
                 left[0] = end
                 taken.append((start, end))
             else:
                 taken += ranges.subtract(left, start, end)
+
         return taken
 
 
 def held_ranges(lease: HeldLease, offsets: Sequence[int]) -> list[tuple[int, int]]:
-    """Offsets as ranges, checked against what the lease still holds. Raises 1418."""
+    """Convert offsets to ranges. Raises `Code.BAD_PARAMETER` unless the lease still holds them all."""
     left = lease.left
     spans = ranges.from_offsets(offsets)
     for start, end in spans:
@@ -184,6 +192,7 @@ class Group:
         self.config = config
         self.cursors = [Cursor(partition, start) for partition, start in zip(queue.partitions, starts, strict=True)]
         self.by_partition = {cursor.partition.id: cursor for cursor in self.cursors}
+
         self.expired = 0
         """Messages that expired before they were delivered."""
         self.is_route = False
@@ -192,10 +201,11 @@ class Group:
         """Whether messages were leased since the state was loaded; soft state."""
         self.kafka_type = ""
         """The type of the Kafka group that used it last, if any."""
+
         self.throttle: Throttle | None = None
-        """Its pause and rate limit; None without either. They are no part of `config`, which consumers replace."""
+        """The group's pause and rate limit, if any. They are kept out of `config`, which consumers replace."""
         self.limits: GroupLimits | None = None
-        """The limits of its tasks; None without any."""
+        """The limits of the group's tasks, if any."""
         self.turn = 0  # the partition that is served first; soft state
         self.priorities = PriorityScheduler()
         """Fairness between priorities; soft state."""
@@ -207,11 +217,10 @@ class Group:
         self.by_partition[partition.id] = cursor
 
     def family(self, base: int) -> list[Cursor]:
-        """The cursors of a partition and its priority partitions."""
-        priority_partitions = [
-            partition.number for (of, _), partition in self.queue.priority_partitions.items() if of == base
-        ]
-        return [self.cursors[number] for number in (base, *priority_partitions)]
+        """Return the cursors of the partition numbered `base` and of its priority partitions."""
+        partitions = self.queue.priority_partitions
+        numbers = [partition.number for (its_base, _), partition in partitions.items() if its_base == base]
+        return [self.cursors[number] for number in (base, *numbers)]
 
     def forget_keys(self, base: int) -> None:
         """Drop the key order of a partition and its priority partitions; it is rebuilt on next use."""
@@ -219,11 +228,16 @@ class Group:
             cursor.keys = None
 
     def condition(self) -> Condition | None:
-        """The queue's and the group's filters combined; None without either."""
-        own, common = self.config.filter, self.queue.config.get("filter")
-        if common:
-            return compile_condition(common, own) if own else compile_condition(common)
-        return compile_condition(own) if own else None
+        """Return the queue's filter and the group's filter combined, or None if there is neither."""
+        group_filter = self.config.filter
+        queue_filter = self.queue.config.get("filter")
+        if queue_filter and group_filter:
+            return compile_condition(queue_filter, group_filter)
+        if queue_filter:
+            return compile_condition(queue_filter)
+        if group_filter:
+            return compile_condition(group_filter)
+        return None
 
     @property
     def dead_letter_queue(self) -> str:
@@ -231,34 +245,35 @@ class Group:
         return queue_of(self.queue.name, self.name)
 
     def backoff_ms(self, attempt: int, drawn: float) -> int:
-        """The retry delay after delivery number `attempt`; `drawn` is a random number from 0 to 1."""
+        """Return the retry delay after delivery number `attempt`. `drawn` is a random number from 0 to 1."""
         return min(int(self.config.backoff.delay(attempt, drawn) * 1000), MAX_BACKOFF_MS)
 
     def in_flight(self) -> int:
-        """The number of leased messages."""
+        """Count the leased messages."""
         return sum(cursor.pending.size - cursor.waiting.size for cursor in self.cursors)
 
     def is_at_rest(self) -> bool:
-        """Whether the group has no message in flight and none waiting for a retry."""
+        """Return whether the group has no message in flight and none waiting for a retry."""
         return not [cursor for cursor in self.cursors if cursor.pending.size]
 
     def may_have_more(self) -> bool:
-        """Whether there are new or waiting messages."""
+        """Return whether there are new or waiting messages."""
         return any(cursor.next < cursor.partition.visible or cursor.waiting.size for cursor in self.cursors)
 
     def retrying(self) -> int:
-        """Messages that were delivered before and wait for their next attempt."""
+        """Count the messages that were delivered before and wait for their next attempt."""
         return sum(cursor.waiting.retries for cursor in self.cursors)
 
     def lag(self) -> int:
-        """Messages not settled yet, those in flight included; not durable ones do not count."""
+        """Count the durable messages that are not settled yet, including those in flight."""
         return sum(map(self.lag_in, self.cursors))
 
     def lag_in(self, cursor: Cursor) -> int:
-        """The lag in one partition."""
-        return max(0, cursor.partition.visible - cursor.next) + cursor.pending.size - self._for_others(cursor)
+        """Return the lag in one partition."""
+        never_delivered = max(0, cursor.partition.visible - cursor.next)
+        return never_delivered + cursor.pending.size - self._count_reserved_for_others(cursor)
 
-    def _for_others(self, cursor: Cursor) -> int:
+    def _count_reserved_for_others(self, cursor: Cursor) -> int:
         """Count a cursor's unsettled messages that are reserved for other groups."""
         partition = cursor.partition
         found = 0

@@ -54,11 +54,14 @@ class LeaderRunner(Runner):
         return True
 
     def flush(self) -> None:
-        """Return once everything staged so far is committed. Raises OMSTimeOutException 1504 if leadership ends."""
+        """Return once everything staged so far is committed.
+
+        Raises `Code.FLUSH_TO_DISK_TIMED_OUT` if leadership ends.
+        """
         try:
             super().flush()
         except OMSRuntimeException as failure:
-            # 1503 would say that nothing happened, but the caller's entry is staged.
+            # NOT_LEADER would say that nothing happened, but the caller's entry is staged.
             if failure.code == Code.SERVICE_NOT_AVAILABLE:
                 raise _unknown_outcome() from failure
             raise
@@ -83,7 +86,10 @@ class LeaderRunner(Runner):
         )
 
     def drop_uncommitted_indexes(self) -> None:
-        """Remove the indexes that were rebuilt from a state that was not committed. Raises 1501."""
+        """Remove the indexes that were rebuilt from a state that was not committed.
+
+        Raises `Code.STORAGE_SERVICE_ERROR`.
+        """
         for partition_id, index in self._repaired.items():
             if index > self.engine.durable:
                 self.indexes.drop(partition_id)

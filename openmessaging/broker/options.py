@@ -8,18 +8,19 @@ import msgspec
 
 
 class StoreOptions(msgspec.Struct, frozen=True):
-    """How a store is run; none of it is stored.
+    """The options with which a store runs. They are not stored, so they apply only to this opening.
 
     Attributes:
-        flush: When a send returns. `always`: after its data is synced to the disk; nothing is lost. `interval`: once
-            the operating system has it, with a sync every `flush_interval` seconds; a power cut loses at most that.
-            `never`: the same, but the operating system decides when to sync. A killed process loses nothing in any
-            mode.
-        flush_interval: Seconds between syncs with `interval`.
+        flush: When a send returns. With `always`, it returns after its data is synced to the disk, so nothing is lost.
+            With `interval`, it returns once the operating system has the data, and a power cut loses at most the last
+            `flush_interval` seconds. With `never`, the operating system decides when to sync. A killed process loses
+            nothing in any mode.
+        flush_interval: The seconds between two syncs when `flush` is `interval`.
         auto_create: Whether the first send or subscription creates a missing queue.
-        partitions: Partitions of queues created that way.
-        segment_bytes: Size of a segment file of the log.
-        proof_key: Path of an Ed25519 private key that signs the log, for `oms ledger prove`. Empty: off.
+        partitions: The number of partitions of a queue that is created automatically.
+        segment_bytes: The size in bytes of a segment file of the log.
+        proof_key: The path of an Ed25519 private key that signs the log, for `oms ledger prove`. Without a key, the log
+            is not signed.
     """
 
     flush: Literal["always", "interval", "never"] = "always"

@@ -15,7 +15,7 @@ from openmessaging.storage.interface import EntryKind
 
 
 def find_entry(entries: Iterable[DumpEntry], place: MessagePlace) -> DumpEntry:
-    """The first entry that has a message. Raises OMSRuntimeException 1418 if none has."""
+    """The first entry that has a message. Raises `Code.BAD_PARAMETER` if none has."""
     for entry in entries:
         if _message_in(entry, place) is not None:
             return entry
@@ -26,7 +26,7 @@ def find_entry(entries: Iterable[DumpEntry], place: MessagePlace) -> DumpEntry:
 
 
 def proved_message(entry: Inclusion | None, place: MessagePlace) -> Delivery:
-    """The message that a verified proof is about. Raises OMSRuntimeException 1400 if its entry lacks it."""
+    """The message that a verified proof is about. Raises `Code.BAD_REQUEST` if its entry lacks it."""
     message = _message_in(entry, place) if entry and place.partition < len(place.queue.partition_ids) else None
     if message is None:
         raise invalid(f"its entry does not have offset {place.offset} of partition {place.partition}")

@@ -149,7 +149,7 @@ class Partition:
 
 
 def check_config(config: dict[str, Any]) -> None:
-    """Raises OMSRuntimeException 1418 naming a setting that is unknown, of a wrong type or out of range."""
+    """Raises `Code.BAD_PARAMETER` naming a setting that is unknown, of a wrong type or out of range."""
     try:
         checked = msgspec.convert(config, QueueConfig)
     except msgspec.ValidationError as cause:

@@ -18,7 +18,8 @@ _MOVED = struct.Struct("=IQIq")
 def index_compaction(storage: Storage, indexes: PartitionIndexes, partition: Partition, index: int) -> None:
     """Switch a partition's index to the output of the compaction that the entry at `index` completed.
 
-    Reads only the entries written during the pass. Raises OMSRuntimeException 1418 if they were dropped, 1501, OSError.
+    Reads only the entries written during the pass. Raises `Code.BAD_PARAMETER` if they were dropped,
+    `Code.STORAGE_SERVICE_ERROR`, OSError.
     """
     new = indexes.rewrite(partition.id)
     try:

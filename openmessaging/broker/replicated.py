@@ -49,10 +49,11 @@ APPLY_ENTRIES = 2_000
 
 
 class ReplicatedStore:
-    """A broker's state on one node of a cluster. Called by one thread, which may block on the disk and on a commit.
+    """A broker's state on one node of a cluster.
 
-    It neither locks the directory nor opens or closes the log. The arguments are those of `open_store`; the flush mode
-    is ignored, since a commit always includes a sync.
+    One thread makes all calls, and may block on the disk and on a commit. This class does not lock the directory, and
+    does not open or close the log. The arguments are those of `open_store`. The flush mode is ignored, since a commit
+    always includes a sync.
     """
 
     def __init__(
@@ -73,9 +74,11 @@ class ReplicatedStore:
         self._background = background
         self._snapshots = SnapshotStore(self._disk, os.path.join(directory, "snapshots"))
         self.signer = open_signer(self._disk, directory, options, self._clock)
+
         self._loaded: Applier | None = None
         self.store: LeaderStore | None = None
         """The store to serve while this node leads; a new one in each term."""
+
         self._snapshot_index = -1
         self._bytes_since_snapshot = 0
         self._last_at_load = -1
@@ -85,7 +88,8 @@ class ReplicatedStore:
     @property
     def applied(self) -> int:
         """The index of the last committed entry that the state includes. May be read from any thread."""
-        store, loaded = self.store, self._loaded
+        store = self.store
+        loaded = self._loaded
         if store is not None:  # a leader applies before the commit
             return store.runner.storage.durable_index()
         return self._snapshot_index if loaded is None else loaded.applied
@@ -101,16 +105,21 @@ class ReplicatedStore:
         return self._loaded
 
     def step(self, replica: Replica) -> bool:
-        """Do the next thing that the replica's role and log require; return whether to call again at once.
+        """Do the next step that the replica's role and log require. Return whether to call again at once.
 
-        After damage it waits for the leader's files. Raises OMSRuntimeException 1501 if the disk fails or no other
-        node has a copy, 1101 for data of a newer release. It may be called again.
+        After damage, the node waits for the leader's files. This method may be called again after an exception.
+
+        Raises:
+            OMSUnsupportException: A newer release wrote the data.
+            OMSRuntimeException: The disk has failed, or the files are damaged and no other node has a copy
+                (`Code.STORAGE_SERVICE_ERROR`).
         """
         try:
             return self._step(replica)
         except OMSRuntimeException as failure:
             if not replica.ask_for_refill(failure):
                 raise
+
         self._damaged_log = replica.log
         self.unload()
         return True
@@ -118,57 +127,73 @@ class ReplicatedStore:
     def _step(self, replica: Replica) -> bool:
         replica.make_room_for_refill(partial(self._discard, replica.log))
 
-        storage = replica.storage
+        storage = replica.storage  # It is None unless this node leads.
         # A leader's state is of no use to a later term.
         following = self._loaded is not None and self.store is None and not replica.snapshot_ready
         replica.core.applied = self.applied if following else -inf
+
         if self.store is not None:
-            if self.store.runner.storage is storage:
+            still_leads = self.store.runner.storage is storage
+            if still_leads:
                 return False
             self.unload()
-        elif replica.failure is not None:
+            return True
+
+        if replica.failure is not None:
             return False
-        elif replica.snapshot_ready:
+        if replica.snapshot_ready:
             self._discard(replica.log)
             replica.install()
-        elif replica.log is self._damaged_log:
+            return True
+        if replica.log is self._damaged_log:  # The leader's files have not arrived yet.
             return False
-        elif self._loaded is None or self._loaded.storage is not replica.log:
+        if self._loaded is None or self._loaded.storage is not replica.log:
             self.load(replica.log)
-        elif storage is None:
+            return True
+        if storage is None:
             return self._follow(replica)
-        elif not self.apply(replica.commit_index):
-            self._loaded.contents.report_damage = replica.report_damage
-            try:
-                self.promote(storage, partial(_read_index, replica, storage), replica.status().cluster_id)
-            except OMSRuntimeException as failure:
-                if failure.code not in (Code.SERVICE_NOT_AVAILABLE, Code.FLUSH_TO_DISK_TIMED_OUT):
-                    raise
-                return False  # leadership is moving on
+
+        # This node was elected. It applies all committed entries, and then begins to serve.
+        is_behind = self.apply(replica.commit_index)
+        if is_behind:
+            return True
+
+        self._loaded.contents.report_damage = replica.report_damage
+        try:
+            self.promote(storage, partial(_read_index, replica, storage), replica.status().cluster_id)
+        except OMSRuntimeException as failure:
+            if failure.code not in (Code.SERVICE_NOT_AVAILABLE, Code.FLUSH_TO_DISK_TIMED_OUT):
+                raise
+            return False  # The leadership is moving to another node.
         return True
 
     def load(self, log: Storage) -> None:
-        """Follow a local log from the newest snapshot. Raises as `open_store`."""
+        """Load the newest snapshot, and become a follower of a local log. Raises as `open_store`."""
         self.unload()
         found = self._snapshots.newest()
         check_begin(log, found, self._snapshots.problems)
         if self.signer is not None:
             self.signer.reload()
+
         self._loaded = applier = load_state(self._disk, self._directory, log, found, self._options, self._chance)
         if applier.timers_stale:  # they are read through the index, and a leader's may point beyond this log
             applier.stale.update(each.id for each in delays.pending_partitions(applier.engine))
-        self._snapshot_index, self._bytes_since_snapshot = applier.applied, 0
+
+        self._snapshot_index = applier.applied
+        self._bytes_since_snapshot = 0
         self._last_at_load = log.max_index()
+
         if isinstance(log, Log):
             log.headroom_plan.copied_segments = 2  # A follower's oldest segment may reach into the leader's second.
             log.update_headroom()
 
     def unload(self) -> None:
-        """Discard the state and let go of its files. A leader's storage must have ended, or this waits for a commit."""
+        """Discard the state and close its files. On a leader whose storage is still active, this waits for a commit."""
         store, self.store = self.store, None
         applier, self._loaded = self._loaded, None
         if applier is None:
             return
+
         try:
             if store is not None:
                 store.runner.depose()
@@ -180,12 +205,12 @@ class ReplicatedStore:
             applier.indexes.abandon(store_closed())
 
     def _discard(self, log: Storage) -> None:
-        """Let go of files that are about to be replaced."""
+        """Close the files that are about to be replaced."""
         self.unload()
         remove_index(log)  # it lacks the jobs that were damaged in the old files
 
     def close(self) -> None:
-        """Unload; a follower first writes a snapshot, to start faster. Safe to call twice."""
+        """Unload the state. A follower first writes a snapshot, to start faster. It is safe to call this twice."""
         if self._loaded is not None and self.store is None:
             with suppress(OMSRuntimeException):
                 self.snapshot()
@@ -195,6 +220,7 @@ class ReplicatedStore:
     # ---- following -------------------------------------------------------------------------------------------------
 
     def _follow(self, replica: Replica) -> bool:
+        """Do one step of a follower's work, and return whether more is left."""
         behind = self.apply(replica.commit_index)
         if self._clock.monotonic() >= self._next_round:  # also while behind, or a busy follower's disk would fill
             self._next_round = self._clock.monotonic() + ROUND
@@ -209,55 +235,71 @@ class ReplicatedStore:
         return behind or self.signer.active
 
     def apply(self, commit_index: int) -> bool:
-        """Apply some committed entries; return whether more are left. Raises OMSRuntimeException 1501, 1101."""
+        """Apply some committed entries, and return whether more are left.
+
+        Raises `Code.STORAGE_SERVICE_ERROR` for damage, and `Code.UNSUPPORTED_VERSION` for an entry of a newer release.
+        """
         applier = self._applier
         # An index or snapshot must not refer to entries that a power cut can take from this node.
         target = min(commit_index, applier.storage.durable_index())
         last = min(target, applier.applied + APPLY_ENTRIES)
         if last <= applier.applied:
             return False
+
         for stored in applier.storage.entries(applier.applied + 1, last):
             entry, spans = decode(stored.body)
             if entry.operations and isinstance(entry.operations[0], Reclaim):
-                self._cover(entry.operations[0].before_index)
+                self._snapshot_before_reclaim(entry.operations[0].before_index)
                 self._next_round = 0.0  # The leader goes on copying, and this disk may be short too.
             applier.apply(stored, entry, spans)
             self._bytes_since_snapshot += stored.size
-        applier.applied = last  # it may be one of Raft's own
+
+        applier.applied = last  # The last entry may be a control entry, which `entries` skips.
         return last < target
 
-    def _cover(self, before_index: int) -> None:
-        """Write the first of the two snapshots that dropping segments takes, while one more entry is sure to follow."""
+    def _snapshot_before_reclaim(self, before_index: int) -> None:
+        """Write a snapshot before a `Reclaim` entry is applied.
+
+        Dropping segments takes two snapshots at different indexes. At this point, one more entry is sure to follow.
+        """
         if self._snapshot_index + 1 < before_index:
             with suppress(OMSRuntimeException):  # `maintain` tries again, and reports it
                 self.snapshot()
 
     def maintain(self, drop_before: Callable[[int], object]) -> None:
-        """Run a follower's round: write a snapshot if one is due, and drop the segments that the leader has reclaimed,
-        as far as the replica lets go of them. Raises OMSRuntimeException 1501."""
+        """Run one round of a follower's maintenance.
+
+        It writes a snapshot if one is due, and drops the segments that the leader has reclaimed, as far as the replica
+        allows. Raises `Code.STORAGE_SERVICE_ERROR` if the disk fails.
+        """
         applier = self._applier
-        log, engine = applier.storage, applier.engine
+        log = applier.storage
+        engine = applier.engine
         applier.indexes.drain()
         if not self._has_replayed():
             return
+
         applier.repair()
         engine.prune(self._clock.now_ms())
         merge_timers(engine.timers, nullcontext(), self._clock)
         self._index_jobs()
+
         keep_from = engine.reclaimed
         if self.signer is not None:
             self.signer.begin(applier.applied, engine.partition_ids())
             keep_from = self.signer.keep_from(keep_from)
-        end = max((each.base_index for each in log.segments()[1:] if each.base_index <= keep_from), default=0)
-        entries = applier.applied - self._snapshot_index
-        due = snapshot_is_due(self._bytes_since_snapshot, entries, FAILOVER_SNAPSHOT_ENTRIES)
+        boundaries = (segment.base_index for segment in log.segments()[1:])
+        drop_end = max((index for index in boundaries if index <= keep_from), default=0)
+
+        new_entries = applier.applied - self._snapshot_index
+        is_due = snapshot_is_due(self._bytes_since_snapshot, new_entries, FAILOVER_SNAPSHOT_ENTRIES)
         try:
-            if due or end > self._snapshots.covered_index() + 1:
+            if is_due or drop_end > self._snapshots.covered_index() + 1:
                 self.snapshot()
         finally:  # on a full disk, this makes room for the snapshot
-            if end:
+            if drop_end:
                 applier.indexes.sync()  # they point to the copies now
-                drop_before(min(end, self._snapshots.covered_index() + 1))
+                drop_before(min(drop_end, self._snapshots.covered_index() + 1))
 
     def _index_jobs(self) -> None:
         applier = self._applier
@@ -271,9 +313,13 @@ class ReplicatedStore:
                 raise
 
     def snapshot(self) -> None:
-        """Write a follower's snapshot, unless the newest is current. Raises OMSRuntimeException 1501."""
+        """Write a follower's snapshot, unless the newest one is current.
+
+        Raises `Code.STORAGE_SERVICE_ERROR` if the disk is full or fails.
+        """
         applier = self._applier
-        index, engine = applier.applied, applier.engine
+        index = applier.applied
+        engine = applier.engine
         if index == self._snapshot_index or not self._has_replayed():
             return
         applier.repair()
@@ -281,22 +327,29 @@ class ReplicatedStore:
         applier.indexes.sync()
         engine.timers.save(engine.timers.capture(index))
         self._snapshots.save(index, state)
-        self._snapshot_index, self._bytes_since_snapshot = index, 0
+
+        self._snapshot_index = index
+        self._bytes_since_snapshot = 0
 
     def _has_replayed(self) -> bool:
-        """Whether the state has caught up with the files. Until then it may have messages whose segment was dropped."""
+        """Return whether the state has caught up with the files.
+
+        Until then, the state may refer to messages whose segment was dropped.
+        """
         return self._applier.applied >= min(self._last_at_load, self._applier.storage.max_index())
 
     # ---- leading ---------------------------------------------------------------------------------------------------
 
     def promote(self, storage: Storage, read_index: Callable[[], object], cluster_id: str) -> LeaderStore:
-        """Begin to lead, once the first entry of the term is committed. Blocks for a commit.
+        """Begin to lead, once the first entry of the term is committed. This blocks for a commit.
 
-        The first arguments are those of `LeaderRunner`. Raises what `storage` raises, and is then a follower again.
+        `storage` and `read_index` are passed to `LeaderRunner`. If `storage` raises, the exception is passed on, and
+        the node is a follower again.
         """
         applier = self._applier
         applier.replay(storage.flush())
         last_ms = downtime.last_entry_ms(applier.storage, applier.applied)
+
         runner = LeaderRunner(storage, applier, self._clock, read_index)
         runner.rebuild_state = partial(rebuild_state, self._snapshots)
         runner.store_id = lambda: cluster_id
@@ -320,9 +373,12 @@ class ReplicatedStore:
 
 
 def _decide_begin(last_ms: int, chance: random.Random, engine: Engine, now_ms: int) -> Entry:
-    """A new leader's first entry. A clock behind its predecessor's is treated as one that was set back."""
+    """Return a new leader's first entry. A clock that is behind the last leader's counts as set back."""
     skip = skip_leases(engine, chance)
-    return Entry(now_ms, (skip, SetBack(last_ms - now_ms)) if last_ms - now_ms > SET_BACK_MS else (skip,))
+    behind_ms = last_ms - now_ms
+    if behind_ms > SET_BACK_MS:
+        return Entry(now_ms, (skip, SetBack(behind_ms)))
+    return Entry(now_ms, (skip,))
 
 
 def _read_index(replica: Replica, storage: Storage) -> None:

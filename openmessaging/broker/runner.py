@@ -1,12 +1,15 @@
-"""Runs the engine: owns the lock, the log and the index, and wakes waiting consumers.
+"""The runner connects the engine to the log. It owns the store's lock, and wakes waiting consumers.
 
-Every change follows one path: under the lock the engine decides, and the entry is appended and applied; then the
-committer makes it durable. Sends return after their sync; leases and acks take effect at once and are written with the
-next sync.
+Every change follows one path. Under the lock, the engine decides on an entry, and the runner *stages* it: the entry is
+appended to the log in memory, and applied to the state. Then the committer makes the entry durable. A send returns
+after that sync. Leases and acks take effect at once, and are written with the next sync.
 
-`submit` and `submit_soon` run a decision and answer when it is durable; `send` and `change` are their common cases.
-A single sender tries `fast_path.py` first. `read` looks at the state. `receive` gets leases from the engine and their
-batches from `contents.py`.
+- `submit` and `submit_soon` run any decision, and answer when it is durable.
+- `send` and `change` are the common cases of `submit`. A single sender tries `fast_path.py` first.
+- `read` queries the state.
+- `receive` gets leases from the engine, and their batches from `contents.py`.
+
+The caller of a method whose name ends in `_locked` must hold the lock.
 """
 
 from __future__ import annotations
@@ -64,10 +67,10 @@ class Runner:
     """Runs an engine on a log. All methods may be called from any thread.
 
     Args:
-        storage: the log, owned by the runner from now on.
-        applier: the state with its indexes, up to date with the log.
-        clock: the time source.
-        durable: True for `flush=always`: a send is answered after the sync that covers it.
+        storage: The log. The runner takes ownership of it.
+        applier: The state with its indexes, up to date with the log.
+        clock: The time source.
+        durable: True for `flush=always`, where a send is answered after the sync that covers it.
     """
 
     replicated = False
@@ -84,6 +87,7 @@ class Runner:
         self.clock = clock
         self.durable = durable
         self.durability = Durability.FSYNC if durable else Durability.MEMORY
+
         self.lock = threading.Lock()
         """Guards the state. Only code in `broker/` takes it."""
         self._committer = Committer(
@@ -93,17 +97,20 @@ class Runner:
         self.send_fast = FastPath(self, storage, self._committer).send if isinstance(storage, Log) else _no_fast_path
         """See `FastPath.send`."""
         self._acks: dict[int, list[int]] = {}
+        """Acknowledged offsets that are not staged yet, by lease id."""
+
         self.receivers = ReceiverWakeups()
-        """By group id."""
+        """The consumers that wait for messages, by group id."""
         engine.awaited = self.receivers.waiting
         self.readers = Wakeups()
-        """By partition id."""
+        """The readers without a group that wait for messages, by partition id."""
         self.first_attempts = FirstAttempts()
         self.job_waiters = JobWaiters(self.contents, self.readers)
         self.job_index = applier.job_index
         self.job_index.runner = self
         self.assigned: set[tuple[str, str]] = set()
         """(queue, group) of the groups whose partitions are assigned to Kafka consumers."""
+
         self.live = LiveBytes(engine, self.indexes, self.lock, clock)
         self.rewriting: dict[int, int] = {}
         """The log index at which each running pass of maintenance began, by partition id."""
@@ -117,6 +124,7 @@ class Runner:
         """Held while segments are deleted, so that no backup starts meanwhile. Acquired before `lock`."""
         self.counters: GroupCounters | None = None
         """Delivery metrics per group, if enabled."""
+
         self.commit_at = inf
         """Monotonic time at which maintenance syncs the staged entries that no caller waits for."""
         self.maintenance_due = Flag()
@@ -124,27 +132,33 @@ class Runner:
         self.polled = False
         """Whether that thread polls every `COMMIT_DELAY` instead of being woken. It does under traffic, where the GIL
         contention of a wake-up would cost the caller more than staging its entry."""
+
         self.alarm = Alarm(engine)
         self._rewind: Rewind | None = None
         self._clock_offset_ms = -inf
         """Wall clock minus monotonic clock at the last tick."""
         self._stalled_ms = clock.now_ms() + STALL_MS
-        """When the store has stalled, unless it ticks before."""
+        """The store counts as stalled if the next tick comes after this time."""
         self.on_stall: Callable[[int, int], object] | None = None
         """Called by the first tick after a stall, before any lease expires, with the stall's start and end in ms."""
         self.before_expiry: Iterator[bool] | None = None
         """Each tick runs one step of this work, and no lease expires until it has finished."""
+
         self._dirty = False
+        """Whether a sync is scheduled for entries or acks that no caller waits for."""
         self._acks_buffered = False
         """Whether acks have waited in `_acks` since the last `commit_dirty`, so that a sync may have missed them."""
+
         self.closed: OMSRuntimeException | None = None
         """The error that calls raise once the store is closed."""
-        self._lost: OMSRuntimeException | None = None
+        self._lost_acks_error: OMSRuntimeException | None = None
+        """Why `shut` could not store the buffered acks."""
         self._recovered_from: BaseException | None = None
         """The last interruption that was recovered from."""
+
         self.store_id: Callable[[], str] = str
         """Returns the id of the store or its cluster, which a restore changes. The first call may write a file."""
-        self.rebuild_state: Callable[[Runner], None] = _cannot
+        self.rebuild_state: Callable[[Runner], None] = _cannot_rebuild
         """Rebuilds the engine's state from the log. Called under the lock, on any thread."""
 
     # ---- decisions and reads -------------------------------------------------------------------------------------
@@ -152,8 +166,10 @@ class Runner:
     def submit(self, decide: Callable[[], T | None]) -> T | None:
         """Run a decision under the lock, and return its result once it is as durable as a send.
 
-        `decide` stages its entries with the `…_locked` methods, and returns None if there is nothing to wait for.
-        Raises what it raises, and OMSRuntimeException 1501 when the disk failed.
+        `decide` stages its entries with the `…_locked` methods. It returns None if there is nothing to wait for, and
+        its exceptions are passed on.
+
+        Raises `Code.STORAGE_SERVICE_ERROR` if the disk has failed.
         """
         try:
             return self._committer.commit(decide)
@@ -162,13 +178,18 @@ class Runner:
             raise
 
     def submit_soon(self, decide: Callable[[], bool | None], done: Release, *, inline: bool = True) -> bool:
-        """As `submit` for a caller that must not block; `decide` returns whether there is something to wait for.
+        """Run a decision like `submit`, for a caller that must not block.
 
-        Returns True if it is durable already: with `inline`, the caller writes if the disk is idle and fast. Otherwise
-        `done` is called later, from any thread.
+        Args:
+            decide: Stages entries, and returns whether there is something to wait for.
+            done: Called later, from any thread, if this method returns False.
+            inline: Whether the caller may write the log itself, if the disk is idle and fast.
+
+        Returns:
+            True if the entries are already durable.
         """
-        here = inline and (not self.durable or self._committer.disk_is_fast)
-        return self._committer.commit_soon(decide, done, here=here)
+        may_write_here = inline and (not self.durable or self._committer.disk_is_fast)
+        return self._committer.commit_soon(decide, done, here=may_write_here)
 
     def change(self, decide: Callable[[Engine, int], Entry | None]) -> None:
         """Decide and apply one entry, and wait until it is on disk, whatever the flush mode."""
@@ -180,13 +201,17 @@ class Runner:
         except OMSRuntimeException as refusal:
             self.confirm_leadership(refusal)
             raise
+
         if index is None:
             self.confirm_leadership()
         else:
             self.flush()
 
     def read(self, look: Callable[[Engine], T]) -> T:
-        """Return what a function finds in the current state, under the lock. Raises what it raises, and 1503."""
+        """Call a function with the engine under the lock, and return its result.
+
+        Raises `Code.SERVICE_NOT_AVAILABLE` if the store is closed.
+        """
         try:
             with self.lock:
                 self.tick_locked()
@@ -194,6 +219,7 @@ class Runner:
         except OMSRuntimeException as refusal:
             self.confirm_leadership(refusal)
             raise
+
         self.confirm_leadership()
         return found
 
@@ -203,30 +229,41 @@ class Runner:
             self.engine.limits = replace(self.engine.limits, auto_create=enabled)
 
     def confirm_leadership(self, refusal: OMSRuntimeException | None = None) -> None:
-        """Block until an answer or a refusal that rests on the state may be given: on a single node, at once."""
+        """Block until this node may give an answer or a refusal that is based on its state.
+
+        A single node always may. The runner of a cluster's leader overrides this method.
+        """
 
     def stage_confirmation_locked(self) -> bool:
-        """As `confirm_leadership`, in a decision of `submit_soon`; returns whether to wait for `done`."""
+        """Confirm the leadership within a decision of `submit_soon`. Return whether to wait for `done`."""
         return False
 
     def flush(self) -> None:
-        """Return once everything staged so far is on disk, whatever the flush mode. Raises OMSRuntimeException 1501."""
+        """Return once everything staged so far is on disk, whatever the flush mode.
+
+        Raises `Code.STORAGE_SERVICE_ERROR` if the disk has failed.
+        """
         if not self.durable:
             self.write_back()  # most of the sync, without blocking senders as the commit below does
         self._committer.commit(self._stage_flush_locked, sync=True)
 
     def _stage_flush_locked(self) -> bool | None:
+        """Stage the buffered acks. Return None if there is nothing to sync."""
         self.settle_acks_locked()
-        failure = self._committer.failure or self._lost
+        failure = self._committer.failure or self._lost_acks_error
         if failure is not None:
             raise failure
-        return min(self.storage.durable_index(), self.engine.durable) < self.storage.max_index() or None
+
+        needs_sync = min(self.storage.durable_index(), self.engine.durable) < self.storage.max_index()
+        return True if needs_sync else None
 
     def write_through(self, done: Release) -> bool:
-        """Make staged leases and acks outlive this process, before they are confirmed to another one. Returns as
-        `submit_soon`. A write suffices, and a failed log is not waited for.
+        """Write the staged leases and acks, so that they outlive this process.
 
-        Raises OMSRuntimeException 1503 when the store is closed.
+        This is done before they are confirmed to another process. It needs no sync, and does not wait for a log that
+        has failed. `done` and the result are as in `submit_soon`.
+
+        Raises `Code.SERVICE_NOT_AVAILABLE` if the store is closed.
         """
         try:
             return self._committer.commit_soon(self._stage_write_locked, done, write_only=True)
@@ -259,19 +296,23 @@ class Runner:
         self._committer.observe = observe
 
     def write_back(self) -> None:
-        """Bring written data to the disk beside the senders, to shorten the next sync. An error shows in `failure`."""
+        """Sync written data without blocking senders, to shorten the next sync. An error shows in `failure`."""
         self._committer.write_back()
 
     # ---- sending -------------------------------------------------------------------------------------------------
 
     def send(self, batches: Sequence[OutgoingBatch], timeout: float = -1) -> list[Placement]:
-        """Store batches, all in one entry; blocks until they are as durable as the placements say.
+        """Store batches in one entry, and block until they are as durable as the returned placements say.
 
-        Raises OMSRuntimeException: 1404, 1405 for a missing queue or namespace, 1501 when the disk is full or failed,
-        1503 after `close`; OMSTimeOutException 1410 when the disk does not answer within `timeout` seconds (below 0: it
-        is waited for).
+        `timeout` is the number of seconds to wait for the disk. A negative value means no limit.
+
+        Raises:
+            OMSDestinationException: The queue or its namespace does not exist.
+            OMSTimeOutException: The disk did not answer in time.
+            OMSRuntimeException: The disk is full or has failed (`Code.STORAGE_SERVICE_ERROR`), or the store is closed
+                (`Code.SERVICE_NOT_AVAILABLE`).
         """
-        try:  # `submit`, without a closure and a call per message
+        try:  # This is `submit`, inlined to save a closure and a call per message.
             return self._committer.commit(self.stage_send_locked, batches, timeout=timeout) or []
         except OMSRuntimeException as refusal:
             self.confirm_leadership(refusal)
@@ -283,17 +324,24 @@ class Runner:
         Does nothing and returns None if the engine has to decide, another caller is writing, or syncs are slow.
         """
         placement = self.send_fast(outgoing, attach)
-        if placement is not None or (self.durable and not self._committer.disk_is_fast):
+        if placement is not None:
             return placement
+        if self.durable and not self._committer.disk_is_fast:
+            return None
 
         def stage() -> list[Placement] | None:
             queue = self.engine.queues.get(outgoing.destination)
             if queue is None or self.closed or self.failure is not None:
                 return None
-            if (partition := queue.plain_partition(outgoing)) is None:
+
+            partition = queue.plain_partition(outgoing)
+            if partition is None:
                 return None
+
             operations = () if attach is None else attach(partition)
-            return None if operations is None else self._append_batch_locked(partition, outgoing.batch, operations)
+            if operations is None:
+                return None
+            return self._append_batch_locked(partition, outgoing.batch, operations)
 
         placements = self._committer.commit(stage, if_idle=True)
         return None if placements is None else placements[0]
@@ -302,17 +350,20 @@ class Runner:
         """Append a send to the log without waiting."""
         if self._committer.failure is not None:
             raise self._committer.failure
+
         if len(batches) == 1 and not self.closed:
             queue = self.engine.queues.get(batches[0].destination)
             partition = queue.plain_partition(batches[0]) if queue is not None else None
             if partition is not None:
                 return self._append_batch_locked(partition, batches[0].batch, ())
+
         return self.stage_sent_locked(lambda engine, now_ms: engine.decide_send(now_ms, batches))
 
     def stage_sent_locked(self, decide: Callable[[Engine, int], Entry]) -> list[Placement]:
-        """As `stage_send_locked`, for any decision that places batches."""
+        """Stage any decision that places batches, and return their placements without waiting."""
         entry = decide(self.engine, self.clock.now_ms())
         self.stage_locked(entry, reserved=False)
+
         partitions = self.engine.partitions
         return [
             Placement(partitions[placed.partition_id].number, placed.base_offset, placed.store_ms, self.durability)
@@ -323,21 +374,23 @@ class Runner:
     def _append_batch_locked(
         self, partition: Partition, batch: Batch, operations: Sequence[AnyOperation]
     ) -> list[Placement]:
-        """`stage_locked` for one batch, without building an entry; `operations` are those of an `Attach`."""
+        """Stage one batch like `stage_locked`, but without building an entry. `operations` come from an `Attach`."""
         now_ms = self.clock.now_ms()
         base_offset = partition.end
         head, payload = batch.head, batch.payload
-        before = encode_before(now_ms, partition.id, base_offset, operations)
+        prefix = encode_before(now_ms, partition.id, base_offset, operations)
+
         try:
-            result = self.storage.append((before, head, payload))
+            result = self.storage.append((prefix, head, payload))
             if operations:
                 self.apply_attached_locked(Entry(now_ms, operations), result.index)
             self.engine.apply_send(partition, batch.count, result.index)
-            position = result.body_position + len(before)
+            position = result.body_position + len(prefix)
             self.indexes.add(partition.id, base_offset, batch.count, position, len(head) + len(payload), now_ms)
         except BaseException as cause:
             self._recover(cause)
             raise
+
         return [Placement(partition.number, base_offset, now_ms, self.durability)]
 
     def apply_attached_locked(self, operations: Entry, index: int) -> None:
@@ -347,22 +400,28 @@ class Runner:
         self.engine.apply(operations, index)
 
     def stage_locked(self, entry: Entry, *, reserved: bool = True, write: full_disk.Write | None = None) -> int:
-        """Append a decided entry to the log and apply it; returns its index.
+        """Append a decided entry to the log, apply it, and return its index.
 
-        A `reserved` entry is synced soon although nobody waits for it, and unless it has messages it may take the last
-        bytes of the disk. For all others, `full_disk` decides by their kind of `write`.
+        Args:
+            entry: The entry.
+            reserved: Whether the entry is synced soon although no caller waits for it. A reserved entry without
+                messages may also take the last bytes of the disk.
+            write: The kind of write, by which `full_disk` decides whether any other entry may use the disk's headroom.
 
-        Raises OMSRuntimeException 1418, with nothing changed, for a value that could not be read back from the log.
+        Raises:
+            OMSRuntimeException: A value could not be read back from the log (`Code.BAD_PARAMETER`). Nothing has changed
+                then.
         """
         if self.closed:
             raise self.closed
         if self._committer.failure is not None:
             return self._apply_in_memory(entry, self._committer.failure)
+
         parts, spans = encode(entry)
-        has_no_floor = (reserved and not entry.batches) or write is full_disk.Write.COPY
+        may_fill_disk = (reserved and not entry.batches) or write is full_disk.Write.COPY
         try:
             try:
-                result = self.storage.append(parts, reserved=has_no_floor)
+                result = self.storage.append(parts, reserved=may_fill_disk)
             except OMSRuntimeException as refusal:
                 if refusal.kind != ErrorKind.DISK_FULL or not full_disk.may_use_headroom(self.local_log, entry, write):
                     raise
@@ -376,6 +435,7 @@ class Runner:
         except BaseException as cause:
             self._recover(cause)
             raise
+
         if reserved and not self._dirty:  # senders sync their own entries
             self._schedule_commit()
             self._dirty = True
@@ -389,12 +449,11 @@ class Runner:
         An entry may be logged but not fully applied, so the state is rebuilt and waiting consumers are woken. An
         OMSRuntimeException has changed nothing and needs no recovery.
         """
-        if (
-            isinstance(cause, OMSRuntimeException)
-            or cause is self._recovered_from
-            or self._committer.failure is not None
-        ):
+        if isinstance(cause, OMSRuntimeException):
             return
+        if cause is self._recovered_from or self._committer.failure is not None:
+            return
+
         self._committer.failure = OMSRuntimeException(
             Code.STORAGE_SERVICE_ERROR,
             f"interrupted while changing the store: {cause!r}",
@@ -404,11 +463,13 @@ class Runner:
         self._recovered_from = cause
 
     def _rebuild(self) -> None:
+        """Rebuild the state from the log, and accept writes again if that succeeds."""
         try:
             self.rebuild_state(self)
         except Exception:  # the store is read-only until reopened
             _LOG.exception("the state could not be rebuilt from the log")
             return
+
         self._committer.failure = None
         self._schedule_commit()
         self.receivers.fire_all()
@@ -422,6 +483,7 @@ class Runner:
         """
         if self.replicated or entry.placed or not all(isinstance(each, HELD_IN_MEMORY) for each in entry.operations):
             raise failure
+
         index = self.storage.max_index()
         self.engine.apply_entry(entry, index, 0, (), self.indexes.add)
         if self.engine.woken:
@@ -440,20 +502,35 @@ class Runner:
         place: Place | None = None,
         holder: int = 0,
     ) -> list[Delivery] | None:
-        """Lease and read messages. If there are none, register `wake` to be called once when there may be some.
+        """Lease messages for a consumer, and read them from the log.
 
-        None means that messages were only skipped: call again at once. `remote` marks a consumer in another process,
-        and `place` keeps its place in the line from one call to the next. `holder` is as in `Lease`.
+        Args:
+            group: The consumer group.
+            max_messages: The most messages to lease.
+            max_bytes: The most bytes to read. One batch is always allowed.
+            wake: Registered if there are no messages, and called once when there may be some.
+            remote: Whether the consumer is in another process.
+            place: Keeps the consumer's place among the waiting consumers from one call to the next.
+            holder: See `Lease.holder`.
 
-        Raises OMSRuntimeException 1404 when the group was deleted, 1501 for damage in the log (with its position).
+        Returns:
+            The deliveries, or an empty list if there are no messages. None means that messages were only skipped, and
+                the caller should call again at once.
+
+        Raises:
+            OMSDestinationException: The group was deleted.
+            OMSRuntimeException: The log is damaged (`Code.STORAGE_SERVICE_ERROR`).
         """
         leases: list[Lease] = []
         try:
             while True:
                 with self.lock:
                     found = self.lease_locked(group, max_messages, max_bytes, wake, remote, place, leases, None, holder)
+                if found is None:
+                    return None
                 if not found:
-                    return None if found is None else []
+                    return []
+
                 damaged: Damaged = {}
                 try:
                     deliveries = self.contents.deliveries_of(group.queue.name, found, damaged)
@@ -462,11 +539,15 @@ class Runner:
                         found = self.contents.found(leases, self.engine)
                     damaged.clear()
                     deliveries = self.contents.deliveries_of(group.queue.name, found, damaged)
+
                 if damaged:
                     self._retry_damaged(damaged)
-                if deliveries:  # otherwise all were compacted away or damaged
+                if deliveries:
                     return deliveries
-                if group.queue.topic is not None:  # or aborted, of which there may be too many for one turn
+
+                # All leased messages were compacted away, damaged, or aborted by a Kafka transaction. A topic may
+                # have too many aborted messages to skip in one call.
+                if group.queue.topic is not None:
                     return None
         except OMSRuntimeException:
             raise
@@ -488,15 +569,20 @@ class Runner:
         numbers: Collection[int] | None = None,
         holder: int = 0,
     ) -> list[Found] | None:
-        """Lease messages into `leases`, from all partitions or those with `numbers`, and look up their batches.
-        Otherwise as `receive`."""
+        """Lease messages and look up their batches, without reading them.
+
+        The new leases replace the contents of `leases`. `numbers` limits the receive to those partitions. The other
+        arguments, and an empty or None result, are as in `receive`.
+        """
         leases = [] if leases is None else leases
         leases.clear()
+
         try:
             if self.receivers.notified:
                 self.receivers.fetched(group.id)
             if self.assigned:
                 self.check_unassigned(group.queue.name, group.name)
+
             now_ms = self.tick_locked()
             must_wait = self._deliveries_wait and group.id in self.engine.groups
             if must_wait or self._is_drained(group):
@@ -512,7 +598,7 @@ class Runner:
             leases[:] = entry.leases()
             self.stage_locked(entry)
             if group.id in self.receivers.waiting and group.may_have_more():
-                self._call_receiver(group, now_ms)
+                self._wake_first_receiver(group, now_ms)
             if not leases:
                 return None
 
@@ -531,6 +617,7 @@ class Runner:
         return not group.may_have_more()
 
     def _register_receiver(self, group: Group, wake: Wake | None, place: Place | None, now_ms: int) -> None:
+        """Register a consumer that got no messages, so that it is woken when there may be some."""
         if wake is None:
             return
 
@@ -538,10 +625,10 @@ class Runner:
             self.receivers.add(group.id, wake)
         else:
             self.receivers.add_at(group.id, wake, place)
-        self._is_held_back(group, now_ms)  # sets the alarm for its turn
+        self._is_held_back(group, now_ms)  # sets the alarm for the end of a rate limit's wait
 
     def hold_deliveries(self, hold: bool) -> None:
-        """Have consumers wait while their leases would take the room that maintenance needs, or let them go on."""
+        """Suspend or resume all deliveries. They are suspended while leases would take maintenance's disk space."""
         if hold == self._deliveries_wait:
             return
 
@@ -551,27 +638,28 @@ class Runner:
                 self.receivers.fire_all()
 
     def check_unassigned(self, queue: str, group: str) -> None:
-        """Raises OMSRuntimeException 1418 while a group has Kafka consumers, which keep their positions themselves."""
+        """Raise `Code.BAD_PARAMETER` if a group has Kafka consumers, which keep their positions themselves."""
         if (queue, group) in self.assigned:
             text = f"the group {group} of {queue} has Kafka consumers"
             raise bad_argument(text, next_step="Stop them first, or use another group", field="group")
 
-    def _call_receiver(self, group: Group, now_ms: int) -> None:
+    def _wake_first_receiver(self, group: Group, now_ms: int) -> None:
         """Wake the first of a group's waiting consumers, unless it would get nothing."""
         if not self._is_held_back(group, now_ms):
             self.receivers.call(group.id)
 
     def _is_held_back(self, group: Group, now_ms: int) -> bool:
-        """Whether a pause or a rate limit forbids a delivery now; maintenance then wakes the group in time."""
+        """Return whether a pause or a rate limit forbids a delivery now. If so, schedule the group's wake-up."""
         engine = self.engine
         group = engine.groups[group.id]  # the state may have been rebuilt
         if group.throttle is None and group.limits is None:
             return False
-        before = engine.next_deadline()
-        held = engine.hold_back(now_ms, group)
-        if engine.next_deadline() != before:
+
+        deadline_before = engine.next_deadline()
+        is_held_back = engine.hold_back(now_ms, group)
+        if engine.next_deadline() != deadline_before:
             self.alarm.on_soon()
-        return held
+        return is_held_back
 
     def _retry_damaged(self, damaged: Damaged) -> None:
         """Release unreadable messages for a later retry, so that they block no consumer."""
@@ -586,7 +674,7 @@ class Runner:
                 self.stage_locked(Entry(now_ms, retries))
 
     def lease_holders(self, group_id: int) -> dict[int, int]:
-        """The holder of each lease of a group, by lease id. Raises OMSRuntimeException 1503 when closed."""
+        """Return the holder of each lease of a group, by lease id. Raises if the store is closed."""
         with self.lock:
             if self.closed:
                 raise self.closed
@@ -602,21 +690,28 @@ class Runner:
             self.receivers.forget(group.id, wake)
 
     def tick_locked(self) -> int:
-        """Apply pending acks, deadlines and timers; return the time in ms. Raises 1503 when closed."""
+        """Apply the pending acks, deadlines and timers, and return the current time in ms.
+
+        Raises `Code.SERVICE_NOT_AVAILABLE` if the store is closed.
+        """
         if self.closed:
             raise self.closed
         self.settle_acks_locked()
         now_ms = self.clock.now_ms()
+
+        # Leases and back-offs must not last longer because the wall clock was set back.
         offset_ms = now_ms - self.clock.monotonic() * 1000
-        back_ms, self._clock_offset_ms = self._clock_offset_ms - offset_ms, offset_ms
-        if back_ms > SET_BACK_MS:  # leases and back-offs must not last longer because the clock was set back
+        back_ms = self._clock_offset_ms - offset_ms
+        self._clock_offset_ms = offset_ms
+        if back_ms > SET_BACK_MS:
             self._set_back_locked(round(back_ms))
             self._rewind = Rewind(self.engine, round(back_ms))
-        elif back_ms == -inf:  # the first tick: it may have been set back before, or be behind the last leader's
+        elif back_ms == -inf:  # The first tick: the clock may have been set back before, or be behind an old leader's.
             self._rewind = Rewind(self.engine, 0)
         if self._rewind is not None:
             self._rewind_schedules(self._rewind, now_ms)
 
+        # After a stall, consumers get time to reconnect before their leases expire.
         stalled_ms = self._stalled_ms
         self._stalled_ms = now_ms + STALL_MS
         if now_ms > stalled_ms and self.on_stall is not None:
@@ -636,11 +731,13 @@ class Runner:
                 self._stage_expiries_locked(entry)
             elif self.engine.woken:
                 self._wake()
+
         if self.engine.timers.active or self.engine.timetable.by_name:
-            self._fire(now_ms)
+            self._send_due_messages(now_ms)
         return now_ms
 
     def _stage_expiries_locked(self, entry: Entry) -> None:
+        """Stage the entry of a tick. On a full disk, its dead letters are postponed."""
         try:
             self.stage_locked(entry)
         except OMSRuntimeException as refusal:
@@ -651,7 +748,7 @@ class Runner:
             self.stage_locked(full_disk.postpone_dead_letters(entry))
 
     def next_due_ms(self) -> int | None:
-        """The time of the next deadline or timer; may be in the past."""
+        """Return the time of the next deadline or timer, which may be in the past."""
         with self.lock:
             if self._rewind is not None or self.before_expiry is not None:
                 return self.clock.now_ms()
@@ -662,6 +759,7 @@ class Runner:
         self.alarm.set_back(by_ms)
 
     def _rewind_schedules(self, rewind: Rewind, now_ms: int) -> None:
+        """Do one step of adjusting the schedules to a clock that was set back."""
         try:
             if rewind.step(now_ms, self.stage_locked):
                 self._rewind = None
@@ -670,28 +768,32 @@ class Runner:
             if self.failure is None:
                 self._clock_offset_ms = -inf
 
-    def _fire(self, now_ms: int) -> None:
+    def _send_due_messages(self, now_ms: int) -> None:
         """Send due delayed and scheduled messages; retry later if they cannot be stored."""
         entry = self.alarm.due(now_ms)
-        if entry is not None:
-            try:
-                self.stage_locked(entry, reserved=False)
-            except OMSRuntimeException:
-                self.alarm.postpone(now_ms)
-            else:
-                self._dirty = True
-                self.alarm.on_urgent()
+        if entry is None:
+            return
+
+        try:
+            self.stage_locked(entry, reserved=False)
+        except OMSRuntimeException:
+            self.alarm.postpone(now_ms)
+        else:
+            self._dirty = True
+            self.alarm.on_urgent()
 
     def ack(self, group_id: int, lease_id: int, offsets: Sequence[int] | None) -> None:
-        """Settle offsets of a lease. Raises OMSRuntimeException 1418 for a lease that is gone or another group's."""
+        """Settle some offsets of a lease, or with None all that it still holds.
+
+        Raises `Code.BAD_PARAMETER` if the lease has ended or belongs to another group.
+        """
         with self.lock:
             lease = self.engine.leases.get(lease_id)
-            # The common case, one offset in the first range that the lease still holds, is batched with others.
             if (
                 lease is None
                 or offsets is None
                 or len(offsets) != 1
-                or offsets[0].__class__ is not int  # it would spoil the entry of the others
+                or offsets[0].__class__ is not int  # Another type would make the shared entry unreadable.
                 or lease.group.id != group_id
                 or not lease.left[0] <= offsets[0] < lease.left[1]
             ):
@@ -699,6 +801,8 @@ class Runner:
                 operation = self.engine.decide_ack(group_id, lease_id, offsets)
                 self.stage_locked(Entry(self.clock.now_ms(), (operation,)))
                 return
+
+            # The common case, one offset in the lease's first range, is buffered so that many acks share an entry.
             if self.closed:
                 raise self.closed
             pending = self._acks.get(lease_id)
@@ -707,6 +811,7 @@ class Runner:
                 self._acks[lease.id] = [offsets[0]]
             else:
                 pending.append(offsets[0])
+
             if not self._dirty:
                 self._schedule_commit()
                 self._dirty = True
@@ -732,13 +837,15 @@ class Runner:
                 self.maintenance_due.set()
 
     def postpone_commit(self) -> bool:
-        """Move `commit_at` to `COMMIT_DELAY` after the last sync, if there was one since it was set; return whether so.
+        """Move `commit_at` to `COMMIT_DELAY` after the last sync. Return whether it was moved into the future.
 
-        Under steady traffic the senders' syncs cover all acknowledgements. One more would make the next sender wait.
+        Under steady traffic, the senders' syncs cover all acknowledgements. An extra sync would make the next sender
+        wait.
         """
         with self.lock:
             due = self._committer.covered + COMMIT_DELAY
-            if self._acks_buffered or self.replicated or not -inf < self.commit_at < due:
+            has_synced_since = -inf < self.commit_at < due
+            if self._acks_buffered or self.replicated or not has_synced_since:
                 return False
             self.commit_at = due
         return due > self.clock.monotonic()
@@ -769,20 +876,22 @@ class Runner:
         return self._committer.failure is None
 
     def shut(self) -> bool:
-        """Refuse further calls and wake all waiting consumers; False if already closed."""
+        """Refuse further calls and wake all waiting consumers. Return False if the store was already closed."""
         with self.lock:
             if self.closed:
                 return False
+
             try:
                 self.settle_acks_locked()
             except OMSRuntimeException as failure:  # disk full: the messages are redelivered, `flush` raises
-                self._lost = failure
+                self._lost_acks_error = failure
                 self._acks.clear()
+
             self._close_locked(store_closed())
             return True
 
     def _abort(self, closed: OMSRuntimeException, failure: OMSRuntimeException) -> None:
-        """As `shut`, but fail the calls that wait for the log."""
+        """Close the store like `shut`, and also fail the calls that wait for the log."""
         with self.lock:
             self._close_locked(closed)
         self._committer.fail(failure)
@@ -810,20 +919,22 @@ class Runner:
         """Disable the store in a forked child: it belongs to the parent."""
         self.closed = self._committer.failure = why
 
-    # ---- inside --------------------------------------------------------------------------------------------------
+    # ---- internals -----------------------------------------------------------------------------------------------
 
     def settle_acks_locked(self) -> None:
         """Stage all buffered acks as one entry."""
         if not self._acks:
             return
+
         operations = [Settle(lease_id, ranges.from_offsets(offsets)) for lease_id, offsets in self._acks.items()]
         self.stage_locked(Entry(self.clock.now_ms(), operations))
-        self._acks = {}  # only now: on a full disk they are retried, and settling twice is harmless
+        self._acks = {}  # Cleared last, so that they are retried after a full disk. Settling twice is harmless.
 
     def _repair_index_locked(self, partition_id: int) -> None:
         rebuild_indexes(self.storage, self.indexes, self.engine, self.storage.max_index(), [partition_id])
 
     def _on_durable(self, index: int) -> None:
+        """Make the messages up to a log index visible. The committer calls this under the lock."""
         engine = self.engine
         try:
             engine.set_durable(index)
@@ -834,6 +945,7 @@ class Runner:
             raise
 
     def _wake(self) -> None:
+        """Wake the consumers and readers whose groups and partitions the engine has marked as changed."""
         engine = self.engine
         if self.receivers.waiting:
             for group_id in engine.woken:
@@ -843,17 +955,19 @@ class Runner:
                 elif group.throttle is None:
                     self.receivers.call(group_id)
                 else:
-                    self._call_receiver(group, self.clock.now_ms())
+                    self._wake_first_receiver(group, self.clock.now_ms())
+
         if self.readers.waiting:
             self.readers.fire(engine.grown)
             if self.job_waiters.positions:
                 self.job_waiters.on_durable(engine.grown)
+
         engine.woken.clear()
         engine.grown.clear()
 
 
 def store_closed() -> OMSRuntimeException:
-    """The error for a call on a closed store."""
+    """Return the error for a call on a closed store."""
     return error(Code.SERVICE_NOT_AVAILABLE, "the store is closed", next_step="Connect again", kind=ErrorKind.CLOSED)
 
 
@@ -861,5 +975,5 @@ def _no_fast_path(*_: object) -> Placement | None:
     return None
 
 
-def _cannot(_: Runner) -> None:
-    raise OMSRuntimeException(Code.STORAGE_SERVICE_ERROR, "this store has no snapshots to begin with")
+def _cannot_rebuild(_: Runner) -> None:
+    raise OMSRuntimeException(Code.STORAGE_SERVICE_ERROR, "this store has no snapshots to rebuild its state from")

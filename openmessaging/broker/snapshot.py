@@ -161,7 +161,7 @@ _STATE = Format(_State)
 class Capture:
     """The hard state at one moment. Create it under the store's lock, and call `encode` once, outside it.
 
-    Raises OMSRuntimeException 1501 if the state cannot be encoded.
+    Raises `Code.STORAGE_SERVICE_ERROR` if the state cannot be encoded.
     """
 
     def __init__(self, state: State) -> None:
@@ -179,7 +179,7 @@ class Capture:
         """Return the snapshot, calling `pause` between its pieces.
 
         Each piece is read back, so that no unreadable snapshot replaces a good one or lets the log be trimmed. Raises
-        OMSRuntimeException 1501 if that fails.
+        `Code.STORAGE_SERVICE_ERROR` if that fails.
         """
         try:
             _load(State(), _STATE.decode_strictly(self._outline.without_lists))
@@ -370,7 +370,8 @@ def load(state: State, data: bytes, note: Note = log_once) -> None:
     """Replace a state by that of a snapshot; everything in it counts as durable. `note` is told of converted
     values.
 
-    Raises OMSRuntimeException 1101 for a newer format, 1501 for damaged bytes; the state is then unchanged.
+    Raises `Code.UNSUPPORTED_VERSION` for a newer format, `Code.STORAGE_SERVICE_ERROR` for damaged bytes; the state is
+    then unchanged.
     """
     if data and data[0] > NEWEST_FORMAT:
         raise OMSRuntimeException(

@@ -1,7 +1,10 @@
-"""The broker's state and how each operation of the log changes it.
+"""The broker's state, and how each operation of the log changes it.
 
-Hard state (what `snapshot` writes) depends only on the log. Soft state (durability, pending wake-ups, deadline heaps,
-key order) only serves decisions and can be rebuilt.
+*Hard state* depends only on the log, and is what `snapshot.py` writes. *Soft state* only serves decisions and can be
+rebuilt: what is durable, pending wake-ups, the heaps of deadlines, and the key order.
+
+`State.apply` looks each operation up in the table `_APPLY`, at the end of this file. A handler takes the operation and
+the entry's time in ms.
 """
 
 from __future__ import annotations
@@ -57,15 +60,19 @@ class State:
         self.next_queue_id = self.next_partition_id = self.next_group_id = self.next_lease_id = 1
         self.copies: dict[str, copy_state.Copy] = {}
         """By name."""
+
         self.woken: set[int] = set()
         """Ids of groups that may have messages to receive; cleared by the runner."""
         self.grown: set[int] = set()
         """Ids of partitions with newly visible messages, a new start or new priorities; cleared by the runner."""
         self.durable = -1
+        """The last log index that is durable."""
         self.reclaimed = 0
         """The log index below which followers may delete segments. Not saved: the next `Reclaim` sets it again."""
+
         self.prepared = PreparedMessages()
         self.once = Deduplication()
+
         self.topics: dict[str, Queue] = {}
         """The queues that Kafka's clients use, by topic name."""
         self.has_had_topics = False
@@ -76,38 +83,50 @@ class State:
         """The stored member metadata of each active Kafka group, by group id."""
         self.group_settings: dict[str, dict[str, str]] = {}
         """By Kafka group id; also the notes of `kafka/group_expiry.py`."""
+
         self.timetable = Timetable()
         self.routes = route.StoredRoutes()
         self.queues_by_id: dict[int, Queue] = {}
-        self._pending: deque[tuple[int, Partition, int]] = deque()  # (index, partition, stable end) not durable yet
-        self._unstable: deque[tuple[int, Partition, int]] = deque()  # the same with the end, in open transactions
-        self._seen_later: int | None = None  # index of the entry being applied, when its messages are not visible yet
-        self._following: deque[tuple[int, HeldLease, KeyOrder, list[tuple[int, int]]]] = deque()  # (index, …, settled)
+
+        self._pending: deque[tuple[int, Partition, int]] = deque()
+        """The sends that are not durable yet, as (log index, partition, its stable end after the send)."""
+        self._unstable: deque[tuple[int, Partition, int]] = deque()
+        """The same for partitions with an open Kafka transaction, with the partition's real end."""
+        self._unsynced_index: int | None = None
+        """The log index of the entry that is being applied, if it has messages and is not durable yet."""
+        self._following: deque[tuple[int, HeldLease, KeyOrder, list[tuple[int, int]]]] = deque()
+        """Settled ranges whose keys stay blocked until the log index that comes first in the tuple is durable."""
+
         self.deadlines = LeaseDeadlines(self.leases)
         self.captured_leases: dict[object, dict[int, HeldLease]] = {}
         """For each snapshot that is being encoded, copies of the leases that have changed since it was captured."""
         self._wakes = WakeTimes()
-        self._turns: dict[int, int] = {}  # by group id, the wake-up in `_wakes` for its rate limit
+        self._rate_limit_wakes: dict[int, int] = {}
+        """By group id, the time of the wake-up in `_wakes` that is scheduled for its rate limit."""
 
     def apply(self, entry: Entry, index: int) -> list[bool]:
-        """Apply the log entry at an index; return which of its batches are new. Never fails for an entry decided on
-        this state."""
-        self._seen_later = index if entry.placed and index > self.durable else None
+        """Apply the log entry at an index, and return for each of its batches whether it is new.
+
+        This never fails for an entry that was decided on this state.
+        """
+        self._unsynced_index = index if entry.placed and index > self.durable else None
         for operation in entry.operations:
             _APPLY[type(operation)](self, operation, entry.now_ms)
-        new: list[bool] = []
+
+        is_new: list[bool] = []
         for placed in entry.placed:
             partition = self.partitions.get(placed.partition_id)
             # A batch that is not at the end is a copy made by reclaim.
             if partition is not None and placed.base_offset == partition.end:
                 self.apply_send(partition, placed.count, index)
-                new.append(True)
+                is_new.append(True)
             else:
-                new.append(False)
-        return new
+                is_new.append(False)
+
+        return is_new
 
     def apply_send(self, partition: Partition, count: int, index: int) -> None:
-        """Append `count` messages: the fast path of `apply` for a plain send."""
+        """Add `count` messages to the end of a partition. A plain send calls this directly, instead of `apply`."""
         partition.end = stable = partition.end + count
         if partition.transactions.open:
             stable = partition.stable_end
@@ -115,6 +134,7 @@ class State:
                 partition.unstable_end = partition.end
             else:
                 self._unstable.append((index, partition, partition.end))
+
         if index <= self.durable:
             partition.visible = stable
         else:
@@ -131,8 +151,10 @@ class State:
             _, partition, end = pending.popleft()
             partition.visible = end
             self.grown.add(partition.id)
+
             groups = partition.queue.groups
-            for group in groups.values() if len(groups) < _MANY_GROUPS else self._awaited_in(partition.queue):
+            candidates = groups.values() if len(groups) < _MANY_GROUPS else self._awaited_in(partition.queue)
+            for group in candidates:
                 cursor = group.by_partition.get(partition.id)
                 if cursor is None or cursor.next < end:  # otherwise it was delivered directly
                     self.woken.add(group.id)
@@ -142,7 +164,7 @@ class State:
                 self._unblock_keys(lease, keys, taken)
 
     def _awaited_in(self, queue: Queue) -> Iterable[Group]:
-        """At least those groups of a queue whose consumers wait."""
+        """Return the groups of a queue whose consumers wait, or all its groups if that is cheaper."""
         if self.awaited is None or len(self.awaited) >= len(queue.groups):
             return queue.groups.values()
         return [each for each in map(self.groups.get, self.awaited) if each is not None and each.queue is queue]
@@ -167,7 +189,7 @@ class State:
         self.next_partition_id = max(self.next_partition_id, first + operation.partitions)
 
     def partition_ids(self) -> Iterator[tuple[str, tuple[int, ...]]]:
-        """Each queue's full name with the ids of its partitions."""
+        """Yield each queue's full name with the ids of its partitions."""
         for queue in self.queues.values():
             yield queue.name, tuple(partition.id for partition in queue.partitions)
 
@@ -181,15 +203,17 @@ class State:
 
     def _create_lane(self, operation: ops.CreateLane, _: int) -> None:
         queue = self.queues_by_id.get(operation.queue_id)
-        if queue is not None:
-            partition = Partition(
-                operation.partition_id, len(queue.partitions), queue, base=operation.base, priority=operation.priority
-            )
-            self.grown.update(each.id for each in queue.partitions)
-            self.add_priority_partition(partition)
-            for group in queue.groups.values():
-                group.add_cursor(partition)
-            self.next_partition_id = max(self.next_partition_id, partition.id + 1)
+        if queue is None:
+            return
+
+        partition = Partition(
+            operation.partition_id, len(queue.partitions), queue, base=operation.base, priority=operation.priority
+        )
+        self.grown.update(each.id for each in queue.partitions)
+        self.add_priority_partition(partition)
+        for group in queue.groups.values():
+            group.add_cursor(partition)
+        self.next_partition_id = max(self.next_partition_id, partition.id + 1)
 
     def add_priority_partition(self, partition: Partition) -> None:
         """Register a priority partition."""
@@ -206,35 +230,41 @@ class State:
         return delayed
 
     def is_waiting(self, partition_id: int, offset: int) -> bool:
-        """Whether a delayed message is pending."""
+        """Return whether a delayed message is pending."""
         found = self.partitions.get(partition_id)
         return isinstance(found, DelayedPartition) and found.is_pending(offset)
 
     def any_waiting(self, partition_id: int, start: int, end: int) -> bool:
-        """Whether any delayed message in `[start, end)` is pending."""
+        """Return whether any delayed message in `[start, end)` is pending."""
         found = self.partitions.get(partition_id)
         return isinstance(found, DelayedPartition) and found.pending_in(start, end) > 0
 
     def _update_queue(self, operation: ops.UpdateQueue, _: int) -> None:
-        if (queue := self.queues_by_id.get(operation.queue_id)) is not None:
-            queue.configure({**queue.config, **operation.config})
-            if queue.compact:  # any message may replace an older one now, so no group may skip it
-                for partition in queue.partitions:
-                    partition.reserved.clear()
-            for group in queue.groups.values():
-                filter_scan.changed(self, group, operation.config)
+        queue = self.queues_by_id.get(operation.queue_id)
+        if queue is None:
+            return
+
+        queue.configure({**queue.config, **operation.config})
+        if queue.compact:  # Any message may replace an older one, so no group may skip it.
+            for partition in queue.partitions:
+                partition.reserved.clear()
+        for group in queue.groups.values():
+            filter_scan.changed(self, group, operation.config)
 
     def _delete_queue(self, operation: ops.DeleteQueue, _: int) -> None:
         queue = self.queues_by_id.pop(operation.queue_id, None)
         if queue is None:
             return
+
         del self.queues[queue.name]
         self.once.forget_queue(queue.name)
         if queue.topic is not None:
             del self.topics[queue.topic.name]
+
         for partition in (*queue.partitions, *queue.delayed_partitions.values()):
             del self.partitions[partition.id]
             self.grown.discard(partition.id)  # a follower has no runner to clear it
+
         for group in list(queue.groups.values()):
             self._remove_group(group)
 
@@ -307,11 +337,15 @@ class State:
             filter_scan.changed(self, group, operation.config)
 
     def _throttle(self, operation: ops.Throttle, _: int) -> None:
-        if (group := self.groups.get(operation.group_id)) is not None:
-            before = group.throttle
-            group.throttle = operation if operation.paused or operation.rate_limit else None
-            if before is not None and (before.paused or before.rate_limit != operation.rate_limit):
-                self.woken.add(group.id)
+        group = self.groups.get(operation.group_id)
+        if group is None:
+            return
+
+        before = group.throttle
+        group.throttle = operation if operation.paused or operation.rate_limit else None
+        may_be_less_strict = before is not None and (before.paused or before.rate_limit != operation.rate_limit)
+        if may_be_less_strict:
+            self.woken.add(group.id)
 
     def _delete_group(self, operation: ops.DeleteGroup, _: int) -> None:
         if (group := self.groups.get(operation.group_id)) is not None:
@@ -323,6 +357,7 @@ class State:
         del self.groups_by_name[group.name][group.id]
         if not self.groups_by_name[group.name]:
             del self.groups_by_name[group.name]
+
         self.woken.add(group.id)  # so that waiting consumers see the deletion
         for cursor in group.cursors:
             for lease_id in cursor.leases:
@@ -331,15 +366,19 @@ class State:
     def _lease(self, operation: ops.Lease, _: int) -> None:
         lease_id = operation.lease_id
         self.next_lease_id = lease_id + 1
+
         group = self.groups[operation.group_id]
         cursor = group.by_partition[operation.partition_id]
         if group.priorities.decided is not None:
             group.priorities.record_served(*group.priorities.decided)
+
         start, end = operation.start, operation.end
         cursor.deliver(start, end)
         if cursor.keys is not None:
             cursor.keys.delivered(start, end)
-        attempt, deadline_ms = operation.attempt, operation.deadline_ms
+
+        attempt = operation.attempt
+        deadline_ms = operation.deadline_ms
         self.add_lease(
             HeldLease(lease_id, group, cursor, [start, end], attempt, deadline_ms, operation.remote, operation.holder)
         )
@@ -358,7 +397,7 @@ class State:
         for at in range(0, len(lease.left), 2):
             lease.cursor.pending.add(lease.left[at], lease.left[at + 1])
 
-    def _preserve(self, lease: HeldLease) -> None:
+    def _copy_for_snapshots(self, lease: HeldLease) -> None:
         """Copy a lease that is about to change, for the snapshots that are being encoded."""
         for originals in list(self.captured_leases.values()):  # they end without the lock
             if lease.id not in originals:
@@ -369,7 +408,7 @@ class State:
         if lease is None:
             return
         if self.captured_leases:
-            self._preserve(lease)
+            self._copy_for_snapshots(lease)
 
         taken = lease.take(operation.ranges)
         for start, end in taken:
@@ -377,16 +416,19 @@ class State:
         for changed in lease.cursor.watchers:
             changed += taken
         if lease.group.limits is not None:
-            self._free_places(lease, taken)
+            self._release_limit_slots(lease, taken)
+
         keys = lease.cursor.keys
-        if keys is not None and self._seen_later is None:
-            self._unblock_keys(lease, keys, taken)
-        elif keys is not None and self._seen_later is not None:  # the key's next message must see these sends
-            self._following.append((self._seen_later, lease, keys, taken))
+        if keys is not None:
+            if self._unsynced_index is None:
+                self._unblock_keys(lease, keys, taken)
+            else:  # The consumer of the key's next message must see what this entry sends.
+                self._following.append((self._unsynced_index, lease, keys, taken))
+
         if not lease.left:
             self._end_lease(lease)
 
-    def _free_places(self, lease: HeldLease, taken: list[tuple[int, int]]) -> None:
+    def _release_limit_slots(self, lease: HeldLease, taken: list[tuple[int, int]]) -> None:
         """Tell a group's limits, if it has any, that messages have left a lease."""
         limits = lease.group.limits
         if limits is None:
@@ -412,15 +454,18 @@ class State:
     def _requeue(
         self, lease: HeldLease, wanted: list[tuple[int, int]] | None, deliveries: int, visible_ms: int
     ) -> None:
-        self._preserve(lease)
+        """Move ranges of a lease, or with None all of it, back to the messages that wait for delivery."""
+        self._copy_for_snapshots(lease)
         cursor = lease.cursor
         taken = lease.take(wanted)
+
         for start, end in taken:
             cursor.report(start, end)
             cursor.waiting.add(start, end, deliveries, visible_ms)
             if cursor.keys is not None and cursor.keys.returned(start, end, visible_ms):
                 self.woken.add(lease.group.id)  # the key may continue at another priority
-        self._free_places(lease, taken)
+
+        self._release_limit_slots(lease, taken)
         if not lease.left:
             self._end_lease(lease)
 
@@ -434,13 +479,15 @@ class State:
     def set_back(self, by_ms: int) -> None:
         """Move lease deadlines, retries and rate limits earlier after the clock was set back, preserving durations."""
         for lease in self.leases.values():
-            self._preserve(lease)
+            self._copy_for_snapshots(lease)
             lease.deadline_ms = max(lease.deadline_ms - by_ms, 0)
             lease.grace_until_ms = max(lease.grace_until_ms - by_ms, 0)
+
         self.deadlines = LeaseDeadlines(self.leases)
         self._wakes.set_back(by_ms)
-        self._turns.clear()
+        self._rate_limit_wakes.clear()
         self.transactions.set_back(by_ms)
+
         for group in self.groups.values():
             if group.throttle is not None:
                 next_ms = max(group.throttle.next_ms - by_ms, 0.0)
@@ -448,6 +495,7 @@ class State:
             if group.limits is not None:
                 group.limits.set_back(by_ms)
                 self.woken.add(group.id)
+
             for cursor in group.cursors:
                 if cursor.waiting.size:
                     cursor.waiting.set_back(by_ms)
@@ -455,7 +503,7 @@ class State:
 
     def _extend(self, operation: ops.Extend, _: int) -> None:
         if (lease := self.leases.get(operation.lease_id)) is not None:
-            self._preserve(lease)
+            self._copy_for_snapshots(lease)
             lease.deadline_ms = operation.deadline_ms
             lease.grace_until_ms = 0
             self.deadlines.push(lease.deadline_ms, lease.id)
@@ -477,6 +525,7 @@ class State:
             group.limits.lanes = None
             for lease_id in old.leases:
                 group.limits.refundable.pop(lease_id, None)
+
         new = Cursor(old.partition, operation.offset)
         group.by_partition[operation.partition_id] = group.cursors[old.partition.number] = new
         group.forget_keys(new.partition.base)
@@ -494,9 +543,11 @@ class State:
         partition = self.partitions.get(operation.partition_id)
         if partition is None or operation.start <= partition.start:
             return
+
         start = operation.start
         partition.trim(start)
         self.grown.add(partition.id)
+
         for group in partition.queue.groups.values():
             cursor = group.by_partition[partition.id]
             if start <= cursor.floor():
@@ -507,6 +558,7 @@ class State:
                 group.limits.lanes = None  # After a purge, closed lanes would hold on to their deleted jobs.
 
     def _trim_cursor(self, cursor: Cursor, start: int) -> None:
+        """Remove the offsets below `start` from a cursor and from its leases."""
         in_flight = cursor.pending.size - cursor.waiting.size
         cursor.next = max(cursor.next, start)
         cursor.waiting.trim(start)
@@ -519,10 +571,10 @@ class State:
             if in_flight == remaining:
                 break
             if lease.left[0] < start:
-                self._preserve(lease)
+                self._copy_for_snapshots(lease)
                 taken = lease.take([(0, start)])
                 in_flight -= sum(last - first for first, last in taken)
-                self._free_places(lease, taken)
+                self._release_limit_slots(lease, taken)
             if not lease.left:
                 ended.append(lease)
 
@@ -556,7 +608,7 @@ class State:
             cursor.keys.settled(operation.start, operation.end)
             self.woken.add(group.id)  # the key's next message may be deliverable now
 
-    def _occur(self, operation: ops.AdvanceSchedule, _: int) -> None:
+    def _advance_schedule(self, operation: ops.AdvanceSchedule, _: int) -> None:
         found = self.timetable.by_name.get(operation.name)
         if found is not None:
             next_ms, sent, left_out_ms = operation.next_ms, operation.sent, operation.left_out_ms
@@ -579,7 +631,7 @@ class State:
 
 
 def merged(config: GroupConfig, changes: dict[str, Any]) -> GroupConfig:
-    """Settings with some replaced. Raises msgspec.ValidationError for a wrong type."""
+    """Return a group's settings with some of them replaced. Raises msgspec.ValidationError for a wrong type."""
     return msgspec.convert({**msgspec.to_builtins(config), **changes}, GroupConfig)
 
 
@@ -608,7 +660,7 @@ _APPLY: dict[type[ops.Operation], Any] = {
     ops.Expiring: State._expiring,
     ops.Expire: State._expire,
     ops.PutSchedule: lambda state, operation, _: state.timetable.put(operation.schedule),
-    ops.AdvanceSchedule: State._occur,
+    ops.AdvanceSchedule: State._advance_schedule,
     ops.DropSchedule: lambda state, operation, _: state.timetable.drop(operation.name),
     ops.CreatePreparedPartition: lambda state, operation, _: state.create_prepared_partition(operation.partition_id),
     ops.Prepare: lambda state, operation, now_ms: state.prepared.prepare(operation, now_ms),

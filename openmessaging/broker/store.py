@@ -78,11 +78,16 @@ class Store:
             try:
                 self._in_flight = self._track()
             except OSError as cause:
-                _LOG.warning("deliveries to a process that is killed at once are not counted: %s", cause)
+                _LOG.warning(
+                    "cannot track messages in flight, so a delivery just before a crash may not count: %s", cause
+                )
         return self._in_flight
 
     def flush(self) -> None:
-        """Sync staged entries and save the in-flight messages for the next owner. Raises OMSRuntimeException 1501."""
+        """Sync staged entries and save the in-flight messages for the next owner.
+
+        Raises `Code.STORAGE_SERVICE_ERROR`.
+        """
         self.runner.flush()
         if self._in_flight is not None:
             self._in_flight.close()
@@ -90,7 +95,7 @@ class Store:
     def close(self) -> None:
         """Refuse new calls, sync, write a snapshot, and unlock the directory. Safe to call twice.
 
-        Raises OMSRuntimeException 1501 if the sync fails; the store is closed regardless.
+        Raises `Code.STORAGE_SERVICE_ERROR` if the sync fails; the store is closed regardless.
         """
         runner = self.runner
         self.direct_requests.record()
@@ -136,8 +141,9 @@ def open_store(
         chance: where salts and the jitter of back-offs come from.
         background: False leaves `Store.maintenance` to be driven by the caller, on one thread: for simulations.
 
-    Raises OMSRuntimeException: 1503 when another process (named) has it, 1501 for damage in the log (with its
-    position) or a directory that cannot be written, 1101 for a store of a newer format, 1418 for that of a cluster.
+    Raises `Code.SERVICE_NOT_AVAILABLE` when another process (named) has it, `Code.STORAGE_SERVICE_ERROR` for damage in
+    the log (with its position) or a directory that cannot be written, `Code.UNSUPPORTED_VERSION` for a store of a newer
+    format, `Code.BAD_PARAMETER` for that of a cluster.
     """
     disk = disk or SystemDisk()
     clock = clock or SystemClock()
@@ -209,7 +215,10 @@ def open_memory(
 
 
 def open_signer(disk: Disk, directory: str, options: StoreOptions, clock: Clock) -> Signer | None:
-    """The signer of a store's log, if proofs are on. Raises OMSRuntimeException 1418 for an unusable key, 1501."""
+    """The signer of a store's log, if proofs are on.
+
+    Raises `Code.BAD_PARAMETER` for an unusable key, `Code.STORAGE_SERVICE_ERROR`.
+    """
     if not options.proof_key:
         return None
     from openmessaging.ledger.proofs.keys import read_private

@@ -17,7 +17,7 @@ MEMBERSHIP = Format(Membership)
 
 
 class ClusterConfig(msgspec.Struct, frozen=True):
-    """A cluster as its operator describes it. Raises OMSRuntimeException 1418 for a value that cannot work."""
+    """A cluster as its operator describes it. Raises `Code.BAD_PARAMETER` for a value that cannot work."""
 
     name: str
     peers: Mapping[str, str]
@@ -56,18 +56,18 @@ class _Stored(msgspec.Struct):
 
 
 def check_stored(name: str, details: Mapping[str, Mapping[str, str]]) -> None:
-    """Raise OMSRuntimeException 1418 unless a name and the members' details can be stored, before Raft acts on them."""
+    """Raise `Code.BAD_PARAMETER` unless a name and the members' details can be stored, before Raft acts on them."""
     Format(_Stored).encode(_Stored(name, {node: dict(each) for node, each in details.items()}))
 
 
 def check_id(node: str) -> None:
-    """Raise OMSRuntimeException 1418 unless this can be a node's id."""
+    """Raise `Code.BAD_PARAMETER` unless this can be a node's id."""
     if not isinstance(node, str) or not 0 < len(node) <= 255:
         raise bad_argument(f"{node!r} is not a node id", next_step="Use a string of 1 to 255 characters")
 
 
 def split_address(address: str) -> tuple[str, int]:
-    """Host and port of `host:port` or `[host]:port`. Raises OMSRuntimeException 1418."""
+    """Host and port of `host:port` or `[host]:port`. Raises `Code.BAD_PARAMETER`."""
     host, _, port = str(address).rpartition(":")
     if not host or "/" in host or not port.isdecimal() or int(port) > 0xFFFF:
         raise bad_argument(f"{address!r} is not a peer address", next_step="Write host:port, such as 127.0.0.1:7001")

@@ -29,27 +29,38 @@ MAX_BATCH_ENTRIES = 50_000
 
 
 class Ledger:
-    """One node of a replicated log, running until `close`. Any thread may call any method.
+    """One node of a replicated log. It starts when it is created, and runs until `close`.
 
-    Every node reads committed entries. The other calls need the leader, and raise `OMSRuntimeException` 1503 on another
-    node: nothing has happened then. After 1504 the outcome is unknown.
+    Every node can read the committed entries. Appends, `read_index` and changes to the cluster need the leader. On any
+    other node they raise `OMSRuntimeException` with `ErrorKind.NOT_LEADER`, and nothing has happened. After an
+    `OMSTimeOutException`, the call may or may not have taken effect. All methods may be called from any thread.
+
+    ```python
+    with Ledger("journal", "a", {"a": "127.0.0.1:0"}) as ledger:
+        ledger.wait_for_leader()
+        index = ledger.append(b"opened")
+    ```
 
     Args:
-        directory: this node's files; created if missing.
-        node: its id, a key of `peers`.
-        peers: `host:port` of each node. A new cluster starts when all of them run.
-        machine: gets every committed entry. Entries that its snapshots cover are deleted.
-        snapshot_every: entries between snapshots.
-        name: of the cluster; the same on all nodes.
-        secret: the same on all nodes; required beyond loopback.
-        tls: the contexts for accepting and for dialling connections.
-        listen: the address to bind, if it is not this node's in `peers`.
-        preferred: nodes that should lead while they are healthy and up to date.
-        election_timeout: seconds without a leader before an election.
+        directory: The directory for this node's files. It is created if it is missing.
+        node: This node's id, which is a key of `peers`.
+        peers: The `host:port` of each node, by its id. A new cluster starts when all of them are running.
+        machine: A state machine that gets every committed entry. Entries that its snapshots cover are deleted. Default:
+            none.
+        snapshot_every: The number of entries between two snapshots of `machine`, at least 1. Default: 100,000.
+        name: The cluster's name, which must be the same on all nodes. Default: `"ledger"`.
+        secret: The secret with which the nodes authenticate each other. It must be the same on all nodes, and is
+            required unless they use loopback addresses. Default: none.
+        tls: Two SSL contexts: one to accept connections, and one to connect to other nodes. Default: no TLS.
+        listen: The `host:port` to listen on. Default: this node's address in `peers`.
+        preferred: The ids of the nodes that should lead while they are healthy and up to date. Default: none.
+        election_timeout: The seconds without a leader after which an election begins. Default: 0.6.
 
     Raises:
-        OMSRuntimeException: 1418 for a bad argument or another node's directory, 1501 for damage, 1503 if the
-            directory or the port is in use.
+        OMSRuntimeException: An argument is invalid, or the directory belongs to another node
+            (`ErrorKind.BAD_ARGUMENT`).
+        OMSRuntimeException: The directory or the port is in use (`Code.SERVICE_NOT_AVAILABLE`).
+        OMSRuntimeException: The files are damaged, or the disk fails (`Code.STORAGE_SERVICE_ERROR`).
     """
 
     def __init__(
@@ -68,7 +79,10 @@ class Ledger:
         election_timeout: float = ELECTION_TIMEOUT,
     ) -> None:
         if snapshot_every < 1:
-            raise bad_argument(f"snapshot_every is {snapshot_every}", next_step="Give a number of entries, 1 or more")
+            raise bad_argument(
+                f"snapshot_every must be at least 1, not {snapshot_every}",
+                next_step="Give the number of entries between two snapshots",
+            )
         config = ClusterConfig(
             name, dict(peers), [preferred] if isinstance(preferred, str) else preferred, election_timeout
         )
@@ -100,7 +114,7 @@ class Ledger:
         self.close()
 
     def close(self) -> None:
-        """Hand leadership over if possible, and stop. Safe to call twice."""
+        """Stop this node. A leader first hands the leadership over, if it can. It is safe to call this twice."""
         self._closed = True
         self._wake.set()
         self._thread.join()
@@ -109,21 +123,63 @@ class Ledger:
     # Writing
 
     def append(self, body: bytes) -> int:
-        """Append an entry of at most 64 MiB, and return its index once a majority has synced it.
+        """Append an entry, and wait until a majority of the nodes has synced it. Concurrent calls share a sync.
 
-        Concurrent calls share a sync. Raises 1413 for a larger body, 1501 if the disk is full.
+        ```python
+        index = ledger.append(b"paid")
+        assert ledger.get(index).body == b"paid"
+        ```
+
+        Args:
+            body: The entry's bytes, at most 64 MiB.
+
+        Returns:
+            The entry's index. Indexes have gaps, because elections and changes of members take an index too.
+
+        Raises:
+            OMSMessageFormatException: The body is too large.
+            OMSTimeOutException: This node stopped leading before the commit. The entry may still be committed.
+            OMSRuntimeException: This node is not the leader (`ErrorKind.NOT_LEADER`), or its disk is full
+                (`ErrorKind.DISK_FULL`).
         """
         return self._commit([body])[0]
 
     def append_batch(self, bodies: Iterable[bytes]) -> range:
-        """Append up to 50,000 entries with one sync, and return their indexes.
+        """Append several entries, and wait until a majority of the nodes has synced them.
 
-        Raises 1413 for more. After 1501 or 1504, the first few may be committed.
+        The entries share one sync, but the batch is not atomic: after a timeout or a disk error, the first few entries
+        may be committed.
+
+        Args:
+            bodies: The entries' bytes. There can be up to 50,000 entries of at most 64 MiB each.
+
+        Returns:
+            The entries' indexes, which are consecutive.
+
+        Raises:
+            OMSMessageFormatException: There are too many entries, or one is too large.
+            OMSTimeOutException: This node stopped leading before the commit.
+            OMSRuntimeException: This node is not the leader (`ErrorKind.NOT_LEADER`), or its disk is full
+                (`ErrorKind.DISK_FULL`).
         """
         return self._commit(list(bodies))
 
     def execute(self, body: bytes, timeout: float = TIMEOUT) -> Any:
-        """Append an entry, wait until the state machine has applied it, and return the result."""
+        """Append an entry, and wait until this node's state machine has applied it.
+
+        Args:
+            body: The entry's bytes, at most 64 MiB.
+            timeout: The seconds to wait for the state machine, once the entry is committed. Default: 30.
+
+        Returns:
+            What the state machine's `apply` returned for the entry.
+
+        Raises:
+            OMSTimeOutException: The entry is committed but was not applied in time, or this node stopped leading before
+                the commit. The message says which.
+            OMSRuntimeException: The ledger has no `machine` (`ErrorKind.BAD_ARGUMENT`). The errors of `append` apply
+                too.
+        """
         if not self._has_machine:
             raise bad_argument("this ledger has no state machine", next_step="Pass one as `machine`, or use `append`")
         _check_body(body)
@@ -182,7 +238,17 @@ class Ledger:
                     self._flushed.notify_all()
 
     def drop_before(self, index: int) -> None:
-        """Delete this node's segments below an index, as far as no member needs them. Call it on every node."""
+        """Delete old entries from this node's disk. Call it on every node.
+
+        Only whole segment files are deleted. Entries that a slower member still needs may be kept.
+
+        Args:
+            index: The first index to keep.
+
+        Raises:
+            OMSRuntimeException: The ledger has a `machine`, whose snapshots decide what is deleted
+                (`ErrorKind.BAD_ARGUMENT`).
+        """
         if self._has_machine:
             step = "Lower `snapshot_every` to keep fewer entries"
             raise bad_argument("with a state machine, its snapshots decide what is deleted", next_step=step)
@@ -197,7 +263,16 @@ class Ledger:
         return self._replica.commit_index
 
     def get(self, index: int) -> StoredEntry:
-        """A committed entry. Raises 1418 if there is none at the index, 1501 if it is damaged."""
+        """Return a committed entry. Its bytes are in `body`.
+
+        Args:
+            index: An index that `append` returned.
+
+        Raises:
+            OMSRuntimeException: The index is not committed on this node yet, or marks an election or a change of
+                members (`ErrorKind.BAD_ARGUMENT`).
+            OMSRuntimeException: The entry was deleted (`ErrorKind.OUT_OF_RANGE`), or is damaged (`ErrorKind.DAMAGED`).
+        """
         self._check_open()
         if index > (committed := self.commit_index):
             step = "Wait for it with `follow`, or ask the leader"
@@ -215,12 +290,36 @@ class Ledger:
         return entry
 
     def entries(self, from_index: int | None = None) -> Iterator[StoredEntry]:
-        """The entries that are committed now, from an index or from the oldest. Raises 1418 if it was deleted."""
+        """Iterate over the entries that are committed at the time of the call.
+
+        ```python
+        for entry in ledger.entries():
+            print(entry.index, entry.body)
+        ```
+
+        Args:
+            from_index: The index to start at. Default: the oldest entry.
+
+        Raises:
+            OMSRuntimeException: The entry at `from_index` was deleted (`ErrorKind.OUT_OF_RANGE`). The iterator raises
+                this.
+        """
         self._check_open()
         return self._read(self._replica.log.min_index() if from_index is None else from_index, self.commit_index)
 
     def follow(self, from_index: int | None = None, timeout: float = inf) -> Iterator[StoredEntry]:
-        """Like `entries`, and then each entry as it is committed. Ends at `close`, or after `timeout` idle seconds."""
+        """Iterate over the committed entries, and then over each new entry as it is committed.
+
+        The iteration ends when the ledger is closed, or when the timeout passes without a new entry.
+
+        Args:
+            from_index: The index to start at. Default: the oldest entry.
+            timeout: The seconds to wait for each new entry. Default: no limit.
+
+        Raises:
+            OMSRuntimeException: The entry at `from_index` was deleted (`ErrorKind.OUT_OF_RANGE`), or this node has
+                failed.
+        """
         index = self._replica.log.min_index() if from_index is None else from_index
 
         def has_more() -> bool:
@@ -251,8 +350,21 @@ class Ledger:
             return log is not self._replica.log
 
     def read_index(self, timeout: float = TIMEOUT) -> int:
-        """Make the next read linearizable: wait until this leader's log and state machine include every entry that any
-        node had acknowledged before the call. Returns the commit index, and writes nothing."""
+        """Make the next read on this leader linearizable. Nothing is written.
+
+        This waits until the log and the state machine include every entry that any node had acknowledged before the
+        call.
+
+        Args:
+            timeout: The seconds to wait. Default: 30.
+
+        Returns:
+            The commit index.
+
+        Raises:
+            OMSTimeOutException: No majority confirmed this leader in time, or the state machine is still behind.
+            OMSRuntimeException: This node is not the leader (`ErrorKind.NOT_LEADER`).
+        """
         deadline = time.monotonic() + timeout
         index = self._replica.read_index(timeout)
         if not self._wait(lambda: self._visible_index() >= index, deadline - time.monotonic()):
@@ -271,11 +383,19 @@ class Ledger:
 
     @property
     def leader(self) -> str | None:
-        """The id of the leader, as far as this node knows."""
+        """The id of the leader, or None if this node knows of no leader."""
         return self._replica.leader
 
     def wait_for_leader(self, timeout: float = TIMEOUT) -> str:
-        """The leader's id, once there is one. Raises 1410 with the reason, or what has made this node fail."""
+        """Wait until this node knows a leader, and return the leader's id.
+
+        Args:
+            timeout: The seconds to wait. Default: 30.
+
+        Raises:
+            OMSTimeOutException: No leader was found in time. The message says why.
+            OMSRuntimeException: This node is closed, or has failed.
+        """
         deadline = time.monotonic() + timeout
         while (leader := self.leader) is None:
             if not self._wait(lambda: self.leader is not None, deadline - time.monotonic()):
@@ -285,19 +405,54 @@ class Ledger:
         return leader
 
     def status(self) -> Status:
-        """This node's view of the cluster."""
+        """Return this node's view of the cluster: its role, the leader, the members and any problem."""
         return self._replica.status()
 
     def add(self, node: str, address: str, timeout: float = 60.0) -> None:
-        """Add a node with an empty directory, and wait until it has caught up and votes. That goes on after 1504."""
+        """Add a node to the cluster, and wait until it has caught up and votes.
+
+        Args:
+            node: The new node's id. That node must start with an empty directory.
+            address: The new node's `host:port`.
+            timeout: The seconds to wait. Default: 60.
+
+        Raises:
+            OMSTimeOutException: The node has not caught up yet. If `status` lists it, it goes on catching up, and
+                becomes a voter by itself.
+            OMSRuntimeException: This node is not the leader (`ErrorKind.NOT_LEADER`), another change is in progress
+                (`ErrorKind.BUSY`), or the id or address cannot be used (`ErrorKind.BAD_ARGUMENT`).
+        """
         self._replica.add(node, address, timeout=timeout)
 
     def remove(self, node: str, timeout: float = TIMEOUT) -> None:
-        """Remove a member. Raises 1502 if no working majority would be left."""
+        """Remove a member from the cluster, and wait until the change is committed.
+
+        A leader that removes itself steps down afterwards.
+
+        Args:
+            node: The member's id.
+            timeout: The seconds to wait. Default: 30.
+
+        Raises:
+            OMSTimeOutException: No majority confirmed the removal in time. It may still take effect.
+            OMSRuntimeException: No working majority would be left, or another change is in progress (`ErrorKind.BUSY`).
+            OMSRuntimeException: This node is not the leader (`ErrorKind.NOT_LEADER`), or `node` is not a member or is
+                the last voter (`ErrorKind.BAD_ARGUMENT`).
+        """
         self._replica.remove(node, timeout)
 
     def transfer(self, node: str | None = None, timeout: float = TIMEOUT) -> None:
-        """Hand leadership to a node, by default the most up-to-date one. Raises 1502 if it cannot lead now."""
+        """Hand the leadership to another node, and wait until that node leads.
+
+        Args:
+            node: The id of the next leader. Default: the most up-to-date voter.
+            timeout: The seconds to wait. Default: 30.
+
+        Raises:
+            OMSTimeOutException: The other node has not taken over.
+            OMSRuntimeException: This node is not the leader (`ErrorKind.NOT_LEADER`), the other node cannot lead now
+                (`ErrorKind.BUSY`), or it is not a voter (`ErrorKind.BAD_ARGUMENT`).
+        """
         self._replica.transfer(node, timeout)
 
     # The apply thread, which also wakes those who wait

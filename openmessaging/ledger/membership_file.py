@@ -42,7 +42,7 @@ class Member(msgspec.Struct, frozen=True):
 
 
 def read_member(disk: Disk, directory: str) -> Member | None:
-    """The file's contents, None if there is none. Raises OMSRuntimeException 1501 for damage; OSError."""
+    """The file's contents, None if there is none. Raises `Code.STORAGE_SERVICE_ERROR` for damage; OSError."""
     return read_record(disk, os.path.join(directory, MEMBER), Member)
 
 
@@ -62,7 +62,10 @@ def write_member(disk: Disk, directory: str, member: Member) -> None:
 
 
 def resume_member(disk: Disk, directory: str, cluster: str, node: str) -> Member | None:
-    """Read the file for a node that starts, before its log is opened. Raises 1418 if it is another node's."""
+    """Read the file for a node that starts, before its log is opened.
+
+    Raises `Code.BAD_PARAMETER` if it is another node's.
+    """
     member = read_member(disk, directory)
     if member is None:
         return None

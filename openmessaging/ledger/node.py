@@ -46,7 +46,8 @@ class Node:
         peer_timeout: seconds for each step of a handshake or a link check.
 
     Raises:
-        OMSRuntimeException: 1503 if the directory or the port is in use; 1418 and 1501 as `Replica`.
+        OMSRuntimeException: `Code.SERVICE_NOT_AVAILABLE` if the directory or the port is in use; `Code.BAD_PARAMETER`
+            and `Code.STORAGE_SERVICE_ERROR` as `Replica`.
     """
 
     def __init__(

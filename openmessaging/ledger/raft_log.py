@@ -71,7 +71,7 @@ class RaftLog:
         """The latest batch by its first index, for the next follower. Valid for one step of the core."""
 
     def flush(self) -> None:
-        """Sync what is staged. Raises OMSRuntimeException 1501."""
+        """Sync what is staged. Raises `Code.STORAGE_SERVICE_ERROR`."""
         with self.flushing:
             start, self._flushed_position = self._flushed_position, self.log.max_position()
             if self._flushed_position > start:

@@ -60,7 +60,8 @@ class Holdings(msgspec.Struct, frozen=True):
 def inspect(disk: Disk, directory: str) -> Holdings:
     """Read and check all entries in a member's directory, and change nothing.
 
-    Raises OMSRuntimeException 1418 if the directory is not a member's, 1501 for other damage or a failing disk.
+    Raises `Code.BAD_PARAMETER` if the directory is not a member's, `Code.STORAGE_SERVICE_ERROR` for other damage or a
+    failing disk.
     """
     try:
         member = _member_of(disk, directory)
@@ -142,8 +143,8 @@ def recover(disk: Disk, directory: str, random: Random) -> None:
     Every entry of its log becomes committed, and what only the lost nodes had is gone. Should they return, the new id
     keeps them out until they are emptied and added. After an interruption, call it again.
 
-    Raises OMSRuntimeException 1418 if the directory is not a member's or has no entries, 1501 for damage or a failing
-    disk.
+    Raises `Code.BAD_PARAMETER` if the directory is not a member's or has no entries, `Code.STORAGE_SERVICE_ERROR` for
+    damage or a failing disk.
     """
     held = inspect(disk, directory)
     if held.damaged_index is not None:  # the node could not replay it, nor refill another

@@ -1,7 +1,8 @@
-"""One node of a cluster without threads or sockets: the Raft core with its log, its vote file and snapshot transfer.
+"""One node of a cluster, without threads or sockets.
 
-`node.py` and the simulator drive it through `receive`, `tick`, `sync` and `work`. A state machine reads `log` up to
-`commit_index`, and writes to `storage` while the node leads.
+A replica connects the Raft core to the node's log, its vote file, and the transfer of snapshots. `node.py` and the
+simulator drive it through `receive`, `tick`, `sync` and `work`. After each input, `_carry_out` does what the core asks
+for. A state machine reads `log` up to `commit_index`, and writes to `storage` while the node leads.
 
 Any thread may call any method. Locks are taken in the order `_working`, `_segments`, `lock`, `raft_log.flushing`.
 `lock` is free while entries and votes are synced, so heartbeats go on and the core can notice a stalled disk.
@@ -47,15 +48,17 @@ _log = logging.getLogger("openmessaging.ledger")
 
 
 class Replica:
-    """A node on a directory that the caller has locked.
+    """A node of a cluster, on a directory that the caller has locked.
 
     Args:
-        send: takes receiver, channel and the parts of a message. It may lose it, but neither block nor call back.
-        wait: `wait(done, seconds)` lets the node run until `done()` or a timeout, and returns `done()`.
-        retain_bytes: how much log is kept for a member that is behind. Beyond that it needs a snapshot.
+        send: Takes the receiver, the channel and the parts of a message. It may lose the message, but must not block or
+            call back.
+        wait: `wait(done, seconds)` lets the node run until `done()` is true or the time is up, and returns `done()`.
+        retain_bytes: How much log is kept for a member that is behind. Beyond that, the member needs a snapshot.
 
     Raises:
-        OMSRuntimeException: 1418 for another node's directory, 1501 for damage or a failing disk.
+        OMSRuntimeException: The directory belongs to another node (`Code.BAD_PARAMETER`), or is damaged or on a failing
+            disk (`Code.STORAGE_SERVICE_ERROR`).
     """
 
     def __init__(
@@ -73,12 +76,24 @@ class Replica:
         zero_fill: bool = True,
         retain_bytes: int = 1 << 30,
     ) -> None:
-        self.config, self.node, self.directory, self.disk, self.wait = config, node, directory, disk, wait
-        self._now, self._random, self._transmit = clock.monotonic, random, send
-        self._segment_bytes, self._zero_fill, self._retain_bytes = segment_bytes, zero_fill, retain_bytes
+        self.config = config
+        self.node = node
+        self.directory = directory
+        self.disk = disk
+        self.wait = wait
+        self._now = clock.monotonic
+        self._random = random
+        self._transmit = send
+        self._segment_bytes = segment_bytes
+        self._zero_fill = zero_fill
+        self._retain_bytes = retain_bytes
+
         self.lock = threading.RLock()
+        """Guards the core and the end of the log."""
         self._working = threading.Lock()
+        """Held during the slow work on the disk."""
         self._segments = threading.Lock()
+        """Held while segment files are created, deleted or replaced."""
 
         # Callbacks run on any thread, under `lock`: they should only wake another thread.
         self.on_change: Callable[[], None] = _nothing
@@ -97,6 +112,7 @@ class Replica:
         except OMSRuntimeException:
             self.log.close()
             raise
+
         self.raft_log = RaftLog(self.log, self._watermark, segment_bytes, self._member.inherited_term)
         settings = Settings(config.election_timeout, tuple(config.preferred), heartbeats=config.heartbeats)
         self.core = Core(node, config.membership(), self.raft_log, vote, random, self._now(), settings, committed)
@@ -110,11 +126,11 @@ class Replica:
         self.failure: OMSRuntimeException | None = None
         """Why the node has stopped taking part, until it is restarted."""
         self.snapshot_ready = False
-        """A leader's files have arrived: the state machine must let go of its own, and call `install`."""
+        """A leader's files have arrived: the state machine must close its own files, and call `install`."""
         self.peer_problems: dict[str, str] = {}
-        """Why peers cannot be talked to."""
+        """Why a peer cannot be reached, by its id."""
         self.disk_checked_at = self._now()
-        """When the latest write of `check_disk` that has been synced began; at first, when the node started."""
+        """The start time of the last successful write for `check_disk`. At first, it is when the node started."""
 
         self._disk_check_wanted = False
         self._stopped = False
@@ -130,6 +146,7 @@ class Replica:
         self._last_led_term = 0
 
     def _open(self) -> tuple[Member, Log, int]:
+        """Open the directory. Return the member file's contents, the log, and the last index known to be committed."""
         disk, directory = self.disk, self.directory
         try:
             disk.make_directory(directory)
@@ -138,16 +155,23 @@ class Replica:
             committed = snapshot_index(disk, directory)
         except OSError as failure:
             raise failed(f"cannot open {directory}", failure) from failure
+
         try:
             log = self._open_log(committed)
         except OMSRuntimeException as failure:
-            raise failure if member is None else _with_refill(failure) from failure.__cause__
-        if (cut := log.recovery.cut) is not None:
-            _log.warning("node %s: %s", self.node, cut)
-        if member is None:  # saved with the first vote, so a store that the cluster refuses stays a single store
+            reported = failure if member is None else _with_refill(failure)
+            raise reported from failure.__cause__
+
+        if log.recovery.cut is not None:
+            _log.warning("node %s: %s", self.node, log.recovery.cut)
+
+        # A new member is saved only with its first vote, so a store that the cluster refuses stays a single store.
+        if member is None:
             vote = Vote(log.term, recovering=True)
             member = Member(self.config.name, self.node, self._random.randrange(1, 2**63), vote, log.term)
             return member, log, committed
+
+        # The watermark shows whether the files have lost something that this node had promised.
         try:
             verdict = watermark.judge(disk, directory, log.history, log.max_index(), member.vote.term)
             if verdict.doubt is not None:
@@ -173,7 +197,8 @@ class Replica:
             raise error(
                 Code.STORAGE_SERVICE_ERROR, f"the log in {self.directory} ends before its snapshot of entry {committed}"
             )
-        log.on_backlog = self._spare_used
+
+        log.on_backlog = self._schedule_prepare
         return log
 
     def fail(self, failure: OMSRuntimeException) -> None:
@@ -189,9 +214,11 @@ class Replica:
         with self.lock:
             if not self._stopped:
                 self._stop()
+
         with self._working, self._segments, self.lock, self.raft_log.flushing:
             while self._senders:
-                self._senders.popitem()[1].source.close()
+                _, sender = self._senders.popitem()
+                sender.source.close()
             self._receiver.end()
             with suppress(OMSRuntimeException):  # what is not synced yet was promised to nobody
                 self.log.close()
@@ -203,8 +230,10 @@ class Replica:
         self.core.set_disk(DiskState.FAILED, self._now())
         for peer, message in self.core.duties().messages:
             self._send(peer, message)
+
         if self.storage is not None:
             self.storage.active = False
+
         self.storage = self.leader = None
         self.snapshot_ready = False
         self.on_change()
@@ -217,12 +246,16 @@ class Replica:
             envelope = messages.decode(message)
         except msgspec.DecodeError:
             return
+
         content = envelope.message
         with self.lock:
-            if self._stopped or (envelope.cluster_id != self._member.cluster_id and not self._admits(sender, envelope)):
+            if self._stopped:
+                return
+            if envelope.cluster_id != self._member.cluster_id and not self._admits(sender, envelope):
                 return
             if self.peer_problems and isinstance(content, AppendReply):
                 self.peer_problems.pop(sender, None)
+
             match content:
                 case Append() | AppendReply():
                     self.core.receive(sender, content, self._now())
@@ -231,7 +264,8 @@ class Replica:
                     self.on_work()
                 case SnapshotReply():
                     if sender in self._senders:
-                        if self._senders[sender].receive(content, self._now()) and sender in self.core.progress:
+                        has_progressed = self._senders[sender].receive(content, self._now())
+                        if has_progressed and sender in self.core.progress:
                             self.core.progress[sender].received_files()
                         self.on_work()
                 case Damaged():
@@ -240,21 +274,26 @@ class Replica:
                     pass
                 case _:
                     self.core.receive(sender, content, self._now())
+
             if sender == self.core.leader:
                 self._keep_from = envelope.keep_from
             self._carry_out()
 
     def _admits(self, sender: str, envelope: Envelope) -> bool:
-        """Whether to handle a message with another cluster id. Only a node with entries is bound to an id."""
+        """Return whether to handle a message with another cluster id. Only a node with entries is bound to an id."""
         message = envelope.message
         if envelope.cluster_id == 0:
             return True
+
         if self.log.max_index() < 0:
-            if isinstance(message, Append | Heartbeat | SnapshotOffer) and message.term >= self.core.term:
-                return self._receiver.current is None and self._save(adopt=envelope)
+            is_from_leader = isinstance(message, Append | Heartbeat | SnapshotOffer) and message.term >= self.core.term
+            if is_from_leader:
+                return self._receiver.current is None and self._save_member(adopt=envelope)
             return True
+
         if not isinstance(message, OtherCluster):
             self._send(sender, OtherCluster())
+
         if self.core.term == self._member.inherited_term:
             reason = f"{self.directory} holds a store, and node {sender} holds a different one"
             step = (
@@ -264,10 +303,11 @@ class Replica:
             self.fail(bad_argument(reason, next_step=step))
         else:
             self.report_peer(sender, "its log is of another cluster; move the wrong node's directory aside")
+
         return False
 
     def report_peer(self, peer: str, problem: str | None) -> None:
-        """Note for the status and the log why a peer cannot be talked to, or with None that it can."""
+        """Record for the status and the log why a peer cannot be reached. None says that it can be reached again."""
         if problem is None:
             self.peer_problems.pop(peer, None)
         elif self.peer_problems.get(peer) != problem:
@@ -294,9 +334,10 @@ class Replica:
                 self.ask_for_refill(failure)
 
     def ask_for_refill(self, failure: OMSRuntimeException) -> bool:
-        """Act on a failure to read this node's files. Returns whether it is damage, and another node has a copy.
+        """Handle a failure to read this node's files. Return whether it is damage of which another node has a copy.
 
-        The node then goes on voting and following until `snapshot_ready`, and the failure says so as its next step.
+        If so, the node goes on voting and following until `snapshot_ready`, and the failure's next step is changed to
+        say so.
         """
         with self.lock:
             if failure.kind != ErrorKind.DAMAGED or self._stopped or self.core.membership.voters == (self.node,):
@@ -329,13 +370,15 @@ class Replica:
                 self._carry_out()
 
     def tick(self) -> None:
-        """Let time pass; to be called at least six times per election timeout."""
+        """Handle the timers that are due. Call this at least six times per election timeout."""
         with self.lock:
             if self._stopped:
                 return
+
             now = self._now()
             self.core.short_of_space = self.log.is_short
             self.core.tick(now)
+
             if now >= self._review_at:
                 self._review_at = now + self.config.election_timeout
                 # Entries that nobody flushes would look like a stalled disk, and a vote may have found no space.
@@ -343,6 +386,7 @@ class Replica:
                     self.raft_log.staged = True
                 self._last_at_review = self.log.max_index()
                 self.droppable_index()
+
             self._carry_out()
 
     def replicate(self) -> None:
@@ -351,7 +395,10 @@ class Replica:
         self._carry_out()
 
     def give_way(self) -> bool:
-        """Begin to hand over if a voter is ready; returns whether one is. The caller leads, and holds `lock`."""
+        """Begin to hand the leadership over if a voter is ready, and return whether one is.
+
+        This node must be the leader, and the caller holds `lock`.
+        """
         begun = self.core.give_way(self._now())
         self._carry_out()
         return begun
@@ -362,20 +409,27 @@ class Replica:
         return self.raft_log.staged and not self._stopped
 
     def sync(self, *, force: bool = False) -> None:
-        """Sync the core's vote and entries, with `force` also the leader's, and send what has waited for that."""
+        """Sync the vote and the entries that the core has staged, and send the messages that waited for that.
+
+        With `force`, the entries that the leader's state machine has staged are synced too.
+        """
         if self._stopped or not (force or self.raft_log.staged):
             return
         self.raft_log.staged = False
-        if (vote := self._unsaved_vote) is not None and self._save():
+
+        vote = self._unsaved_vote
+        if vote is not None and self._save_member():
             with self.lock:
                 if vote is self._unsaved_vote and not self._stopped:
                     self._unsaved_vote = None
                     self.core.vote_saved(vote, self._now())
                     self._carry_out()
+
         try:
             self.raft_log.flush()
         except OMSRuntimeException as failure:
             self.fail(failure)
+
         with self.lock:
             if not self._stopped:
                 self.core.synced(self._now())
@@ -385,8 +439,11 @@ class Replica:
 
     def _carry_out(self) -> None:
         """Do what the core asks for after an input, and show its new state to the state machine."""
-        core, log = self.core, self.raft_log
+        core = self.core
+        log = self.raft_log
         log.last_read = None
+
+        # Problems that may stop the node
         if log.damage is not None:
             self._on_damage(*log.damage)
         if log.failure is not None:
@@ -395,14 +452,17 @@ class Replica:
         while core.warnings:
             _log.warning("node %s %s", self.node, core.warnings.popleft())
         if core.contradicted:
-            self._object()
+            self._stop_to_keep_commits()
             return
+
+        # Problems that the node survives
         if log.full is not None and core.disk in (DiskState.OK, DiskState.DAMAGED):
             core.set_disk(DiskState.FULL, self._now())
-            self._spare_used()
+            self._schedule_prepare()
         if log.rejected is not None and core.leader is not None:
             self._send(core.leader, Damaged(log.rejected))
             log.rejected = None
+
         duties = core.duties()
         for peer, message in duties.messages:
             self._send(peer, message)
@@ -411,13 +471,15 @@ class Replica:
             self.on_work()
         if log.large_entry is not None:
             self.on_work()
+
         self._publish()
         if duties.vote is not None:
-            self._unsaved_vote, log.staged = duties.vote, True
+            self._unsaved_vote = duties.vote
+            log.staged = True
         if self._unsaved_vote is None:  # back in an earlier term, the node would object to that term's leader
             self._watermark.commit_index = self.commit_index
 
-    def _object(self) -> None:
+    def _stop_to_keep_commits(self) -> None:
         """Stop rather than give up committed entries, of which this may be the last copy."""
         reason = (
             f"node {self.core.leader} leads term {self.core.term} without entries that were committed, "
@@ -430,7 +492,10 @@ class Replica:
         self.fail(damage_error(reason, next_step=step))
 
     def _on_damage(self, index: int, failure: OMSRuntimeException) -> None:
-        """Hand over but go on voting: the node that needed the entry may have no vote until it is refilled."""
+        """Handle a damaged entry: hand the leadership over, but go on voting.
+
+        The node that needed the entry may have no vote until it is refilled, so this node's vote may be needed.
+        """
         if index > self.core.commit_index:  # perhaps no other node has it, so none could take over
             self.raft_log.failure = failure
         elif self.core.disk is DiskState.OK:
@@ -442,18 +507,21 @@ class Replica:
         envelope = Envelope(cluster_id, self._member.inherited_term, self._keep_from, message)
         self._transmit(peer, messages.CHANNELS.get(type(message), messages.CONTROL), messages.encode_parts(envelope))
 
-    def _save(self, adopt: Envelope | None = None) -> bool:
-        """Write the latest vote, and with `adopt` a leader's cluster id. Returns whether that has succeeded."""
+    def _save_member(self, adopt: Envelope | None = None) -> bool:
+        """Write the latest vote, and with `adopt` a leader's cluster id. Return whether that has succeeded."""
         try:
             with self.raft_log.flushing:
                 if self._stopped:
                     return False
+
                 member = replace(self._member, vote=self._unsaved_vote or self._member.vote)
                 if adopt is not None:
                     member = replace(member, cluster_id=adopt.cluster_id, inherited_term=adopt.inherited_term)
                 if member != self._member:
                     write_member(self.disk, self.directory, member)
-                self._member, self.raft_log.inherited_term = member, member.inherited_term
+
+                self._member = member
+                self.raft_log.inherited_term = member.inherited_term
                 self._watermark.vote_term = member.vote.term
         except OSError as failure:
             problem = failed(f"cannot save the vote in {self.directory}", failure)
@@ -462,25 +530,35 @@ class Replica:
             else:
                 self.fail(problem)
             return False
+
         return True
 
     def _publish(self) -> None:
-        core, storage = self.core, self.storage
+        """Copy the core's commit index, term and leader to this object, and call the callbacks for what has changed."""
+        core = self.core
+        storage = self.storage
         committed = min(core.commit_index, self.log.durable_index())
+
         if committed > self.commit_index:
             self.commit_index = committed
             if storage is not None and storage.term == core.term:
                 storage.commit_index = committed
             self.on_commit()
+
         if core.leader != self.leader or core.term != self.term:
             if storage is not None:
                 storage.active = False
-            self.term, self.leader, self.storage = core.term, core.leader, None
+
+            self.term = core.term
+            self.leader = core.leader
+            self.storage = None
             if core.leader is not None and core.term != self._last_led_term:
                 self._last_led_term = core.term
                 self._leader_changes += 1
                 _log.info("node %s: the leader of term %d is %s", self.node, core.term, core.leader)
+
             self.on_change()
+
         if self.storage is None and core.leader == self.node and committed >= core.term_start:
             self.storage = LeaderStorage(self)
             self.on_change()
@@ -488,44 +566,59 @@ class Replica:
     # Slow work on the disk
 
     def work(self) -> bool:
-        """Do one step with large entries, preallocation or snapshots; returns whether to call again at once."""
+        """Do one step of the slow work: large entries, preallocation and snapshots.
+
+        Returns whether to call again at once.
+        """
         with self._working:
             if self._stopped:
                 return False
             if self.raft_log.large_entry is not None:
                 self._send_large_entry()
+
             now = self._now()
             if now >= self._prepare_at:
                 self._prepare_at = inf
                 if not self.prepare():
                     self._prepare_at = now + self.config.election_timeout
+
             try:
                 self._watermark.maintain(now)
                 if self._disk_check_wanted:
                     self._watermark.rewrite()
-                    self.disk_checked_at, self._disk_check_wanted = now, False
+                    self.disk_checked_at = now
+                    self._disk_check_wanted = False
             except OMSRuntimeException as failure:
                 self.fail(failure)
                 return False
+
             busy = self._receiver.work(now)
             if self._receiver.complete and not self.snapshot_ready:
                 with self.lock:
                     self.snapshot_ready = True
                     self.on_change()
+
             for peer in [*self._snapshots_wanted]:
                 busy |= self._send_snapshot(peer)
             return busy
 
     def _send_large_entry(self) -> None:
-        """Read the entry without the lock. A leader never truncates, so it is right if the term lasts throughout."""
+        """Read a large entry without the lock, and send it.
+
+        A leader never truncates its log, so the bytes are right if the term has lasted throughout the read.
+        """
         log = self.raft_log
         with self.lock:
-            index, term, log.large_entry = log.large_entry, self.term, None
+            index = log.large_entry
+            term = self.term
+            log.large_entry = None
             if index is None or not self._leads(term):
                 return
+
         batch = None
         with suppress(OMSRuntimeException):
             batch = log.read_payload(index, index, 0)
+
         with self.lock:
             log.large_entry = None  # the core asks again for what it still needs
             if batch is None:
@@ -534,7 +627,7 @@ class Replica:
                 log.last_read = index, batch
                 self.replicate()
 
-    def _spare_used(self) -> None:
+    def _schedule_prepare(self) -> None:
         self._prepare_at = -inf
         self.on_work()
 
@@ -550,21 +643,25 @@ class Replica:
         return ready
 
     def _send_snapshot(self, peer: str) -> bool:
+        """Do one step of sending a snapshot to a peer, or end the transfer. Return whether to call again at once."""
         term = self._snapshots_wanted[peer]
         try:
             with self.lock:
                 progress = self.core.progress.get(peer) if term == self.core.term else None
-                needed = progress is not None and progress.refilling and not self.core.can_spare(peer)
-            if progress is not None and not needed:
+                is_indispensable = progress is not None and progress.refilling and not self.core.can_spare(peer)
+
+            if progress is not None and not is_indispensable:
                 # A damaged follower takes only files that cover all its entries.
-                early = progress.refilling and self.commit_index < progress.next - 1
-                if peer not in self._senders and (early or self._now() < self._next_snapshot_at.get(peer, -inf)):
+                too_early = progress.refilling and self.commit_index < progress.next - 1
+                if peer not in self._senders and (too_early or self._now() < self._next_snapshot_at.get(peer, -inf)):
                     return False
+
                 sender = self._senders.get(peer) or self._begin_snapshot(peer, term)
                 if not sender.ended and sender.offer.term == term:
                     return sender.work(self._now())
         except (OMSRuntimeException, OSError) as failure:
             _log.warning("node %s cannot send a snapshot to node %s: %s", self.node, peer, failure)
+
         with self.lock:
             del self._snapshots_wanted[peer]
             ended = self._senders.pop(peer, None)
@@ -583,28 +680,33 @@ class Replica:
         return self._senders[peer]
 
     def _accepts(self, sender: str, offer: SnapshotOffer) -> bool:
+        """Return whether a leader's files may replace this node's. The node stops if that would lose commits."""
         with self.lock:
             last_term = offer.files.term if offer.files.term > self._member.inherited_term else 0
             if not self.core.accepts_snapshot(sender, offer.term, offer.files.index, last_term, self._now()):
                 return False
             if self._would_lose_commits(offer.files):
-                self._object()
+                self._stop_to_keep_commits()
             return not self._stopped
 
     def _would_lose_commits(self, files: FileList) -> bool:
         return files.history.term_at(self.commit_index) != self.log.history.term_at(self.commit_index)
 
     def install(self) -> None:
-        """Replace log and state by the files that have arrived, unless they are out of date by now. Afterwards `log`
-        may be another object. Raises OMSRuntimeException 1501, and the node has failed then."""
+        """Replace the log and the state with the files that have arrived, unless they are out of date by now.
+
+        Afterwards, `log` may be another object. If this raises `Code.STORAGE_SERVICE_ERROR`, the node has failed.
+        """
         with self._working, self._segments, self.lock:
             self.snapshot_ready = False
             if self._stopped or self._receiver.current is None or not self._receiver.complete:
                 return
+
             sender, offer, download = self._receiver.current
             if not self._accepts(sender, offer):
                 self._receiver.end()
                 return
+
             try:
                 with self.raft_log.flushing:
                     self._watermark.lower_to(offer.files.term, offer.files.index)
@@ -618,26 +720,29 @@ class Replica:
                 raise
             finally:
                 self._receiver.end(discard=False)  # after a failure, the next start completes the installation
+
             self._receiver.problem = None
             self._snapshots_installed += 1
             self.core.set_disk(DiskState.OK, self._now())  # any damage has gone with the old files
-            self._spare_used()
+            self._schedule_prepare()
             self.core.snapshot_installed(offer.files.index, self._now())
             self._carry_out()
 
     def make_room_for_refill(self, close_state: Callable[[], object]) -> None:
-        """Delete this node's outdated files if only the leader's can bring it up to date, and both do not fit.
+        """Delete this node's outdated files if it needs the leader's files, and the disk cannot hold both.
 
         The vote and the end of the log stay, so the node keeps every promise of Raft. It lacks a committed entry, so a
-        majority has all that is deleted. If it deletes, it calls `close_state` first and raises 1501 as for damage.
+        majority has everything that is deleted.
+
+        If this method deletes files, it calls `close_state` before, and raises `ErrorKind.DAMAGED` afterwards.
         """
         refused, self._receiver.too_large = self._receiver.too_large, None
-        if refused is None or not self._is_in_the_way(*refused):
+        if refused is None or not self._must_delete_for_refill(*refused):
             return
 
         close_state()
         with self._working, self._segments:
-            if not self._is_in_the_way(*refused):  # Another leader may have brought it up to date meanwhile.
+            if not self._must_delete_for_refill(*refused):  # Another leader may have brought it up to date meanwhile.
                 return
 
             self._receiver.end()
@@ -648,7 +753,8 @@ class Replica:
 
         raise damage_error("its outdated files were deleted to make room for the leader's", next_step=_HEALING)
 
-    def _is_in_the_way(self, sender: str, offer: SnapshotOffer) -> bool:
+    def _must_delete_for_refill(self, sender: str, offer: SnapshotOffer) -> bool:
+        """Return whether this node needs the offered files, and they would fit once its old segments are deleted."""
         with self.lock:
             if self._stopped or not self._accepts(sender, offer) or offer.files.index <= self.log.max_index():
                 return False
@@ -664,7 +770,10 @@ class Replica:
     # Retention
 
     def droppable_index(self) -> int:
-        """The first entry to keep: the next one for the slowest member, as far as `retain_bytes` and the disk allow."""
+        """Return the first index to keep.
+
+        This is the next entry that the slowest member needs, as far as `retain_bytes` and the disk allow.
+        """
         with self.lock:
             end = self.commit_index + 1
             if self.core.role is Role.LEADER:
@@ -676,26 +785,30 @@ class Replica:
             return min(end, self.log.min_index() if sending else self._keep_from)
 
     def _retained_bytes(self) -> int:
-        """The most log that is kept for another member. One that is down must not fill the disks of the others."""
+        """Return the most log bytes to keep for another member. One that is down must not fill the others' disks."""
         space = self.log.headroom_plan.space
         return min(self._retain_bytes, space // 8) if space else self._retain_bytes
 
     def drop_before(self, index: int) -> int:
-        """Delete the segments below both an index and `droppable_index`; returns their number. Raises 1501."""
-        with self._segments:  # not beside an installation, whose files may have the same names
+        """Delete the segments below both an index and `droppable_index`, and return how many were deleted.
+
+        Raises `Code.STORAGE_SERVICE_ERROR` if a file cannot be removed.
+        """
+        with self._segments:  # not during an installation, whose files may have the same names
             with self.lock:
                 index = 0 if self._stopped else min(index, self.droppable_index())
                 self.raft_log.dropping_before = max(self.raft_log.dropping_before, index)
             return self.log.drop_before(index)
 
-    # Requests to the leader. They raise OMSRuntimeException 1503 on another node, 1418 if they cannot succeed, 1502 if
-    # they cannot begin in time, and 1504 if their outcome is unknown.
+    # Requests to the leader. They raise `ErrorKind.NOT_LEADER` on another node, `ErrorKind.BAD_ARGUMENT` if they cannot
+    # succeed, `ErrorKind.BUSY` if they cannot begin in time, and OMSTimeOutException if their outcome is unknown.
 
     def read_index(self, timeout: float = 5.0) -> int:
         """Have a majority confirm this leader. State that includes the returned index is linearizable."""
         core = self.core
-        term, ticket = self._begin(core.read_index, 0.0)
+        term, ticket = self._request(core.read_index, 0.0)
         self.wait(lambda: core.confirmed_read >= ticket or not self._leads(term), timeout)
+
         with self.lock:
             if not self._leads(term):
                 raise self.not_leader()
@@ -708,7 +821,10 @@ class Replica:
         check_id(node)
         split_address(address)
         check_stored(node, {node: details or {}})
-        core, addresses, deadline = self.core, {**(details or {}), "peer": address}, self._now() + timeout
+
+        core = self.core
+        addresses = {**(details or {}), "peer": address}
+        deadline = self._now() + timeout
 
         def change(now: float) -> None:
             old = core.membership
@@ -724,7 +840,7 @@ class Replica:
             with self.lock:
                 return node in core.membership.voters and core.membership_index <= core.commit_index
 
-        term, _ = self._begin(change, timeout)
+        term, _ = self._request(change, timeout)
         self.wait(lambda: done() or not self._leads(term), deadline - self._now())
         if not done():
             step = "Check that it runs. If the status lists it, it becomes a voter by itself; otherwise add it again"
@@ -732,39 +848,49 @@ class Replica:
 
     def remove(self, node: str, timeout: float = 10.0) -> None:
         """Remove a member and wait for the commit. A leader that removes itself steps down then."""
-        core, deadline = self.core, self._now() + timeout
+        core = self.core
+        deadline = self._now() + timeout
 
         def change(now: float) -> int:
             if node not in core.membership.nodes:
                 raise Refused(f"node {node!r} is not a member", f"Choose one of {', '.join(core.membership.nodes)}")
             return core.change_membership(core.membership.without(node), now)
 
-        term, index = self._begin(change, timeout)
+        term, index = self._request(change, timeout)
         self.wait(lambda: core.commit_index >= index or not self._leads(term), deadline - self._now())
         if core.commit_index < index or self.raft_log.term_at(index) != term:
             raise _unconfirmed(f"the removal of node {node}", timeout)
 
     def transfer(self, node: str | None = None, timeout: float = 5.0) -> None:
         """Hand leadership to a voter, by default the most up-to-date one, and wait until it leads."""
-        core, deadline = self.core, self._now() + timeout
-        self._begin(lambda now: core.transfer(node, now), timeout)
+        core = self.core
+        deadline = self._now() + timeout
+        self._request(lambda now: core.transfer(node, now), timeout)
 
         def ended() -> bool:
             with self.lock:
                 return self._stopped or (self.leader is not None and core.transferee is None)
 
         self.wait(ended, deadline - self._now())
-        if self.leader != node if node else self.leader in (None, self.node):
-            reason = f"{f'node {node}' if node else 'another node'} has not taken over"
-            raise error(Code.FLUSH_TO_DISK_TIMED_OUT, reason, next_step="Check the cluster's status, and try again")
+        if node:
+            has_moved = self.leader == node
+            successor = f"node {node}"
+        else:
+            has_moved = self.leader not in (None, self.node)
+            successor = "another node"
 
-    def _begin(self, request: Callable[[float], T], timeout: float) -> tuple[int, T]:
-        """Make a request of the core, again while it is refused for the moment; returns the term and the result."""
+        if not has_moved:
+            step = "Check the cluster's status, and try again"
+            raise error(Code.FLUSH_TO_DISK_TIMED_OUT, f"{successor} has not taken over", next_step=step)
+
+    def _request(self, request: Callable[[float], T], timeout: float) -> tuple[int, T]:
+        """Make a request of the core, and repeat it while it is refused temporarily. Return the term and the result."""
         deadline = self._now() + min(timeout, 5 * self.config.election_timeout)
         while True:
             with self.lock:
                 if self.leader != self.node:
                     raise self.not_leader()
+
                 try:
                     return self.term, request(self._now())
                 except Refused as refusal:
@@ -773,25 +899,28 @@ class Replica:
                         raise error(code, refusal.reason, next_step=refusal.next_step.rstrip(".")) from None
                 finally:
                     self._carry_out()
+
             self.wait(lambda: False, min(0.05, self.config.election_timeout / 6))
 
     def _leads(self, term: int) -> bool:
         return self.leader == self.node and self.term == term
 
     def not_leader(self) -> OMSRuntimeException:
-        """The error (1503) for a request that only a leader can serve."""
+        """Return the error for a request that only a leader can serve."""
         if self._stopped:
             state = f"has failed: {self.failure.reason}" if self.failure else "is closed"
             step = "Use another node"
         elif self.leader == self.node:
-            state, step = "is taking over or handing over leadership", "Try again shortly"
+            state = "is taking over or handing over leadership"
+            step = "Try again shortly"
         else:
             state = "is not the leader"
             step = f"Use node {self.leader}" if self.leader else "Try again when a majority has elected one"
+
         return error(Code.SERVICE_NOT_AVAILABLE, f"node {self.node} {state}", next_step=step, field="leader")
 
     def status(self) -> Status:
-        """This node's view of the cluster."""
+        """Return this node's view of the cluster."""
         with self.lock:
             damage = _with_healing(self.raft_log.damage[1]) if self.raft_log.damage else None
             problem = self.failure or damage or self.raft_log.full or self._receiver.problem
@@ -813,14 +942,14 @@ class Replica:
 
 
 def _with_refill(failure: OMSRuntimeException) -> OMSRuntimeException:
-    """Damage with the next step for a member: repairing its log would drop entries that it has acknowledged."""
+    """Give a damage error the next step for a member, whose log must not be repaired: it would lose entries."""
     if failure.code != Code.STORAGE_SERVICE_ERROR or isinstance(failure.__cause__, OSError):
         return failure
     return error(Code.STORAGE_SERVICE_ERROR, failure.reason, next_step=REFILL)
 
 
 def _with_healing(failure: OMSRuntimeException) -> OMSRuntimeException:
-    """Damage with the next step for a member that goes on."""
+    """Give a damage error the next step for a member that keeps running."""
     return error(Code.STORAGE_SERVICE_ERROR, failure.reason, next_step=_HEALING)
 
 

@@ -25,20 +25,30 @@ _log = logging.getLogger("openmessaging.ledger")
 
 
 class StateMachine(Protocol):
-    """State that every node derives from the log. One thread makes all calls; an exception stops the node."""
+    """The state that every node derives from the log. Pass an object with these methods to `Ledger` as `machine`.
+
+    One thread makes all calls. An exception in any of the methods stops the node.
+    """
 
     def apply(self, entry: StoredEntry, /) -> Any:
-        """Apply the next committed entry, in the same way on every node. `Ledger.execute` returns the result."""
+        """Apply the next committed entry, whose bytes are in `entry.body`.
+
+        This must be deterministic, so that every node arrives at the same state. `Ledger.execute` returns the result to
+        its caller.
+        """
 
     def snapshot(self) -> bytes:
-        """The whole state after the last applied entry."""
+        """Return the whole state as bytes, as it is after the last applied entry."""
 
     def restore(self, state: bytes, /) -> None:
-        """Replace the whole state by a snapshot, which may be another node's."""
+        """Replace the whole state with the bytes from a `snapshot`, which another node may have made."""
 
 
 class Applier:
-    """Keeps a state machine, or none, up with a replica. Raises OMSRuntimeException 1501, and what the machine does."""
+    """Keeps a state machine, or none, up with a replica.
+
+    Raises `Code.STORAGE_SERVICE_ERROR`, and what the machine does.
+    """
 
     def __init__(self, replica: Replica, machine: StateMachine | None, snapshot_every: int) -> None:
         self._replica = replica
@@ -61,7 +71,9 @@ class Applier:
             else:
                 index = self.applied
             if index + 1 < self._replica.log.min_index():
-                reason = f"{self._replica.directory} has neither entry {index + 1} nor a sound snapshot that covers it"
+                reason = (
+                    f"{self._replica.directory} has neither entry {index + 1} nor an intact snapshot that covers it"
+                )
                 raise error(Code.STORAGE_SERVICE_ERROR, reason, next_step=REFILL)
         elif state:
             reason = f"the log in {self._replica.directory} has a state machine's snapshot"

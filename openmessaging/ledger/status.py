@@ -15,46 +15,57 @@ _DOUBTS = {
 
 
 class MemberStatus(msgspec.Struct, frozen=True):
-    """A member of the cluster. Only the leader knows its progress; other nodes report None."""
+    """A member of the cluster. Only the leader knows a member's progress, so other nodes report None for it."""
 
     id: str
+    """The member's node id."""
     address: str
+    """The `host:port` at which the other nodes reach the member."""
     details: dict[str, str]
+    """What the application has stored with the member, such as its addresses for clients."""
     voter: bool
-    """False for a learner, which receives the log and counts in no majority."""
+    """Whether the member votes. A learner does not: it receives the log, but counts for no majority."""
     match_index: int | None = None
-    """The last entry that it is known to have synced; None until it has told this leader."""
+    """The last index that the member is known to have synced. It is None until the member has told this leader."""
     lag: int | None = None
-    """Committed entries that it lacks."""
+    """The number of committed entries that the member lacks."""
     reachable: bool | None = None
-    """Whether it has answered within an election timeout."""
+    """Whether the member has answered within an election timeout."""
     installing: bool = False
-    """Whether a snapshot is being sent to it."""
+    """Whether a snapshot is being sent to the member."""
     recovering: bool = False
-    """Whether it has told the leader that it lost its state, and so counts for no majority."""
+    """Whether the member has told the leader that it lost its state, and so counts for no majority."""
 
 
 class Status(msgspec.Struct, frozen=True):
     """One node's view of the cluster."""
 
     cluster: str
+    """The cluster's name."""
     cluster_id: str
-    """Drawn when the cluster is founded; empty while the node is joining."""
+    """A random id that the cluster gets when it is founded. It is empty while this node is joining."""
     node: str
+    """This node's id."""
     role: str
-    """`leader`, `follower`, `candidate`, `learner`, `joining` or `failed`."""
+    """This node's role: `leader`, `follower`, `candidate`, `learner`, `joining` or `failed`."""
     term: int
+    """The current Raft term, which rises with each election."""
     leader: str | None
+    """The id of the leader, or None if this node knows of no leader."""
     commit_index: int
+    """The last index that is committed, and synced on this node."""
     first_index: int
+    """The oldest index in this node's log."""
     last_index: int
+    """The newest index in this node's log. It may not be committed yet."""
     members: list[MemberStatus]
+    """The members of the cluster, sorted by id."""
     problem: str | None = None
-    """Why the node waits or has failed, with the next step."""
+    """Why this node is waiting or has failed, and what to do about it. It is None if there is no problem."""
     leader_changes: int = 0
-    """Since this node started."""
+    """The number of terms with a leader that this node has seen since it started."""
     snapshots_installed: int = 0
-    """Since this node started."""
+    """The number of snapshots that this node has received from a leader since it started."""
 
 
 def role_of(core: Core) -> str:
@@ -108,6 +119,6 @@ def waiting_for(core: Core, peer_problems: dict[str, str]) -> str | None:
     if core.doubt is not None and (core.membership_index >= 0 or core.doubt is not Doubt.EMPTY):
         return f"{_DOUBTS[core.doubt]}; an election needs a majority of {voters} without it{peers}"
     if core.membership_index < 0:
-        existing = "an existing one a leader that refills or adds this node"
+        existing = "an existing cluster needs a leader that refills or adds this node"
         return f"a new cluster needs all of {voters} running, and {existing}{peers}"
     return f"no leader is known; an election needs a majority of {voters}{peers}"

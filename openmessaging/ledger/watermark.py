@@ -74,7 +74,9 @@ def judge(disk: Disk, directory: str, history: History, last_index: int, vote_te
 
 
 class Watermark:
-    """The open file. Any thread may call any method, and each raises OMSRuntimeException 1501 for a failing disk.
+    """The open file.
+
+    Any thread may call any method, and each raises `Code.STORAGE_SERVICE_ERROR` for a failing disk.
 
     Opening replaces what `judge` has read, so a doubt must be saved first.
     """

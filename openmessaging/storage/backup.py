@@ -88,7 +88,7 @@ class Written(msgspec.Struct, frozen=True):
 def read_manifest(disk: Disk, directory: str) -> Manifest | None:
     """Read a directory's manifest; None if it has no backup.
 
-    Raises OMSRuntimeException 1101 for one of a newer release, 1501 for a damaged one.
+    Raises `Code.UNSUPPORTED_VERSION` for one of a newer release, `Code.STORAGE_SERVICE_ERROR` for a damaged one.
     """
     path = os.path.join(directory, MANIFEST)
     if not disk.exists(path):
@@ -116,8 +116,8 @@ class _Signed(msgspec.Struct):
 def write_backup(disk: Disk, directory: str, plan: BackupPlan, read: Read, progress: Progress) -> Written:
     """Back up into a directory, which is empty, or holds earlier backups of the same store.
 
-    Raises OMSRuntimeException: 1418 for a directory that holds something else, or backups of another store or another
-    history of it; 1501 for damage in the source (with its position) or a failing disk.
+    Raises `Code.BAD_PARAMETER` for a directory that holds something else, or backups of another store or another
+    history of it; `Code.STORAGE_SERVICE_ERROR` for damage in the source (with its position) or a failing disk.
     """
     manifest = _begun(disk, directory)
     known = {part.base_position: part for part in manifest.parts}
@@ -171,11 +171,11 @@ def users_in(disk: Disk, store: str) -> bytes:
 
 
 def check_target(disk: Disk, directory: str) -> None:
-    """Check that a directory may be backed up into. Raises OMSRuntimeException 1418 when it holds other things."""
+    """Check that a directory may be backed up into. Raises `Code.BAD_PARAMETER` when it holds other things."""
     names = [name for name in disk.list(directory) if name != LOCK and name not in CLUTTER]
     if names and not any(name in (BEGUN, MANIFEST) or _is_series(disk, directory, name) for name in names):
         step = "Name an empty directory, or one that `oms backup` made"
-        raise bad_argument(f"{directory} holds other files, as {names[0]}", next_step=step)
+        raise bad_argument(f"{directory} holds other files, such as {names[0]}", next_step=step)
 
 
 def _is_series(disk: Disk, directory: str, name: str) -> bool:
@@ -209,14 +209,16 @@ def _check_continues(manifest: Manifest, plan: BackupPlan, read: Read) -> None:
     step = "Back up into a new directory; this one can still be restored"
     source = next((each for each in plan.segments if each.base_position == last.base_position), None)
     if has_gap(manifest, plan):
-        raise bad_argument("the store has given up what follows its last backup here", next_step=step)
+        raise bad_argument(
+            "the store has already deleted the entries that follow the last backup in this directory", next_step=step
+        )
     if source is None or source.size_bytes < last.size_bytes or plan.index < manifest.points[-1].index:
-        raise bad_argument("the backups in this directory are of another store, or of another past", next_step=step)
+        raise bad_argument("the backups in this directory are of another store, or of a diverged copy", next_step=step)
     crc = 0
     for _, piece in _pieces(read, last.base_position, 0, last.size_bytes):
         crc = google_crc32c.extend(crc, piece)
     if crc != last.crc:
-        raise bad_argument("the backups in this directory are of another store, or of another past", next_step=step)
+        raise bad_argument("the backups in this directory are of another store, or of a diverged copy", next_step=step)
 
 
 def _check_entries(file: File, path: str, before: Part, part: Part) -> None:

@@ -87,7 +87,7 @@ def write_cluster_backup(
     """Continue the series that the leader's log fits, or begin one. Returns the result, and whether it began a further
     series. `cluster_id` is empty for a node of release 0.2.0.
 
-    Raises as `write_backup`, with 1418 for a directory that is not known to be this cluster's.
+    Raises as `write_backup`, with `Code.BAD_PARAMETER` for a directory that is not known to be this cluster's.
     """
     marker = os.path.join(directory, CLUSTER)
     known = contents(disk, marker).decode(errors="replace").strip()

@@ -51,7 +51,7 @@ def replace_whole(disk: Disk, path: str, parts: list[bytes]) -> None:
 def write_record(disk: Disk, path: str, record: msgspec.Struct) -> None:
     """Store a struct as a CRC-32C followed by MessagePack, atomically and durably.
 
-    Raises OSError; OMSRuntimeException 1418 for a record that could not be read back.
+    Raises OSError; `Code.BAD_PARAMETER` for a record that could not be read back.
     """
     data, _ = Format(type(record)).encode(record)
     replace_whole(disk, path, [google_crc32c.value(data).to_bytes(4, "big"), data])
@@ -60,7 +60,7 @@ def write_record(disk: Disk, path: str, record: msgspec.Struct) -> None:
 def read_record(disk: Disk, path: str, kind: type[Record]) -> Record | None:
     """Read what `write_record` stored; None if the file is missing. What it returns is durable.
 
-    Raises OMSRuntimeException 1501 for damage, 1101 for fields of another release; OSError.
+    Raises `Code.STORAGE_SERVICE_ERROR` for damage, `Code.UNSUPPORTED_VERSION` for fields of another release; OSError.
     """
     if not disk.exists(path):
         return None

@@ -41,7 +41,7 @@ class History(msgspec.Struct, frozen=True):
         )
 
     def with_entry(self, index: int, kind: int, term: int, body: bytes) -> History:
-        """The history after one more entry. Raises OMSRuntimeException 1418 if its term is lower than the last."""
+        """The history after one more entry. Raises `Code.BAD_PARAMETER` if its term is lower than the last."""
         last = self.term_at(index)
         if term < last:
             step = "Truncate the entries of later terms first"

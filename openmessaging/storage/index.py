@@ -1,4 +1,4 @@
-"""The indexes of all partitions: from an offset or a time to the batch in the log.
+"""The indexes of all partitions. An index maps an offset or a time to the position of a batch in the log.
 
 New entries wait in memory and are written in blocks; reads go through a bounded cache of blocks. Files are read with
 positioned reads, not mapped into memory, so that the process does not grow with the backlog.
@@ -47,14 +47,20 @@ _FIELDS = struct.Struct(">QQQI")
 _CRC = struct.Struct(">I")
 _MAGIC = b"OMS-IDX\0"
 SUFFIX = ".idx"
-_BLOCKS = 512
+
+_CACHED_BLOCKS = 512
 _MAX_BUFFERED = 16_384
+"""The number of unwritten entries, in all partitions together, above which all are written."""
 _MAX_ADDED = 16_384
+"""The number of entries that `add` may queue before the sender itself has to process them."""
 _REWRITE_BYTES = 32 << 10
+"""The fewest bytes of trimmed entries for which a file is rewritten."""
 _SUMMED_BLOCKS = 16
+"""The number of blocks whose sizes one call of `add_up` sums."""
 _COPY_ENTRIES = 32_768
-_BUFFERED = 4_096
-_HINTS = 64
+"""The number of entries that are copied at a time when a file is rewritten."""
+_MAX_REWRITE_BUFFERED = 4_096
+_MAX_HINTS = 64
 _extend = google_crc32c.extend
 
 
@@ -76,7 +82,7 @@ class Size(NamedTuple):
 
 
 class IndexDamaged(OMSRuntimeException):
-    """The index of a partition is missing, incomplete or damaged (1501): build it again from the log."""
+    """A partition's index is missing, incomplete or damaged, and must be rebuilt from the log."""
 
     def __init__(self, partition_id: int, reason: str) -> None:
         super().__init__(
@@ -88,15 +94,19 @@ class IndexDamaged(OMSRuntimeException):
 
 
 def encode_header(partition_id: int) -> bytes:
-    """The first sector of an index file."""
+    """Return the first sector of an index file."""
     fields = _HEADER.pack(_MAGIC, FORMAT, FORMAT ^ 0xFFFF, partition_id)
     return (fields + _CRC.pack(google_crc32c.value(fields))).ljust(HEADER_BYTES, b"\0")
 
 
 def check_header(data: bytes, partition_id: int, path: str) -> str | None:
-    """Describe a header's defect; None if it is valid. Raises OMSRuntimeException 1101 for a newer format."""
+    """Describe a header's defect, or return None if it is valid.
+
+    Raises `Code.UNSUPPORTED_VERSION` for a newer format.
+    """
     if len(data) < HEADER_BYTES:
         return "it is missing or cut short"
+
     magic, version, complement, _ = _HEADER.unpack_from(data)
     if magic == _MAGIC and version ^ complement == 0xFFFF and version != FORMAT:
         raise newer_format(path, version, FORMAT)
@@ -104,18 +114,18 @@ def check_header(data: bytes, partition_id: int, path: str) -> str | None:
 
 
 def entry_is_whole(data: bytes, at: int, seed: int) -> bool:
-    """Whether an encoded entry is complete and its CRC matches."""
+    """Return whether an encoded entry is complete and its CRC matches."""
     end = at + ENTRY_BYTES
     return len(data) >= end and bool(_extend(seed, data[at : end - 4]) == int.from_bytes(data[end - 4 : end], "big"))
 
 
 def entry_seed(partition_id: int) -> int:
-    """The CRC seed of a partition's entries."""
+    """Return the CRC seed of a partition's entries."""
     return int(google_crc32c.value(partition_id.to_bytes(8, "big")))
 
 
 def encode_entry(entry: IndexEntry, seed: int) -> bytes:
-    """The bytes of an entry, its CRC included."""
+    """Return the bytes of an entry, including its CRC."""
     fields = _FIELDS.pack(
         entry.base_offset << 16 | entry.timestamp_ms >> 32,
         entry.position,
@@ -126,7 +136,10 @@ def encode_entry(entry: IndexEntry, seed: int) -> bytes:
 
 
 class IndexFile:
-    """A partition's entries: numbered from 0, the first `stored` in the file, the rest in memory."""
+    """The index of one partition.
+
+    Its entries are numbered from 0. The first `stored` entries are in the file, and the rest are in memory, in `tail`.
+    """
 
     __slots__ = (
         "_blocks",
@@ -167,25 +180,29 @@ class IndexFile:
         self.unsynced = True
         self.suspect = False
         """Whether a sync failed. The OS may then treat unwritten pages as clean, so the file must be rewritten."""
+
         self._seed = entry_seed(partition_id)
         self._files = files
         """None when everything stays in memory."""
         self._blocks = blocks
         self._cache_id = cache_id
         self._hints: dict[int, int] = {}
+        """Entry numbers by offset, for the batches that follow recent lookups."""
         self._window = (0, b"")
+        """The block that was read last, with the number of its first entry."""
         self._sums = array("Q", [0])
         """The bytes of the batches before each block of entries, as far as they were added up."""
 
     def file(self) -> File:
-        """The open file, created if missing. Raises OSError."""
+        """Return the open file, which is created if missing. Raises OSError."""
         assert self._files is not None
         return self._files.get(self.path)
 
     def spill(self) -> None:
-        """Write the entries in memory to the file, not durable. Raises OSError; nothing is lost then."""
+        """Write the entries in memory to the file, without a sync. After an OSError they stay in memory."""
         if not self.tail:
             return
+
         data = b"".join([encode_entry(entry, self._seed) for entry in self.tail])
         file = self.file()
         if self.stored == 0:  # overwrite any stale file
@@ -193,14 +210,16 @@ class IndexFile:
             file.write_at(0, [encode_header(self.partition_id), data])
         else:
             file.write_at(HEADER_BYTES + self.stored * ENTRY_BYTES, [data])
+
         self.stored = self.total
         self.tail = []
         self.unsynced = True
 
     def entry(self, number: int) -> IndexEntry:
-        """An entry by number. Raises IndexDamaged if it is corrupt."""
+        """Return an entry by its number. Raises IndexDamaged if it is corrupt."""
         if number >= self.stored:
             return self.tail[number - self.stored]
+
         first, block = self._window
         at = (number - first) * ENTRY_BYTES
         if at < 0 or at >= len(block):
@@ -208,9 +227,11 @@ class IndexFile:
             at = (number - first) * ENTRY_BYTES
             block = self._block(first, at + ENTRY_BYTES)
             self._window = (first, block)
+
         offset_time, position, time_count, size, crc = _ENTRY.unpack_from(block, at)
         if _extend(self._seed, block[at : at + ENTRY_BYTES - 4]) != crc:
             raise IndexDamaged(self.partition_id, f"entry {number} of {self.path} is damaged")
+
         timestamp_ms = (offset_time & 0xFFFF) << 32 | time_count >> 32
         return IndexEntry(offset_time >> 16, time_count & 0xFFFFFFFF, position, size, timestamp_ms)
 
@@ -223,60 +244,68 @@ class IndexFile:
         return block
 
     def chunks(self, first: int) -> Iterator[bytes]:
-        """The bytes of the file from an entry to the last. Raises IndexDamaged."""
+        """Yield the bytes of the file, from the entry `first` to the last. Raises IndexDamaged."""
         return (self._read(number, _COPY_ENTRIES) for number in range(first, self.stored, _COPY_ENTRIES))
 
-    def _read(self, number: int, most: int) -> bytes:
-        size = min(self.stored - number, most) * ENTRY_BYTES
+    def _read(self, number: int, max_entries: int) -> bytes:
+        size = min(self.stored - number, max_entries) * ENTRY_BYTES
         try:
             data = self.file().read_at(HEADER_BYTES + number * ENTRY_BYTES, size)
         except OSError as failure:
             reason = f"cannot read {self.path}: {failure.strerror or failure}"
             raise IndexDamaged(self.partition_id, reason) from failure
+
         if len(data) < size:
             raise IndexDamaged(self.partition_id, f"{self.path} is cut short after entry {number}")
         return data
 
     def from_offset(self, offset: int) -> IndexEntry | None:
-        """The first batch that ends after an offset, or None.
-
-        Each lookup leaves a hint for the next batch, so sequential readers need no search.
-        """
+        """Return the first batch that ends after an offset, or None."""
         number = self.number_from(offset)
         return self.recent if number < self.total else None
 
     def number_from(self, offset: int) -> int:
-        """The number of that batch, which becomes `recent`; `total` if there is none."""
+        """Return the number of the first batch that ends after an offset, or `total` if there is none.
+
+        That batch becomes `recent`. Each lookup leaves a hint for the next batch, so sequential readers need no search.
+        """
         if offset >= self.end_offset:
             return self.total
+
         hints = self._hints
         number = hints.get(offset, -1)
         if number < self.first or number >= self.total:
             number = self.search(lambda entry: entry.base_offset + entry.count > offset)
             if number >= self.total:
                 return number
+
         entry = self.recent = self.entry(number)
-        if len(hints) >= _HINTS:
+        if len(hints) >= _MAX_HINTS:
             del hints[next(iter(hints))]
+
         hints[entry.base_offset + entry.count] = number + 1
         return number
 
     def add_up(self) -> bool:
-        """Add up the sizes in some more blocks; return whether complete ones are left."""
-        sums, blocks = self._sums, self.total // BLOCK_ENTRIES
+        """Sum the batch sizes in a few more blocks. Return whether complete blocks are left to sum."""
+        sums = self._sums
+        blocks = self.total // BLOCK_ENTRIES
         for block in range(len(sums) - 1, blocks)[:_SUMMED_BLOCKS]:
             sums.append(sums[-1] + sum(self._sizes(block, BLOCK_ENTRIES)))
         return len(sums) <= blocks
 
     def bytes_before(self, number: int) -> int:
-        """The bytes of the batches before an entry."""
+        """Return the total size of the batches before an entry."""
         while self.add_up():
             pass
         block, count = divmod(number, BLOCK_ENTRIES)
         return self._sums[block] + sum(self._sizes(block, count))
 
     def at_byte(self, first: int, byte: int) -> int:
-        """The number of the batch with a byte, counted from an entry's batch; `total` if there is none."""
+        """Return the number of the batch that holds a byte, or `total` if there is none.
+
+        Bytes are counted from the start of the batch with the number `first`.
+        """
         byte += self.bytes_before(first)
         block = bisect_right(self._sums, byte) - 1
         ends = list(accumulate(self._sizes(block, BLOCK_ENTRIES)))
@@ -287,7 +316,7 @@ class IndexFile:
         return [self.entry(number).size for number in range(first, min(first + count, self.total))]
 
     def search(self, holds: Callable[[IndexEntry], bool]) -> int:
-        """Binary search for the first entry that satisfies a monotonic predicate; `total` if none does."""
+        """Return the number of the first entry that satisfies a monotonic predicate, or `total` if none does."""
         low, high = self.first, self.total
         while low < high:
             middle = (low + high) // 2
@@ -298,11 +327,12 @@ class IndexFile:
         return low
 
     def relocate(self, base_offset: int, position: int) -> bool:
-        """Update a batch's position; False if it is not indexed. Raises OSError."""
+        """Update a batch's position. Return False if the batch is not indexed. Raises OSError."""
         number = self.number_from(base_offset)
         entry = self.recent if number < self.total else None
         if entry is None or entry.base_offset != base_offset:
             return False
+
         entry = IndexEntry(base_offset, entry.count, position, entry.size, entry.timestamp_ms)
         if number >= self.stored:
             self.tail[number - self.stored] = entry
@@ -311,6 +341,7 @@ class IndexFile:
             self._blocks.forget((self._cache_id, number & -BLOCK_ENTRIES))
             self._window = (0, b"")
             self.unsynced = True
+
         self.recent = entry
         return True
 
@@ -331,14 +362,14 @@ class IndexFile:
 
 
 class PartitionIndexes:
-    """One index per partition, by its id. Any thread may call.
+    """Keeps one index for each partition id. All methods may be called from any thread.
 
-    A partition that was not restored starts empty, whatever a file of that name held. After a failed write the entries
+    A partition that was not restored starts empty, even if a file of its name exists. After a failed write, the entries
     stay in memory and are written with the next ones.
 
     Args:
-        disk: the file system, None to keep everything in memory.
-        directory: the directory of the files.
+        disk: The file system, or None to keep everything in memory.
+        directory: The directory of the index files.
     """
 
     def __init__(self, disk: Disk | None, directory: str) -> None:
@@ -347,13 +378,14 @@ class PartitionIndexes:
         self._lock = threading.RLock()
         self._partitions: dict[int, IndexFile] = {}
         self._files = OpenFiles(disk, 128, writable=True) if disk is not None else None
-        self._blocks = BlockCache(_BLOCKS)
+        self._blocks = BlockCache(_CACHED_BLOCKS)
         self._buffered = 0
         self._added: deque[tuple[int, int, int, int, int, int]] = deque()
         self._cache_ids = 0
         self._abandoned: OMSRuntimeException | None = None
         self._new_files = True
         """Whether the directory needs a sync; initially true, to cover files of an earlier process."""
+
         if disk is not None:
             try:
                 disk.make_directory(directory)
@@ -376,10 +408,13 @@ class PartitionIndexes:
             self._drain()
 
     def _drain(self) -> None:
-        """Move queued entries to their partitions; every read does this first. A send thus only pays for a deque
-        append."""
+        """Move the queued entries to their partitions. Every read does this first.
+
+        A send thus only pays for appending to a deque.
+        """
         if self._abandoned is not None:
             raise self._abandoned.with_traceback(None)
+
         added = self._added
         for _ in range(len(added)):  # one by one, and no more than these: another thread may continue appending
             partition_id, base_offset, count, position, size, timestamp_ms = added[0]
@@ -387,6 +422,7 @@ class PartitionIndexes:
             if base_offset < partition.end_offset:
                 added.popleft()
                 raise IndexDamaged(partition_id, f"offset {base_offset} was added after {partition.end_offset}")
+
             last_ms = max(timestamp_ms, partition.last_ms)
             entry = IndexEntry(base_offset, count, position, size, last_ms)
             # No signal handler can run between here and the next call, so the entry is added exactly once.
@@ -396,35 +432,39 @@ class PartitionIndexes:
             partition.last_ms = last_ms
             partition.unsynced = True
             added.popleft()
+
             if self._disk is not None:
                 self._buffered += 1
                 if len(partition.tail) % BLOCK_ENTRIES == 0:
                     self._spill([partition])
+
         if self._buffered > _MAX_BUFFERED:
             self._spill(list(self._partitions.values()))
 
     def find(self, partition_id: int, offset: int) -> IndexEntry | None:
-        """The batch that holds an offset, None when none does. Raises IndexDamaged."""
+        """Return the batch that holds an offset, or None. Raises IndexDamaged."""
         with self._lock:
             self._drain()
             partition = self._partitions.get(partition_id)
             if partition is None:
                 return None
+
             recent = partition.recent
             if recent.base_offset <= offset < recent.base_offset + recent.count:
                 return recent
+
             entry = partition.from_offset(offset)
             return entry if entry is not None and entry.base_offset <= offset else None
 
     def next(self, partition_id: int, offset: int) -> IndexEntry | None:
-        """The first batch that holds or follows an offset, None when none does. Raises IndexDamaged."""
+        """Return the first batch that holds or follows an offset, or None. Raises IndexDamaged."""
         with self._lock:
             self._drain()
             partition = self._partitions.get(partition_id)
             return partition.from_offset(offset) if partition is not None else None
 
     def before(self, partition_id: int, offset: int) -> IndexEntry | None:
-        """The last batch that begins before an offset, None when none does. Raises IndexDamaged."""
+        """Return the last batch that begins before an offset, or None. Raises IndexDamaged."""
         with self._lock:
             self._drain()
             partition = self._partitions.get(partition_id)
@@ -434,14 +474,17 @@ class PartitionIndexes:
             return partition.entry(number) if number >= partition.first else None
 
     def end_before(self, partition_id: int, position: int) -> int:
-        """The offset after the last batch that is stored before a position of the log; 0 if there is none.
+        """Return the offset after the last batch that is stored before a position of the log, or 0 if there is none.
 
-        Copies are out of order, so this searches from the end, and may pass over a few batches between them.
+        Copies of batches are out of order in the log. So this searches from the end, a block at a time, and may miss a
+        few batches between copies.
         """
         with self._lock:
             self._drain()
-            if (partition := self._partitions.get(partition_id)) is None:
+            partition = self._partitions.get(partition_id)
+            if partition is None:
                 return 0
+
             end = partition.total
             while end - BLOCK_ENTRIES > partition.first and partition.entry(end - BLOCK_ENTRIES).position >= position:
                 end -= BLOCK_ENTRIES
@@ -449,38 +492,47 @@ class PartitionIndexes:
             return next((each.base_offset + each.count for each in entries if each.position < position), 0)
 
     def add_up(self, partition_id: int) -> bool:
-        """Do a little of the reading that the first `size` of a long index needs; return whether more is left."""
+        """Do a little of the reading that the first `size` of a long index needs. Return whether more is left."""
         with self._lock:
             self._drain()
-            return (partition := self._partitions.get(partition_id)) is not None and partition.add_up()
+            partition = self._partitions.get(partition_id)
+            return partition is not None and partition.add_up()
 
     def size(self, partition_id: int, start: int, end: int) -> Size:
-        """The size of the batches that end after one offset, and not after another. Raises IndexDamaged."""
+        """Return the size of the batches that end after `start`, but not after `end`. Raises IndexDamaged."""
         while start < end and self.add_up(partition_id):  # others get the lock in between
             pass
+
         with self._lock:
-            if start >= end or (partition := self._partitions.get(partition_id)) is None:
+            partition = self._partitions.get(partition_id)
+            if start >= end or partition is None:
                 return Size(0, 0)
-            first, last = partition.number_from(start), partition.number_from(end)
+
+            first = partition.number_from(start)
+            last = partition.number_from(end)
             return Size(last - first, partition.bytes_before(last) - partition.bytes_before(first))
 
     def at_byte(self, partition_id: int, start: int, byte: int) -> IndexEntry | None:
-        """The batch with a byte, counted from the batch that holds or follows an offset. Raises IndexDamaged."""
+        """Return the batch that holds a byte, or None. Raises IndexDamaged.
+
+        Bytes are counted from the batch that holds or follows the offset `start`.
+        """
         with self._lock:
             self._drain()
-            if (partition := self._partitions.get(partition_id)) is None:
+            partition = self._partitions.get(partition_id)
+            if partition is None:
                 return None
             number = partition.at_byte(partition.number_from(start), byte)
             return partition.entry(number) if number < partition.total else None
 
     def rewrite(self, partition_id: int) -> IndexRewrite:
-        """A new index for the beginning of a partition, to be filled and put in place by `replace`."""
+        """Return a new index for the beginning of a partition. Fill it, and then pass it to `replace`."""
         return IndexRewrite(partition_id, self._disk, self._path(partition_id))
 
     def replace(self, new: IndexRewrite, from_offset: int) -> None:
-        """Replace a partition's entries below `from_offset`, a batch boundary, with a new index.
+        """Replace a partition's entries below `from_offset`, which is a batch boundary, with a new index.
 
-        Raises OMSRuntimeException 1501 and keeps the old index.
+        Raises `Code.STORAGE_SERVICE_ERROR` if the disk fails, and then keeps the old index.
         """
         with self._lock:
             self._drain()
@@ -488,6 +540,7 @@ class PartitionIndexes:
             if partition is None:
                 new.discard()
                 return
+
             number = partition.search(lambda entry: entry.base_offset >= from_offset)
             try:
                 if self._disk is None or self._files is None:
@@ -502,13 +555,21 @@ class PartitionIndexes:
             except OSError as failure:
                 new.discard()
                 raise self._failed("write", failure) from failure
-            partition.first, partition.total = 0, new.total if self._disk is not None else len(partition.tail)
-            partition.stored = partition.total if self._disk is not None else 0
+
+            if self._disk is None:
+                total = len(partition.tail)
+                stored = 0
+            else:
+                total = stored = new.total
+
+            partition.first = 0
+            partition.total = total
+            partition.stored = stored
             partition.recent = IndexEntry(0, 0, 0, 0, 0)
             partition.renumber(self._next_cache_id())
 
     def find_time(self, partition_id: int, timestamp_ms: int) -> IndexEntry | None:
-        """The first batch stored at or after a time, None when all are older. Raises IndexDamaged."""
+        """Return the first batch stored at or after a time, or None if all are older. Raises IndexDamaged."""
         with self._lock:
             self._drain()
             partition = self._partitions.get(partition_id)
@@ -518,7 +579,7 @@ class PartitionIndexes:
             return partition.entry(number) if number < partition.total else None
 
     def relocate(self, partition_id: int, base_offset: int, position: int) -> bool:
-        """Note that a batch was copied to another position; False when the index does not have it."""
+        """Record that a batch was copied to another position. Return False if the batch is not indexed."""
         with self._lock:
             self._drain()
             partition = self._partitions.get(partition_id)
@@ -528,12 +589,13 @@ class PartitionIndexes:
                 raise self._failed("write", failure) from failure
 
     def trim(self, partition_id: int, before_offset: int) -> None:
-        """Forget the batches that end at or before an offset. A file whose larger part is dead is rewritten."""
+        """Forget the batches that end at or before an offset. A file is rewritten once most of it is trimmed."""
         with self._lock:
             self._drain()
             partition = self._partitions.get(partition_id)
             if partition is None:
                 return
+
             partition.first = partition.search(lambda entry: entry.base_offset + entry.count > before_offset)
             if self._disk is None:
                 del partition.tail[: partition.first]
@@ -545,12 +607,13 @@ class PartitionIndexes:
                         self._rewrite(self._disk, partition)
 
     def drop(self, partition_id: int) -> None:
-        """Remove the index of a partition; no error when there is none."""
+        """Remove the index of a partition, if it has one."""
         with self._lock:
             self._drain()
             self._partitions.pop(partition_id, None)
             if self._disk is None or self._files is None:
                 return
+
             path = self._path(partition_id)
             self._files.forget(path)
             try:
@@ -560,12 +623,13 @@ class PartitionIndexes:
                 raise self._failed("remove", failure) from failure
 
     def sync(self) -> None:
-        """Make all entries durable: before a snapshot. Others may call meanwhile.
+        """Make all entries durable, before a snapshot. Other threads may call other methods meanwhile.
 
-        Raises OMSRuntimeException 1501 when the disk is full or fails; the snapshot must not be taken then.
+        Raises `Code.STORAGE_SERVICE_ERROR` if the disk is full or fails. The snapshot must not be taken then.
         """
         if self._disk is None or self._files is None:
             return
+
         changed: list[IndexFile] = []
         try:
             with self._lock:
@@ -578,13 +642,17 @@ class PartitionIndexes:
                         self._rewrite(self._disk, partition)
                     partition.spill()
                     partition.unsynced = False
+
                 self._buffered = 0
                 new_files, self._new_files = self._new_files, False
+
+            # The slow syncs run without the lock.
             for partition in changed:
                 with self._lock:
                     file = partition.file() if partition.partition_id in self._partitions else None
                 if file is not None:
                     file.sync()
+
             if new_files:
                 self._disk.sync_directory(self._directory)
         except OSError as failure:
@@ -594,17 +662,19 @@ class PartitionIndexes:
             raise self._failed("write", failure) from failure
 
     def restore(self, partition_id: int, end_offset: int, start_offset: int | None = None) -> None:
-        """Load an existing file and drop its entries from `end_offset` on; replaying the log adds them again.
+        """Load an existing file, and drop its entries from `end_offset` on. Replaying the log adds them again.
 
-        `start_offset`, when given, is the first offset that is still needed; the entries must reach from there to the
-        end. Raises IndexDamaged when they do not: rebuild the index from the log, beginning with `drop`.
+        `start_offset`, if given, is the first offset that is still needed. Raises IndexDamaged unless the entries reach
+        from there to `end_offset`. The caller then calls `drop`, and rebuilds the index from the log.
         """
         if self._disk is None or self._files is None or end_offset == start_offset or end_offset == 0:
             self.drop(partition_id)
             return
+
         path = self._path(partition_id)
         if not self._disk.exists(path):
             raise IndexDamaged(partition_id, f"{path} is missing")
+
         with self._lock:
             try:
                 partition = IndexFile(partition_id, path, self._files, self._blocks, self._next_cache_id())
@@ -617,10 +687,14 @@ class PartitionIndexes:
                 file.truncate(HEADER_BYTES + partition.stored * ENTRY_BYTES)
             except OSError as failure:
                 raise self._failed("open", failure) from failure
+
             self._partitions[partition_id] = partition
 
     def look_at(self, files: OpenFiles, partition_id: int, end_offset: int) -> None:
-        """Let indexes without a disk read a file that may be in use, up to an offset. Raises OSError, IndexDamaged."""
+        """Read a file that another process may be using, up to an offset. This is for indexes without a disk.
+
+        Raises OSError or IndexDamaged.
+        """
         partition = IndexFile(partition_id, self._path(partition_id), files, self._blocks, self._next_cache_id())
         partition.adopt(_count_before(partition.file(), partition_id, end_offset))
         partition.end_offset = end_offset
@@ -632,7 +706,7 @@ class PartitionIndexes:
             self._files.clear()
 
     def abandon(self, why: OMSRuntimeException) -> None:
-        """Close the files and make later calls raise `why`, so that a late thread cannot write to a successor's."""
+        """Close the files and make later calls raise `why`, so that a late thread cannot write to the next owner's."""
         with self._lock:
             self._abandoned = why
             self._partitions = {}
@@ -640,13 +714,16 @@ class PartitionIndexes:
 
     @staticmethod
     def _check_reach(partition: IndexFile, start_offset: int | None, end_offset: int) -> None:
+        """Raise IndexDamaged unless a loaded index covers these offsets. Otherwise record where it ends."""
         if partition.stored == 0:
             raise IndexDamaged(partition.partition_id, f"{partition.path} has no entries before offset {end_offset}")
+
         last = partition.entry(partition.stored - 1)
         if last.base_offset + last.count != end_offset:
             raise IndexDamaged(partition.partition_id, f"{partition.path} does not reach offset {end_offset}")
         if start_offset is not None and partition.entry(0).base_offset > start_offset:
             raise IndexDamaged(partition.partition_id, f"{partition.path} begins after offset {start_offset}")
+
         partition.end_offset = end_offset
         partition.last_ms = last.timestamp_ms
 
@@ -667,6 +744,7 @@ class PartitionIndexes:
     def _rewrite(self, disk: Disk, partition: IndexFile) -> None:
         """Replace the file with one that holds only the live entries."""
         partition.spill()
+
         temporary = partition.path + ".tmp"
         file = disk.open(temporary, create=True)
         file.truncate(0)
@@ -675,11 +753,13 @@ class PartitionIndexes:
         for data in partition.chunks(partition.first):
             file.write_at(end, [data])
             end += len(data)
+
         file.sync()
         file.close()
         if self._files is not None:
             self._files.forget(partition.path)  # Windows cannot replace an open file
         disk.rename(temporary, partition.path)
+
         partition.renumber(self._next_cache_id())
         self._new_files = True  # in case this sync fails
         disk.sync_directory(self._directory)
@@ -708,16 +788,17 @@ def _count_before(file: File, partition_id: int, end_offset: int) -> int:
             low = middle + 1
         else:
             high = middle
+
     return low
 
 
 class IndexRewrite:
-    """A replacement index built by compaction: entries in offset order, on disk except the last few thousand.
+    """A replacement index that compaction builds, in offset order. All but its newest entries are on disk.
 
     Args:
-        partition_id: the partition.
-        disk: the location, None to keep it in memory.
-        path: of the index that it shall replace.
+        partition_id: The partition's id.
+        disk: The file system, or None to keep the index in memory.
+        path: The path of the index that it will replace.
     """
 
     def __init__(self, partition_id: int, disk: Disk | None, path: str) -> None:
@@ -735,7 +816,7 @@ class IndexRewrite:
         """Add the next entry. Raises OSError."""
         self.entries.append(entry)
         self.total += 1
-        if self._disk is not None and len(self.entries) >= _BUFFERED:
+        if self._disk is not None and len(self.entries) >= _MAX_REWRITE_BUFFERED:
             self._spill(self._disk)
 
     def copy(self, data: bytes) -> None:

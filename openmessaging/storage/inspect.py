@@ -37,14 +37,14 @@ class Finding(msgspec.Struct, frozen=True):
 
 
 class StoreInfo(msgspec.Struct, frozen=True):
-    """A store at a glance. Indexes and positions of the log; `max_index` is known after a clean close only."""
+    """A summary of a store. `max_index` is known only if the store was closed cleanly."""
 
     directory: str
     format: int
     size_bytes: int
-    """Space of all files, preallocated space included."""
+    """The size of all files, including preallocated space."""
     segments: list[SegmentInfo]
-    """`size_bytes` of the last one is its file's."""
+    """The segments, oldest first. The `size_bytes` of the last one includes its preallocated space."""
     min_index: int
     max_index: int | None
     snapshots: list[int]
@@ -60,7 +60,7 @@ class VerifyReport(msgspec.Struct, frozen=True):
 
     segments: int
     entries: int
-    """Valid entries."""
+    """The number of valid entries."""
     snapshots: int
     index_files: int
     findings: list[Finding]
@@ -94,7 +94,13 @@ class Gap(msgspec.Struct, frozen=True):
 
 
 def info(directory: str, disk: Disk | None = None) -> StoreInfo:
-    """Summarize a store. Raises OMSRuntimeException 1418 if there is none, 1501 or 1101 if it is unreadable."""
+    """Summarize the store in a directory, without opening it.
+
+    Raises:
+        OMSUnsupportException: A newer release wrote the store.
+        OMSRuntimeException: The directory holds no store (`ErrorKind.BAD_ARGUMENT`), or its segments are damaged
+            (`ErrorKind.DAMAGED`).
+    """
     disk = disk or SystemDisk()
     logs = log_directory(directory, disk)
     segments, findings = segments_of(disk, logs)
@@ -125,9 +131,14 @@ def info(directory: str, disk: Disk | None = None) -> StoreInfo:
 
 
 def verify(directory: str, disk: Disk | None = None) -> VerifyReport:
-    """Read and check every entry, snapshot and index entry.
+    """Read and check every entry, snapshot and index entry of the store in a directory.
 
-    Raises OMSRuntimeException 1418 when there is no store, 1101 when a newer release wrote it.
+    Returns:
+        A report with each problem that was found. Its `whole` says whether all acknowledged data is intact.
+
+    Raises:
+        OMSUnsupportException: A newer release wrote the store.
+        OMSRuntimeException: The directory holds no store (`ErrorKind.BAD_ARGUMENT`).
     """
     disk = disk or SystemDisk()
     segments, findings = segments_of(disk, log_directory(directory, disk))
@@ -150,9 +161,15 @@ def verify(directory: str, disk: Disk | None = None) -> VerifyReport:
 
 
 def dump(directory: str, disk: Disk | None = None, *, from_index: int = 0) -> Iterator[DumpEntry]:
-    """Yield the readable entries from the segment of an index on, with undecoded bodies, and each damaged place.
+    """Yield the readable entries of a store with their raw bodies, and an item with `problem` for each damaged place.
 
-    Raises OMSRuntimeException 1418 when there is no store.
+    Args:
+        directory: The store's directory.
+        disk: The file system. Default: the real one.
+        from_index: The dump begins with the segment that holds this index. Default: 0.
+
+    Raises:
+        OMSRuntimeException: The directory holds no store (`ErrorKind.BAD_ARGUMENT`).
     """
     disk = disk or SystemDisk()
     segments, findings = segments_of(disk, log_directory(directory, disk))
@@ -173,14 +190,14 @@ def dump(directory: str, disk: Disk | None = None, *, from_index: int = 0) -> It
 
 
 def _damage(failure: OMSRuntimeException) -> str:
-    """The reason of a damage error. Re-raises 1101: a newer format is not damage."""
+    """The reason of a damage error. Re-raises `Code.UNSUPPORTED_VERSION`: a newer format is not damage."""
     if failure.code == Code.UNSUPPORTED_VERSION:
         raise failure
     return failure.reason
 
 
 def log_directory(directory: str, disk: Disk) -> str:
-    """The path of a store's log. Raises OMSRuntimeException 1418 if it is missing."""
+    """The path of a store's log. Raises `Code.BAD_PARAMETER` if it is missing."""
     path = os.path.join(directory, "log")
     if not disk.exists(path):
         raise bad_argument(f"{directory} holds no store", next_step="Name the directory that the store was opened with")
@@ -268,7 +285,7 @@ def _judged(segment: Segment, read: SegmentRead, gap: Gap) -> Finding | None:
 
 
 def _describe(gap: Gap) -> str:
-    what = f"{gap.size} bytes are no whole entry"
+    what = f"{gap.size} bytes are not a complete entry"
     return f"{what}; entries {gap.index} to {gap.next_index - 1} are missing" if gap.next_index is not None else what
 
 
@@ -332,7 +349,7 @@ def _verify_index(disk: Disk, path: str, partition_id: int) -> list[Finding]:
         while data := file.read_at(HEADER_BYTES + number * ENTRY_BYTES, 1 << 20):
             for at in range(0, len(data), ENTRY_BYTES):
                 if not entry_is_whole(data, at, seed):
-                    what = f"entry {number} is not whole: it is added again, or the index rebuilt, from the log"
+                    what = f"entry {number} is incomplete or damaged: it will be restored from the log"
                     return [Finding(path, what, False)]
                 number += 1
     except OMSRuntimeException as failure:

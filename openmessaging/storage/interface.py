@@ -78,60 +78,99 @@ class SegmentInfo(msgspec.Struct, frozen=True):
 
 
 class Storage(Protocol):
-    """An append-only log of entries. `append` and `close` are called under the owner's lock; `flush` by one
-    thread at a time, while others append and read; reads from any thread."""
+    """An append-only log of entries.
+
+    One thread at a time may call `append` and `close`, usually under the owner's lock. One thread at a time may call
+    `flush`, while others append and read. Any thread may read.
+    """
 
     def append(self, parts: Sequence[bytes], *, reserved: bool = False, hook: AppendHook | None = None) -> AppendResult:
-        """Stage one entry whose body is the parts one after the other; index and position are fixed at once.
+        """Stage one entry. It gets its index and position at once, and becomes durable with the next `flush`.
 
-        `reserved` entries (acknowledgements, housekeeping) may use the space that is reserved when the disk is full.
-        `hook` runs before the CRC is computed; if it raises, or changes the body's length (1418), nothing is staged.
-        Raises OMSRuntimeException 1413 for too large a body, 1501 when there is no space (the entry is not staged;
-        space that returns clears it) and when the log is poisoned by a failed write or sync (read-only until reopened).
+        Args:
+            parts: The pieces of the entry's body, which are joined. Together they can have up to 64 MiB.
+            reserved: Whether the entry may use the space that is kept free on a full disk. This is meant for
+                acknowledgements and housekeeping. Default: False.
+            hook: A function that may change the body in place once its position is known, before the CRC is computed.
+                If it raises, nothing is staged. Default: none.
+
+        Returns:
+            The entry's index, position, size and term.
+
+        Raises:
+            OMSMessageFormatException: The body is too large.
+            OMSRuntimeException: The hook changed the body's length (`ErrorKind.BAD_ARGUMENT`).
+            OMSRuntimeException: The disk is full (`ErrorKind.DISK_FULL`). Nothing is staged, and appends work again
+                once there is space.
+            OMSRuntimeException: An earlier write or sync has failed (`ErrorKind.STORAGE_FAILED`). The log is read-only
+                until it is opened again.
         """
         ...
 
     def flush(self, *, sync: bool = True) -> int:
-        """Write what is staged, with `sync` make it durable; returns the index of the last entry written.
+        """Write all staged entries. An entry can be read as soon as `append` has returned, even before this.
 
-        An entry is readable from the moment `append` returned. Raises OMSRuntimeException 1501 once a write or sync
-        has failed; the log is then poisoned.
+        Args:
+            sync: Whether to make the entries durable. With False, they only survive the end of the process. Default:
+                True.
+
+        Returns:
+            The index of the last entry that was written.
+
+        Raises:
+            OMSRuntimeException: This or an earlier write or sync has failed (`Code.STORAGE_SERVICE_ERROR`). The log is
+                read-only until it is opened again.
         """
         ...
 
     def get(self, index: int) -> StoredEntry:
-        """The entry at an index. Raises OMSRuntimeException 1418 outside the bounds, 1501 on damage (with position)."""
+        """Return the entry at an index.
+
+        Raises:
+            OMSRuntimeException: The index is outside the log (`ErrorKind.OUT_OF_RANGE`), or the entry is damaged
+                (`ErrorKind.DAMAGED`).
+        """
         ...
 
     def read(self, position: int, size: int) -> bytes:
-        """Bytes of an entry from a position inside it: what an index of batches points to. Not checked by a CRC."""
+        """Return `size` bytes of an entry's body, from a position inside that body. No CRC is checked."""
         ...
 
     def slice(self, position: int, size: int) -> bytes:
-        """Raw bytes of the log, headers and pads included. May start and end inside entries and cross segments.
+        """Return `size` raw bytes of the log, including entry headers and pads. No CRC is checked.
 
-        Raises OMSRuntimeException 1418 outside the bounds.
+        The range may start and end inside entries, and may cross segments.
+
+        Raises:
+            OMSRuntimeException: The range is outside the log (`ErrorKind.OUT_OF_RANGE`).
         """
         ...
 
     def entries(self, from_index: int, to_index: int | None = None, *, control: bool = False) -> Iterator[StoredEntry]:
-        """The entries from an index up to and including `to_index`, at most to the one that is last now.
+        """Iterate over a range of entries. The iterator raises the errors of `get`.
 
-        Control entries are skipped unless `control` is set. Raises as `get`, while iterating.
+        Args:
+            from_index: The first index.
+            to_index: The last index, inclusive. It may be beyond the end of the log. Default: the entry that is last
+                now.
+            control: Whether to include the control entries that replication writes. Default: False.
         """
         ...
 
     def segments(self) -> list[SegmentInfo]:
-        """The segments, oldest first; the last one grows."""
+        """Return the segments, oldest first. The last one is still growing."""
         ...
 
     def drop_before(self, index: int) -> int:
-        """Delete segments whose entries are all below an index, never the last; return their number. May block on the
-        disk and run concurrently with appends and flushes."""
+        """Delete the segments whose entries are all below an index, and return how many were deleted.
+
+        The last segment is never deleted. This may block on the disk, and may run concurrently with appends and
+        flushes.
+        """
         ...
 
     def prepare(self) -> bool:
-        """Preallocate the next segment; return whether one is ready. May block on the disk."""
+        """Preallocate the next segment, and return whether one is ready. This may block on the disk."""
         ...
 
     on_backlog: Callable[[], None]
@@ -139,33 +178,34 @@ class Storage(Protocol):
     `prepare`. Must not block."""
 
     def write_back(self) -> None:
-        """Write dirty pages to disk to shorten the next sync, without a durability guarantee. May block and run
-        concurrently with appends and flushes. Raises OMSRuntimeException 1501 and poisons the log, like a failed
-        sync."""
+        """Write dirty pages to the disk, to shorten the next sync. This does not make any entry durable.
+
+        It may block, and may run concurrently with appends and flushes. It fails in the same way as `flush`.
+        """
         ...
 
     def min_index(self) -> int:
-        """The first index that can be read; rises when segments are reclaimed."""
+        """Return the first index that can be read. It rises when segments are deleted."""
         ...
 
     def max_index(self) -> int:
-        """The last index appended, -1 when nothing was."""
+        """Return the index of the last appended entry, or -1 if there is none."""
         ...
 
     def min_position(self) -> int:
-        """The first position that can be read."""
+        """Return the first position that can be read."""
         ...
 
     def max_position(self) -> int:
-        """The position after the last entry appended."""
+        """Return the position after the last appended entry."""
         ...
 
     def durable_index(self) -> int:
-        """The last index that a sync has covered, -1 when none has."""
+        """Return the last index that a sync has covered, or -1 if there is none."""
         ...
 
     def close(self) -> None:
-        """Flush with sync and close. Safe to call twice."""
+        """Sync the staged entries and close the log. It is safe to call this twice."""
         ...
 
 
@@ -183,29 +223,36 @@ class LocalLog(Storage, Protocol):
         ...
 
     def append_control(self, kind: EntryKind, term: int, body: bytes = b"") -> AppendResult:
-        """Stage a control entry, which may begin a term. Raises as a reserved `append`, and 1418 for a lower term."""
+        """Stage a control entry, which may begin a term.
+
+        Raises as a reserved `append`, and `Code.BAD_PARAMETER` for a term below the current one.
+        """
         ...
 
     def read_batch(self, first: int, last: int, max_bytes: int) -> EntryBatch:
-        """Entries from `first` on, for another log's `append_batch`.
+        """Read entries from the index `first` on, for another log's `append_batch`.
 
-        There is at least one. They end with `last`, at `max_bytes` or with their segment, whichever comes first.
-        Raises as `get`, but leaves checking the CRCs to the receiver.
+        The batch has at least one entry. It ends with `last`, at `max_bytes` or with its segment, whichever comes
+        first. Raises as `get`, but leaves checking the CRCs to the receiver.
         """
         ...
 
     def append_batch(self, batch: EntryBatch) -> None:
         """Stage the entries of a batch that come after `max_index`, with their indexes, terms and positions.
 
-        Raises as a reserved `append`, 1418 if the batch does not continue this log, 1501 for a damaged entry and 1101
-        for one of an unknown kind. The entries before the one that failed stay.
+        If an entry fails, the entries before it stay. The errors of a reserved `append` apply too.
+
+        Raises:
+            OMSUnsupportException: An entry is of an unknown kind.
+            OMSRuntimeException: The batch does not continue this log (`Code.BAD_PARAMETER`), or an entry is damaged
+                (`Code.STORAGE_SERVICE_ERROR`).
         """
         ...
 
     def truncate_after(self, index: int) -> None:
         """Delete the entries after an index, atomically and durably; the others are durable afterwards.
 
-        Other threads may read the entries that stay, but none may flush. Raises as `flush`, and 1418 for an index
-        below `min_index() - 1`.
+        Other threads may read the entries that stay, but none may flush. Raises as `flush`, and `Code.BAD_PARAMETER`
+        for an index below `min_index() - 1`.
         """
         ...

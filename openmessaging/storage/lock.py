@@ -25,18 +25,23 @@ class StoreLock:
         keep_private(self)
 
     def fileno(self) -> int:
-        """The file descriptor; -1 after `release`."""
+        """Return the file descriptor of the lock file, or -1 after `release`."""
         return self._descriptor
 
     @classmethod
     def acquire(cls, directory: str, clock: Clock | None = None) -> StoreLock:
-        """Take the lock of `directory`, which is created if missing. Does not wait.
+        """Take the lock of a directory, without waiting.
 
-        A file that a dead process left behind does not matter: only the system's lock counts.
+        A lock file that a dead process left behind does not matter, because only the operating system's lock counts.
+
+        Args:
+            directory: The store's directory. It is created if it is missing.
+            clock: The source of the start time that is written to the lock file. Default: the system's clock.
 
         Raises:
-            OMSRuntimeException: 1503 when another process, or this one, holds it; the error names pid, host and start.
-                1501 when the directory cannot be written.
+            OMSRuntimeException: Another process, or this one, holds the lock (`ErrorKind.LOCKED`). The message names
+                the process id and the host.
+            OMSRuntimeException: The directory cannot be written (`ErrorKind.STORAGE_FAILED`).
         """
         path = os.path.join(directory, LOCK)
         try:

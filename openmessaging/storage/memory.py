@@ -47,7 +47,7 @@ class _Chunk:
 
 
 class MemoryLog:
-    """A `LocalLog` whose entries live in memory. `durable_index` is the last one that a flush with sync covered."""
+    """A log in memory, which implements `Storage` and `LocalLog`. Nothing outlives the process."""
 
     def __init__(self) -> None:
         self.term = 0
@@ -63,7 +63,7 @@ class MemoryLog:
         """Never called."""
 
     def append(self, parts: Sequence[bytes], *, reserved: bool = False, hook: AppendHook | None = None) -> AppendResult:
-        """Add one entry, see `Storage.append`. Raises OMSRuntimeException 1413 beyond 64 MiB. Memory has no reserve."""
+        """Add one entry. See `Storage.append`. `reserved` has no effect in memory."""
         del reserved
         body = parts[0] if len(parts) == 1 else b"".join(parts)
         if len(body) > MAX_ENTRY_BYTES:
@@ -117,21 +117,21 @@ class MemoryLog:
             self.term = self.history.term_at(index)
 
     def flush(self, *, sync: bool = True) -> int:
-        """Nothing to write; with `sync` all entries count as durable."""
+        """Return the last index. There is nothing to write, but with `sync` all entries count as durable."""
         last = self._next_index - 1
         if sync:
             self._durable = last
         return last
 
     def prepare(self) -> bool:
-        """Nothing to prepare."""
+        """Return True, since there is nothing to preallocate."""
         return True
 
     def write_back(self) -> None:
-        """Nothing to write."""
+        """Do nothing, since there is nothing to write."""
 
     def get(self, index: int) -> StoredEntry:
-        """The entry at an index. Raises OMSRuntimeException 1418 outside the bounds."""
+        """Return the entry at an index. See `Storage.get`."""
         if not self.min_index() <= index < self._next_index:
             raise outside(f"index {index}", self.min_index(), self._next_index - 1)
         chunks = self._chunks
@@ -143,7 +143,7 @@ class MemoryLog:
         return StoredEntry(term, index, position, size, body, position + ENTRY_HEADER_BYTES, kind)
 
     def entries(self, from_index: int, to_index: int | None = None, *, control: bool = False) -> Iterator[StoredEntry]:
-        """A range of entries, see `Storage.entries`. Raises OMSRuntimeException 1418 when `from_index` was dropped."""
+        """Iterate over a range of entries. See `Storage.entries`."""
         if from_index < self.min_index():
             raise outside(f"index {from_index}", self.min_index(), self._next_index - 1)
         for index in range(from_index, self._next_index if to_index is None else min(to_index + 1, self._next_index)):
@@ -152,7 +152,7 @@ class MemoryLog:
                 yield entry
 
     def read_batch(self, first: int, last: int, max_bytes: int) -> EntryBatch:
-        """Entries for another log, see `LocalLog.read_batch`."""
+        """Read entries for another log. See `LocalLog.read_batch`."""
         if not self.min_index() <= first <= last < self._next_index:
             raise outside(f"the range {first} to {last}", self.min_index(), self._next_index - 1)
         start = self.get(first).position
@@ -164,7 +164,7 @@ class MemoryLog:
         return EntryBatch(first, first + len(encoded) - 1, start, _SEED, b"".join(encoded))
 
     def slice(self, position: int, size: int) -> bytes:
-        """Raw bytes as a file would hold them, see `Storage.slice`."""
+        """Return raw bytes, as a file would hold them. See `Storage.slice`."""
         chunks = self._chunks
         if position < chunks[0].position or position + size > self._position or size < 0:
             raise outside(f"positions {position} to {position + size}", self.min_position(), self._position)
@@ -178,7 +178,11 @@ class MemoryLog:
         return bytes(data)
 
     def read(self, position: int, size: int) -> bytes:
-        """Bytes of the body of one entry. Raises OMSRuntimeException 1418 outside of it."""
+        """Return `size` bytes of one entry's body, from a position inside that body.
+
+        Raises:
+            OMSRuntimeException: The range is not within one body (`ErrorKind.OUT_OF_RANGE`).
+        """
         chunks = self._chunks
         number = bisect_right(chunks, position, key=_position_of) - 1
         if number >= 0 and position < self._position:
@@ -190,27 +194,27 @@ class MemoryLog:
         raise outside(f"positions {position} to {position + size}", self.min_position(), self._position)
 
     def min_index(self) -> int:
-        """The first index that can be read."""
+        """Return the first index that can be read."""
         return self._chunks[0].index
 
     def max_index(self) -> int:
-        """The last index appended, -1 when nothing was."""
+        """Return the index of the last appended entry, or -1 if there is none."""
         return self._next_index - 1
 
     def min_position(self) -> int:
-        """The first position that can be read."""
+        """Return the first position that can be read."""
         return self._chunks[0].position
 
     def max_position(self) -> int:
-        """The position after the last entry."""
+        """Return the position after the last entry."""
         return self._position
 
     def durable_index(self) -> int:
-        """The last index that a flush with sync covered, -1 when none has."""
+        """Return the last index that a flush with `sync` has covered, or -1 if there is none."""
         return self._durable
 
     def segments(self) -> list[SegmentInfo]:
-        """The chunks, oldest first."""
+        """Return the segments, oldest first. In memory, a segment is a chunk of 4,096 entries."""
         chunks = self._chunks
         ends = [*[chunk.position for chunk in chunks[1:]], self._position]
         return [
@@ -219,7 +223,7 @@ class MemoryLog:
         ]
 
     def drop_before(self, index: int) -> int:
-        """Forget whole chunks (4096 entries) whose entries are all below `index`, never the last; returns how many."""
+        """Delete the chunks whose entries are all below `index`, except the last. Return how many were deleted."""
         with self._lock:
             keep = max(bisect_right(self._chunks, index, key=_index_of) - 1, 0)
             self._chunks = self._chunks[keep:]

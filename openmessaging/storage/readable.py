@@ -1,9 +1,11 @@
-"""MessagePack that is read back before it is stored.
+"""Encodes MessagePack, and proves that it can be read back before it is stored.
 
-msgspec encodes a struct whatever its fields hold, and checks their types only when it decodes. Unchecked, one value of
-a wrong type makes an entry, and with it the store, unreadable. `Format.encode` therefore decodes what it has encoded.
+msgspec encodes a struct whatever its fields hold, and checks their types only when it decodes. So a single value of the
+wrong type would make an entry unreadable, and with it the whole store. `Format.encode` therefore decodes what it has
+just encoded.
 
-0.1.0 and 0.2.0 did not, so `Format.decode` converts what they may have stored: `4.0` to `4`, `17` to `"17"`.
+Releases 0.1.0 and 0.2.0 did not do this. `Format.decode` converts the wrong types that they may have stored, such as
+`4.0` to `4`, or `17` to `"17"`.
 """
 
 from __future__ import annotations
@@ -25,20 +27,20 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 Note = Callable[[str], object]
-"""Is told of each value that was converted, without the value: "Trim.start is stored as float, not int"."""
+"""A callback for each converted value. It gets a description such as "Trim.start is stored as float, not int"."""
 Settings = Mapping[type, tuple[str, type]]
-"""By class of struct: its field that is a plain dict, and the struct that the dict is converted to when it is used."""
+"""Maps a struct class to the name of its plain dict field, and to the struct that this dict is converted to for use."""
 
 _LOG = logging.getLogger("openmessaging.store")
 _FAILURES = (msgspec.MsgspecError, TypeError, ValueError, OverflowError, RecursionError, OMSRuntimeException)
-"""What encoding and decoding raise for a value. The last comes from a `__post_init__`."""
+"""What encoding and decoding raise for a bad value. OMSRuntimeException comes from a `__post_init__`."""
 _LARGEST = (1 << 63) - 1
 _encode = msgspec.msgpack.Encoder().encode
 
 
 @lru_cache(maxsize=256)
 def log_once(what: str) -> None:
-    """The default `Note`. A log may have the same wrong type in every entry."""
+    """Log a conversion once, since a log may have the same wrong type in every entry. This is the default `Note`."""
     _LOG.warning("%s: an earlier release stored it unchecked, and it is converted as it is read", what)
 
 
@@ -51,27 +53,29 @@ class Format(Generic[T]):
         self._decode: Callable[[bytes | memoryview], Any] = msgspec.msgpack.Decoder(kind).decode
 
     def encode(self, value: T) -> tuple[bytes, T]:
-        """The bytes of a value, and the value as a reader gets it.
+        """Return the bytes of a value, and the value as a reader will decode it.
 
-        Raises OMSRuntimeException 1418, naming the field, unless the two values are the same.
+        Raises `Code.BAD_PARAMETER`, naming the field, unless the two values are the same.
         """
         try:
             data = _encode(value)
-            found = self.decode_strictly(data)
-            if found == value or _same(value, found):
-                return data, found
+            decoded = self.decode_strictly(data)
+            if decoded == value or _same(value, decoded):
+                return data, decoded
         except _FAILURES:
             pass
-        name, wrong, kind = self._culprit("value", value, self._kind) or ("value", value, self._kind)
-        wanted = kind.__name__ if isinstance(kind, type) else str(kind).replace("typing.", "")
+
+        name, bad_value, kind = self._find_bad_value("value", value, self._kind) or ("value", value, self._kind)
+        type_name = kind.__name__ if isinstance(kind, type) else str(kind).replace("typing.", "")
         step = "Nothing was changed. Give a value of that type: an int has at most 64 bits, a str is valid Unicode"
-        text = f"{name}: {_shown(wrong)} cannot be stored as {wanted}"
+        text = f"{name}: {_shown(bad_value)} cannot be stored as {type_name}"
         raise error(Code.BAD_PARAMETER, text, next_step=step, field=name, kind=ErrorKind.BAD_ARGUMENT)
 
     def decode_strictly(self, data: bytes | memoryview) -> T:
-        """The value of some bytes. Raises msgspec.DecodeError, and what a `__post_init__` raises."""
+        """Decode bytes whose types must be right. Raises msgspec.DecodeError, or what a `__post_init__` raises."""
         found = self._decode(data)
-        if settings := self._settings:
+        settings = self._settings
+        if settings:
             for item in found:
                 if item.__class__ in settings:
                     field, kind = settings[item.__class__]
@@ -79,24 +83,27 @@ class Format(Generic[T]):
         return found  # type: ignore[no-any-return]
 
     def decode(self, data: bytes | memoryview, note: Note = log_once) -> T:
-        """The value of some bytes, with fields of a wrong type converted. Raises msgspec.DecodeError."""
+        """Decode bytes, and convert fields of a wrong type. Raises msgspec.DecodeError."""
         try:
             return self.decode_strictly(data)
         except _FAILURES as failure:
             converter = _Converter(self._settings)
             try:
-                found: T = self._decode(_encode(converter.fit(msgspec.msgpack.decode(data), _info(self._kind), "")))
+                untyped = msgspec.msgpack.decode(data)
+                converted = converter.fit(untyped, _type_info(self._kind), "")
+                found: T = self._decode(_encode(converted))
             except _FAILURES:
                 raise msgspec.DecodeError(str(failure)) from failure
+
         for what in converter.notes:
             note(what)
         return found
 
-    def _culprit(self, name: str, value: object, kind: Any) -> tuple[str, object, Any] | None:
-        """Name, value and declared type of the innermost part that does not come back the same."""
+    def _find_bad_value(self, name: str, value: object, kind: Any) -> tuple[str, object, Any] | None:
+        """Return the name, value and declared type of the innermost part that is not decoded as it was given."""
         with suppress(RecursionError):  # a value that contains itself
             for part in self._parts(name, value, kind):
-                if found := self._culprit(*part):
+                if found := self._find_bad_value(*part):
                     return found
         with suppress(*_FAILURES):
             if _same(value, msgspec.msgpack.decode(_encode(value), type=kind)):
@@ -104,14 +111,20 @@ class Format(Generic[T]):
         return name, value, kind
 
     def _parts(self, name: str, value: object, kind: Any) -> Iterator[tuple[str, object, Any]]:
+        """Yield the name, value and declared type of each part of a value."""
         if isinstance(value, msgspec.Struct):
-            settings, declared = self._settings.get(type(value), ("", None))
+            settings_field, settings_type = self._settings.get(type(value), ("", None))
             for field in msgspec.structs.fields(value):
-                yield field.name, getattr(value, field.name), declared if field.name == settings else field.type
+                declared = settings_type if field.name == settings_field else field.type
+                yield field.name, getattr(value, field.name), declared
         elif isinstance(value, dict) and isinstance(kind, type) and issubclass(kind, msgspec.Struct):
-            yield from ((x.name, value[x.name], x.type) for x in msgspec.structs.fields(kind) if x.name in value)
+            for field in msgspec.structs.fields(kind):
+                if field.name in value:
+                    yield field.name, value[field.name], field.type
         elif isinstance(value, list | tuple):
-            yield from ((name, item, type(item)) for item in value if isinstance(item, msgspec.Struct))
+            for item in value:
+                if isinstance(item, msgspec.Struct):
+                    yield name, item, type(item)
 
 
 def _shown(value: object) -> str:
@@ -121,11 +134,12 @@ def _shown(value: object) -> str:
 
 
 def _same(given: Any, found: Any) -> bool:
-    """Equality for which a tuple is a list, a struct is its dict, and NaN is NaN."""
+    """Compare a value with its decoded form. A tuple equals a list, a dict equals its struct, and NaN equals NaN."""
     if isinstance(found, msgspec.Struct):
         if isinstance(given, dict):
             return all(_same(given[name], getattr(found, name)) for name in found.__struct_fields__ if name in given)
         return type(given) is type(found) and _same(msgspec.structs.astuple(given), msgspec.structs.astuple(found))
+
     if isinstance(found, list | tuple):
         return isinstance(given, list | tuple) and len(given) == len(found) and all(map(_same, given, found))
     if isinstance(found, dict):
@@ -136,17 +150,17 @@ def _same(given: Any, found: Any) -> bool:
 
 
 @cache
-def _info(kind: Any) -> Type:
+def _type_info(kind: Any) -> Type:
     from msgspec.inspect import type_info
 
     return type_info(kind)
 
 
 class _Converter:
-    """Fits values that were decoded without types to their declared types.
+    """Converts values that were decoded without types to their declared types.
 
-    The result must never change: every node of a cluster, and every later replay, has to arrive at the same state. What
-    has the wrong shape, such as a number in place of a struct, is left for the strict decoder to refuse.
+    The result must never change, because every node of a cluster and every later replay has to arrive at the same
+    state. A value of the wrong shape, such as a number in place of a struct, is left for the strict decoder to refuse.
     """
 
     def __init__(self, settings: Settings) -> None:
@@ -154,13 +168,14 @@ class _Converter:
         self.notes: dict[str, None] = {}
 
     def fit(self, value: Any, kind: Type, place: str) -> Any:
+        """Return a value converted to the type `kind`. `place` names its field, for `notes`."""
         from msgspec import inspect as types
 
         match kind:
             case types.UnionType() if value is None and kind.includes_none:
                 return None
             case types.UnionType():
-                return self.fit(value, _member(value, kind.types), place)
+                return self.fit(value, _union_member(value, kind.types), place)
             case types.StructType():
                 return self._struct(value, kind)
             case types.ListType() | types.VarTupleType() if isinstance(value, list):
@@ -173,28 +188,31 @@ class _Converter:
                 keys, values = kind.key_type, kind.value_type
                 return {self.fit(key, keys, place): self.fit(item, values, place) for key, item in value.items()}
         wanted, convert = _SCALARS.get(type(kind).__name__, (type(value), None))
-        if convert is None or type(value) is wanted or (type(value), wanted) == (int, float):
+        is_int_for_float = type(value) is int and wanted is float
+        if convert is None or type(value) is wanted or is_int_for_float:
             return value
         self.notes[f"{place} is stored as {type(value).__name__}, not {wanted.__name__}"] = None
         return convert(value)
 
     def _struct(self, value: Any, kind: StructType) -> Any:
-        settings, declared = self._settings.get(kind.cls, ("", None))
+        settings_field, settings_type = self._settings.get(kind.cls, ("", None))
         places: Any
         if kind.array_like and isinstance(value, list):
-            places = zip(range(0 if kind.tag is None else 1, len(value)), kind.fields, strict=False)
+            first_field = 0 if kind.tag is None else 1
+            places = zip(range(first_field, len(value)), kind.fields, strict=False)
         elif not kind.array_like and isinstance(value, dict):
             places = [(field.encode_name, field) for field in kind.fields if field.encode_name in value]
         else:
             return value
-        for at, field in places:
-            wanted = _info(declared) if field.name == settings else field.type
-            value[at] = self.fit(value[at], wanted, f"{kind.cls.__name__.lstrip('_')}.{field.name}")
+
+        for key, field in places:
+            wanted = _type_info(settings_type) if field.name == settings_field else field.type
+            value[key] = self.fit(value[key], wanted, f"{kind.cls.__name__.lstrip('_')}.{field.name}")
         return value
 
 
-def _member(value: Any, members: tuple[Type, ...]) -> Type:
-    """The member of a union that a value was meant as: a struct by its tag, else the first."""
+def _union_member(value: Any, members: tuple[Type, ...]) -> Type:
+    """Return the member of a union that a value was meant as: a struct by its tag, or else the first member."""
     from msgspec.inspect import StructType
 
     for member in members:
@@ -208,14 +226,14 @@ def _member(value: Any, members: tuple[Type, ...]) -> Type:
 
 
 def _to_float(value: Any) -> float:
-    """msgspec writes a Decimal and a timedelta as text."""
+    """Convert a value to a float. msgspec writes a Decimal and a timedelta as strings."""
     if isinstance(value, str) and "P" in value:
         return msgspec.convert(value, timedelta).total_seconds()
     return float(value or 0)
 
 
 def _to_int(value: Any) -> int:
-    """Rounds down, so that an offset passes over no message."""
+    """Convert a value to an int. It is rounded down, so that an offset skips no message."""
     number = _to_float(value)
     return 0 if math.isnan(number) else int(max(-_LARGEST, min(number, _LARGEST)))
 

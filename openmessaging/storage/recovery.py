@@ -133,7 +133,7 @@ def scan(read: SegmentRead, segment: Segment) -> Scan:
 def judge(read: SegmentRead, segment: Segment, found: Scan) -> TornTail | None:
     """Classify the bytes after the last valid entry: None if there are none, a `TornTail` for a torn tail.
 
-    Raises OMSRuntimeException 1501 when they are damage.
+    Raises `Code.STORAGE_SERVICE_ERROR` when they are damage.
     """
     rest = _rest(read, found.position)
     if not rest:
@@ -201,7 +201,10 @@ def write_clean(disk: Disk, directory: str, mark: CleanMark) -> None:
 
 
 def read_clean(disk: Disk, directory: str) -> CleanMark | None:
-    """Read the clean-shutdown marker; None if it is missing or invalid. Raises 1101 for a newer format."""
+    """Read the clean-shutdown marker; None if it is missing or invalid.
+
+    Raises `Code.UNSUPPORTED_VERSION` for a newer format.
+    """
     path = os.path.join(directory, CLEAN)
     if not disk.exists(path):
         return None
@@ -227,18 +230,21 @@ def remove_clean(disk: Disk, directory: str) -> None:
 
 
 def check_clean(read: SegmentRead, segment: Segment, mark: CleanMark) -> None:
-    """Check that the last entry matches the marker. Raises 1501 otherwise: a clean close loses nothing."""
+    """Check that the last entry matches the marker.
+
+    Raises `Code.STORAGE_SERVICE_ERROR` otherwise: a clean close loses nothing.
+    """
     if mark.end_position == segment.base_position and mark.last_index == segment.base_index - 1:
         return
     if mark.last_position < segment.base_position:
-        raise damaged(segment.path, "the log was closed in order before this segment", position=mark.last_position)
+        raise damaged(segment.path, "the log was closed cleanly before this segment", position=mark.last_position)
     for position, size, _, index, _, _, _, _ in walk(read, mark.last_position, mark.last_index, segment.seed):
         if index == mark.last_index and position + occupied(size) == mark.end_position:
             return
         break
     raise damaged(
         segment.path,
-        "the log was closed in order, but its last entry is not there",
+        "the log was closed cleanly, but its last entry is missing",
         position=mark.last_position,
         index=mark.last_index,
     )
@@ -281,7 +287,7 @@ def open_log(disk: Disk, root: str, *, segment_bytes: int, zero_fill: bool, from
         segments = load_segments(disk, directory)
         if not segments:
             if mark is not None and mark.last_index >= 0:
-                raise damaged(directory, "the log was closed in order, but no segment is there", index=mark.last_index)
+                raise damaged(directory, "the log was closed cleanly, but it has no segment", index=mark.last_index)
             segments = [_first_segment(disk, directory, min(FIRST_SEGMENT_BYTES, segment_bytes), zero_fill, salt)]
         file = disk.open(segments[-1].path)
         try:
@@ -341,7 +347,8 @@ def _history(disk: Disk, opened: Opened, saved: SavedHistory | None) -> History:
 def load_segments(disk: Disk, directory: str, suffix: str = "") -> list[Segment]:
     """Read the headers of all segments, oldest first, and check that they follow one another.
 
-    `suffix` follows their names. Raises OMSRuntimeException 1101 for a newer format, 1501 for damage.
+    `suffix` follows their names. Raises `Code.UNSUPPORTED_VERSION` for a newer format, `Code.STORAGE_SERVICE_ERROR` for
+    damage.
     """
     segments: list[Segment] = []
     sizes: list[int] = []

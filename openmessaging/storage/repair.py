@@ -32,7 +32,7 @@ Explain = Callable[[bytes], list[Part]]
 
 
 def check_repairable(directory: str, disk: Disk) -> None:
-    """Raise OMSRuntimeException 1418 for the directory of a cluster's node.
+    """Raise `Code.BAD_PARAMETER` for the directory of a cluster's node.
 
     A repaired entry has other bytes under the same term and index, and would replace the intact copies in time.
     """
@@ -51,7 +51,7 @@ def repair(
     """Rewrite the CRC of partly damaged entries. The store must not be in use.
 
     Returns the repaired entries with their damaged parts, and the findings that cannot be repaired. Raises
-    OMSRuntimeException 1418 if there is no store or it is a cluster's, OSError.
+    `Code.BAD_PARAMETER` if there is no store or it is a cluster's, OSError.
     """
     check_repairable(directory, disk)
     repaired: list[tuple[Finding, list[Part]]] = []

@@ -50,7 +50,7 @@ class Restored(msgspec.Struct, frozen=True):
 
 
 def manifest_of(disk: Disk, backup: str) -> Manifest:
-    """Read a backup's manifest. Raises OMSRuntimeException 1418 without a completed backup; as `read_manifest`."""
+    """Read a backup's manifest. Raises `Code.BAD_PARAMETER` without a completed backup; as `read_manifest`."""
     manifest = read_manifest(disk, backup)
     if manifest is None:
         what = "was not completed" if disk.list(backup) else "is not there"
@@ -79,8 +79,8 @@ def data_entries(disk: Disk, backup: str, manifest: Manifest) -> Iterator[tuple[
 def restore_backup(disk: Disk, backup: str, target: str, last: int, progress: Progress) -> Restored:
     """Write the store of a backup into an empty directory, up to and including the entry `last`.
 
-    Raises OMSRuntimeException: as `manifest_of`; 1418 for a point before all that the backup holds; 1501 for damage,
-    with file, position and index. OSError when the disk fails.
+    Raises as `manifest_of`; `Code.BAD_PARAMETER` for a point before all that the backup holds;
+    `Code.STORAGE_SERVICE_ERROR` for damage, with file, position and index. OSError when the disk fails.
     """
     manifest = manifest_of(disk, backup)
     total = sum(part.size_bytes for part in manifest.parts)
@@ -98,7 +98,7 @@ def restore_backup(disk: Disk, backup: str, target: str, last: int, progress: Pr
             break
     progress(total, total)
     if mark.last_index < manifest.first_index:
-        text = f"the backup begins at entry {manifest.first_index}, that point is before it"
+        text = f"the backup begins at entry {manifest.first_index}, which is after the point to restore to"
         raise bad_argument(text, next_step="Restore to a later time, or from an older backup")
     _restore_state(disk, backup, target, manifest, mark.last_index)
     if manifest.users:

@@ -41,7 +41,7 @@ class SnapshotStore:
     def save(self, index: int, state: bytes) -> None:
         """Store the state after entry `index`, durable on return; the owner has synced log and indexes before.
 
-        Raises OMSRuntimeException 1501 when it cannot be written; the earlier snapshots are then untouched.
+        Raises `Code.STORAGE_SERVICE_ERROR` when it cannot be written; the earlier snapshots are then untouched.
         """
         path = os.path.join(self._directory, snapshot_name(index))
         temporary = path + ".tmp"
@@ -69,7 +69,7 @@ class SnapshotStore:
         """The newest valid snapshot as (index, state), or None.
 
         Damaged ones are skipped and listed in `problems`; enough log is retained to survive one. Raises
-        OMSRuntimeException 1101 if a newer release wrote it.
+        `Code.UNSUPPORTED_VERSION` if a newer release wrote it.
         """
         self.problems = []
         self._damaged.clear()
@@ -144,7 +144,7 @@ def encode_snapshot(index: int, state: bytes) -> list[bytes]:
 
 
 def check_snapshot(data: bytes, index: int, path: str) -> str | None:
-    """Describe a snapshot's defect; None if it is valid. Raises OMSRuntimeException 1101."""
+    """Describe a snapshot's defect; None if it is valid. Raises `Code.UNSUPPORTED_VERSION`."""
     start = _HEADER.size + _CRC.size
     if len(data) < start:
         return "it is cut short"

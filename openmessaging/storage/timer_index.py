@@ -259,7 +259,7 @@ class TimerIndex:
     def save(self, checkpoint: Checkpoint) -> None:
         """Make a checkpoint durable, when the log is durable up to its entry; before the snapshot of that entry.
 
-        Raises OMSRuntimeException 1501 when it cannot be written; there must be no snapshot then.
+        Raises `Code.STORAGE_SERVICE_ERROR` when it cannot be written; there must be no snapshot then.
         """
         disk = self._disk
         if (

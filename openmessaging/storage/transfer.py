@@ -131,7 +131,7 @@ class Source:
         paths: further files, see `store_files`. They are opened at once, so they may then be replaced or removed.
             Those that are already gone are left out, and so are snapshots after `index`.
 
-    Raises OMSRuntimeException 1418 if the files do not make a whole store, 1501 if the disk fails.
+    Raises `Code.BAD_PARAMETER` if the files do not make a whole store, `Code.STORAGE_SERVICE_ERROR` if the disk fails.
     """
 
     def __init__(self, log: Log, index: int, paths: Sequence[str] = ()) -> None:
@@ -175,7 +175,8 @@ class Source:
     def read(self, offset: int, max_bytes: int) -> Piece:
         """The piece at an offset; it ends with its file at the latest.
 
-        Raises OMSRuntimeException 1418 if these bytes are not there (any more), 1501 if the disk fails.
+        Raises `Code.BAD_PARAMETER` if these bytes are not there (any more), `Code.STORAGE_SERVICE_ERROR` if the disk
+        fails.
         """
         readers = self._readers
         if not readers or not 0 <= offset < self._stream.size:
@@ -198,7 +199,8 @@ class Source:
 class Download:
     """The receiving side of a transfer. It replaces an earlier one, and leaves the store as it is until `install`.
 
-    Raises OMSRuntimeException 1418 for a file that is no part of a store, 1501 if the disk fails or lacks the space.
+    Raises `Code.BAD_PARAMETER` for a file that is no part of a store, `Code.STORAGE_SERVICE_ERROR` if the disk fails or
+    lacks the space.
     """
 
     def __init__(self, disk: Disk, root: str, files: FileList) -> None:
@@ -243,7 +245,8 @@ class Download:
     def write(self, piece: Piece) -> None:
         """Store the piece at `offset`, and ignore any other.
 
-        Raises OMSRuntimeException 1501 for a damaged piece or file and if the disk fails, 1101 for a newer format.
+        Raises `Code.STORAGE_SERVICE_ERROR` for a damaged piece or file and if the disk fails,
+        `Code.UNSUPPORTED_VERSION` for a newer format.
         """
         if piece.offset != self.offset or self.complete:
             return
@@ -276,8 +279,8 @@ class Download:
     def install(self) -> None:
         """Put the files in place of the store's own, which must be closed.
 
-        Raises OMSRuntimeException 1418 if pieces are missing, 1501 for a failing disk. After `finish_install` the
-        store is then whole: the old one or possibly the new.
+        Raises `Code.BAD_PARAMETER` if pieces are missing, `Code.STORAGE_SERVICE_ERROR` for a failing disk. After
+        `finish_install` the store is then whole: the old one or possibly the new.
         """
         if not self.complete:
             what = f"only {self.offset:,} of {self._stream.size:,} bytes have arrived"
@@ -329,7 +332,7 @@ class Download:
 def finish_install(disk: Disk, root: str) -> None:
     """Complete an installation that has begun, or remove a partial download: the first step in opening a node's store.
 
-    Raises OMSRuntimeException 1501; it can be repeated.
+    Raises `Code.STORAGE_SERVICE_ERROR`; it can be repeated.
     """
     marker = os.path.join(root, INSTALLING)
     try:
@@ -349,7 +352,7 @@ def finish_install(disk: Disk, root: str) -> None:
 
 
 def remove_state(disk: Disk, root: str) -> None:
-    """Delete a store's snapshots and indexes, which must be closed. Raises OMSRuntimeException 1501."""
+    """Delete a store's snapshots and indexes, which must be closed. Raises `Code.STORAGE_SERVICE_ERROR`."""
     try:
         for directory in ("snapshots", "index", "timers"):
             _replace_directory(disk, root, directory, wanted=set())

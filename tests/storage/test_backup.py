@@ -194,7 +194,7 @@ def test_a_later_one_that_was_killed_leaves_the_earlier(source: Source, target: 
 def test_a_directory_with_other_things(source: Source, target: Path, name: str) -> None:
     target.mkdir()
     (target / name).write_text("mine")
-    with pytest.raises(OMSRuntimeException, match=f"holds other files, as {name}") as caught:
+    with pytest.raises(OMSRuntimeException, match=f"holds other files, such as {name}") as caught:
         source.back_up(target)
     assert "empty directory" in caught.value.next_step
     assert os.listdir(target) == [name]
@@ -204,15 +204,15 @@ def test_backups_of_another_store_or_another_past(source: Source, target: Path, 
     source.back_up(target)
     other = Source(tmp_path / "other", seed=2)
     other.send(30)
-    with pytest.raises(OMSRuntimeException, match="of another store, or of another past"):
+    with pytest.raises(OMSRuntimeException, match="of another store, or of a diverged copy"):
         other.back_up(target)
     other.store.close()
     restore(target, tmp_path / "restored", 10)
     past = Source(tmp_path / "restored")
-    with pytest.raises(OMSRuntimeException, match="of another store, or of another past"):
+    with pytest.raises(OMSRuntimeException, match="of another store, or of a diverged copy"):
         past.back_up(target)
     past.send(30)
-    with pytest.raises(OMSRuntimeException, match="of another store, or of another past"):
+    with pytest.raises(OMSRuntimeException, match="of another store, or of a diverged copy"):
         past.back_up(target)
     past.store.close()
 
@@ -224,7 +224,7 @@ def test_what_follows_was_given_up(source: Source, target: Path) -> None:
     for _ in range(4):
         source.store.maintenance.snapshot(again=True)
         source.store.maintenance.work(full_round=True)
-    with pytest.raises(OMSRuntimeException, match="has given up what follows") as caught:
+    with pytest.raises(OMSRuntimeException, match="has already deleted the entries that follow") as caught:
         source.back_up(target)
     assert "new directory" in caught.value.next_step
 

@@ -82,7 +82,7 @@ def test_damage_in_the_middle_is_found_passed_over_and_told(store: SimulatedDisk
     report = verify(ROOT, store)
     assert not report.whole
     assert report.entries == 39
-    what = "3040 bytes are no whole entry; entries 3 to 3 are missing"
+    what = "3040 bytes are not a complete entry; entries 3 to 3 are missing"
     assert report.findings == [Finding(SEGMENT, what, True, position(3), 3)]
     dumped = list(dump(ROOT, store))
     assert [entry.index for entry in dumped] == list(range(40))
@@ -93,7 +93,7 @@ def test_damage_in_the_middle_is_found_passed_over_and_told(store: SimulatedDisk
 def test_damage_at_the_end_of_a_sealed_segment(store: SimulatedDisk) -> None:
     store.flip_bit(SEGMENT, 4096 + position(13) + 500, 0)
     (finding,) = verify(ROOT, store).findings
-    assert (finding.what, finding.position, finding.index) == ("3040 bytes are no whole entry", position(13), 13)
+    assert (finding.what, finding.position, finding.index) == ("3040 bytes are not a complete entry", position(13), 13)
     store.open(SEGMENT).truncate(4096 + position(13))
     (finding,) = verify(ROOT, store).findings
     assert (finding.acknowledged, finding.index) == (True, 13)
@@ -145,7 +145,7 @@ def test_a_clean_mark_that_does_not_fit(store: SimulatedDisk) -> None:
     (finding,) = verify(ROOT, twin).findings
     assert (finding.path, finding.acknowledged) == (os.path.join(ROOT, "clean"), False)
     store.open(f"{ROOT}/log/{position(28):020d}.seg").truncate(4096 + 100)
-    assert any("closed in order" in finding.what and finding.acknowledged for finding in verify(ROOT, store).findings)
+    assert any("closed cleanly" in finding.what and finding.acknowledged for finding in verify(ROOT, store).findings)
 
 
 def assert_newer(store: SimulatedDisk, path: str, place: int, header: bytes) -> None:
@@ -177,7 +177,7 @@ def test_snapshots(store: SimulatedDisk) -> None:
 
 def test_indexes_never_concern_what_was_acknowledged(store: SimulatedDisk) -> None:
     path = f"{ROOT}/index/1.idx"
-    for place, what in ((600, "entry 2 is not whole"), (5, "its header is damaged")):
+    for place, what in ((600, "entry 2 is incomplete or damaged"), (5, "its header is damaged")):
         store.flip_bit(path, place, 0)
         report = verify(ROOT, store)
         assert report.whole

@@ -252,15 +252,15 @@ def test_a_tail_missing_after_a_clean_close_is_damage(open_log: OpenLog, disk: S
     filled(open_log).close()
     twin = disk.fork()
     twin.open(paths(disk)[-1]).truncate(4096 + 10_000)
-    with pytest.raises(OMSRuntimeException, match=r"closed in order, but its last entry is not there"):
+    with pytest.raises(OMSRuntimeException, match=r"closed cleanly, but its last entry is missing"):
         Log.open(twin, ROOT, zero_fill=True)
     twin = disk.fork()
     twin.remove(paths(disk)[-1])
-    with pytest.raises(OMSRuntimeException, match="closed in order"):
+    with pytest.raises(OMSRuntimeException, match="closed cleanly"):
         Log.open(twin, ROOT, zero_fill=True)
     for path in paths(disk):
         disk.remove(path)
-    with pytest.raises(OMSRuntimeException, match="closed in order, but no segment is there"):
+    with pytest.raises(OMSRuntimeException, match="closed cleanly, but it has no segment"):
         open_log()
 
 
@@ -272,7 +272,7 @@ def test_a_last_segment_newer_than_the_clean_mark_is_damage(open_log: OpenLog, d
     filled(open_log)
     disk.kill()
     disk.open(f"{ROOT}/clean", create=True).write_at(0, [mark])
-    with pytest.raises(OMSRuntimeException, match="closed in order before this segment"):
+    with pytest.raises(OMSRuntimeException, match="closed cleanly before this segment"):
         open_log()
 
 

@@ -51,7 +51,7 @@ class Recent(msgspec.Struct, array_like=True, omit_defaults=True, gc=False):
     metadata: str = ""
 
     def find(self, sequence: int, count: int) -> Place | None:
-        """The location of a sequence range, None if it is new. Raises 1418 if it was stored in part."""
+        """The location of a sequence range, None if it is new. Raises `Code.BAD_PARAMETER` if it was stored in part."""
         if sequence > self.last:
             return None
         exact = self.batches.get(sequence)
@@ -62,7 +62,7 @@ class Recent(msgspec.Struct, array_like=True, omit_defaults=True, gc=False):
             if first <= sequence and end <= first + size:
                 return _within(place, sequence - first)
             if first < end and sequence < first + size:
-                text = f"the numbers {sequence} to {end - 1} were stored in part"
+                text = f"only some of the sequence numbers {sequence} to {end - 1} were stored before"
                 raise bad_argument(text, next_step="Send the same batches again, or one message at a time")
         return UNKNOWN if sequence < self.floor else None
 
@@ -100,12 +100,13 @@ class Deduplication:
     def find(self, queue: str, unique: Unique, count: int, oldest_ms: int) -> Place | None:
         """The location of an earlier duplicate, or None. Keys older than `oldest_ms` are ignored.
 
-        Raises 1409 if the producer was fenced or evicted; 1418 as `Recent.find`.
+        Raises `Code.PRODUCER_ID_ALREADY_EXISTS` if the producer was fenced or evicted; `Code.BAD_PARAMETER` as
+        `Recent.find`.
         """
         if unique.producer is not None:
             named = self.producers.get(unique.producer)
             if named is None or named.epoch != unique.epoch:
-                text = f"another producer has opened the name {unique.producer!r} since, or the store was restored"
+                text = f"a newer producer has opened the name {unique.producer!r}, or the store was restored"
                 raise error(
                     Code.PRODUCER_ID_ALREADY_EXISTS,
                     text,

@@ -30,13 +30,14 @@ if TYPE_CHECKING:
 def decide_prepare(engine: Engine, now_ms: int, preparation: Preparation) -> Entry:
     """Store a message in the prepared partition. Creates its queue if missing, so that a commit finds it.
 
-    Raises as `Engine.decide_send`; 1418 for a transaction id that is taken, 1502 when too many wait.
+    Raises as `Engine.decide_send`; `Code.BAD_PARAMETER` for a transaction id that is taken, `Code.STORAGE_SERVICE_BUSY`
+    when too many wait.
     """
     state, transaction_id, outgoing = engine.prepared, preparation.transaction_id, preparation.batch
     if transaction_id in state.waiting or transaction_id in state.decided:
-        raise bad_argument(f"the transaction {transaction_id} is there already", field="transactionId")
+        raise bad_argument(f"the transaction {transaction_id} already exists", field="transactionId")
     if len(state.waiting) >= engine.limits.max_prepared:
-        text = f"{len(state.waiting):,} prepared messages wait for their decision"
+        text = f"{len(state.waiting):,} prepared messages are waiting for a commit or rollback, which is the limit"
         raise error(Code.STORAGE_SERVICE_BUSY, text, next_step="Commit or roll back some: see `oms transaction list`")
     draft = Draft(engine, engine.limits, now_ms)
     draft.admit(outgoing)
@@ -125,7 +126,7 @@ def _directed(prepared: Prepared) -> dict[str, Any]:
 
 
 def stored_batch(engine: Engine, prepared: Prepared) -> Batch:
-    """The batch as it was sent. Raises OMSRuntimeException 1501 when it is damaged."""
+    """The batch as it was sent. Raises `Code.STORAGE_SERVICE_ERROR` when it is damaged."""
     prepared_partition = engine.prepared.prepared_partition
     assert prepared_partition is not None
     return opened(engine.contents.stored(prepared_partition.id, prepared.offset)).batch  # verifies the CRC

@@ -32,7 +32,7 @@ class ResendSearch:
     def find(self, outgoing: OutgoingBatch, since_ms: int) -> Placement | None:
         """Find a batch stored since `since_ms`; None if absent. A batch that is found is as durable as any send.
 
-        Raises OMSRuntimeException 1501 when the log failed.
+        Raises `Code.STORAGE_SERVICE_ERROR` when the log failed.
         """
         runner = self._runner
         header = parse_header(outgoing.batch.head + outgoing.batch.payload)

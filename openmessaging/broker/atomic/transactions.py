@@ -52,8 +52,8 @@ def commit(
 ) -> Decision:
     """Place the batches and settle the messages, ignoring duplicates of either.
 
-    Raises as `Engine.decide_send` and `passed`; 1418 as `Engine.decide_ack`, and for a lease past its deadline even
-    before a tick has ended it: a commit must guarantee that no other consumer got the message.
+    Raises as `Engine.decide_send` and `passed`; `Code.BAD_PARAMETER` as `Engine.decide_ack`, and for a lease past its
+    deadline even before a tick has ended it: a commit must guarantee that no other consumer got the message.
     """
     known = [_send(draft, state, outgoing) for outgoing in batches]
     _limit_forgetting(draft, state)
@@ -135,5 +135,5 @@ def _window_ms(draft: Draft, outgoing: OutgoingBatch) -> int:
         step = f"Set one: oms queue update {outgoing.destination} --deduplication-window 600"
         raise bad_argument(text, next_step=step, field="key")
     if outgoing.batch.count != 1:
-        raise bad_argument("a batch with a key holds one message", field="key")
+        raise bad_argument("a batch with a deduplication key must hold exactly one message", field="key")
     return int(window * 1000)

@@ -26,7 +26,10 @@ class Transactor:
         self._runner = runner
 
     def commit(self, batches: Sequence[OutgoingBatch], settled: Sequence[Settled]) -> list[Placement]:
-        """Store batches and settle messages in one entry. Raises as `Engine.decide_commit`, 1501, 1503."""
+        """Store batches and settle messages in one entry.
+
+        Raises as `Engine.decide_commit`, `Code.STORAGE_SERVICE_ERROR`, `Code.SERVICE_NOT_AVAILABLE`.
+        """
         return self._runner.submit(lambda: self.stage_commit_locked(batches, settled)) or []
 
     def stage_commit_locked(self, batches: Sequence[OutgoingBatch], settled: Sequence[Settled]) -> list[Placement]:
@@ -62,13 +65,19 @@ class Transactor:
         return self._runner.read(describe)
 
     def prepare(self, preparation: Preparation) -> None:
-        """Store a prepared message. Raises as `prepared.decide_prepare`, 1501, 1503."""
+        """Store a prepared message.
+
+        Raises as `prepared.decide_prepare`, `Code.STORAGE_SERVICE_ERROR`, `Code.SERVICE_NOT_AVAILABLE`.
+        """
         self._runner.submit(
             lambda: self._stage_locked(lambda engine, now_ms: prepared.decide_prepare(engine, now_ms, preparation))
         )
 
     def end(self, transaction_id: str, commit: bool) -> Placement | None:
-        """Commit or roll back a prepared message. Raises as `prepared.decide_end`, 1501, 1503."""
+        """Commit or roll back a prepared message.
+
+        Raises as `prepared.decide_end`, `Code.STORAGE_SERVICE_ERROR`, `Code.SERVICE_NOT_AVAILABLE`.
+        """
         placements = self._runner.submit(
             lambda: self._stage_locked(
                 lambda engine, now_ms: (

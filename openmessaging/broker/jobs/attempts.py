@@ -1,4 +1,8 @@
-"""A worker's calls: the start, the progress and the end of an attempt. They do not need the index."""
+"""Handles a worker's calls: the start, the progress and the end of a job's attempt.
+
+A worker's *claim* on a job is a lease on the job's message. Each call checks that the lease still holds, and stores the
+worker's report only if it does. None of these calls needs the job index.
+"""
 
 from __future__ import annotations
 
@@ -34,9 +38,10 @@ from openmessaging.model.timing import check_nack_delay
 
 
 class Attempts:
-    """Checks the claims of workers, and stages what they report. Called under the runner's lock.
+    """Checks the claims of workers, and stages what they report. The caller holds the runner's lock.
 
-    A heartbeat or a finish raises IndexBehind, with nothing staged, while many cancellations are unread: call again.
+    While many cancellations are still unread, a heartbeat or a finish raises IndexBehind and stages nothing. The caller
+    then calls again.
     """
 
     def __init__(self, runner: Runner) -> None:
@@ -45,16 +50,19 @@ class Attempts:
         self._engine = runner.engine
         self._reader = MessageReader(runner.contents)
         self._cancelled: dict[int, _CancelledIds] = {}
-        """By the id of a partition of cancellations."""
+        """The ids of cancelled jobs, by the id of the partition that stores those cancellations."""
 
     def heartbeat_locked(self, queue: str, group: str, heartbeats: Sequence[JobHeartbeat]) -> list[ClaimStatus]:
-        """Record that jobs run, in a later sync. Lack of space is an error only for a checkpoint."""
+        """Record that jobs are running, and return the status of each claim.
+
+        The records become durable with a later sync. A full disk is an error only if a checkpoint must be saved.
+        """
         now_ms = self._runner.tick_locked()
         queues = JobQueues(self._engine, queue, group)
 
         statuses = []
         running = []
-        saving = []
+        with_checkpoint = []
         for heartbeat in heartbeats:
             claim = heartbeat.claim
             if claim.lease_id and self._lease_of(queues, claim) is None:
@@ -66,16 +74,16 @@ class Attempts:
                 if claim.keep is not None:
                     running.append(heartbeat)
                 if heartbeat.checkpoint:
-                    saving.append(heartbeat)
+                    with_checkpoint.append(heartbeat)
 
-        if saving:
-            self.checkpoints.save(queues, saving, now_ms)
+        if with_checkpoint:
+            self.checkpoints.save(queues, with_checkpoint, now_ms)
         if running:
             self._record_running(queues, running, now_ms)
         return statuses
 
     def finish_locked(self, queue: str, group: str, finished: Sequence[FinishedJob]) -> list[ClaimStatus]:
-        """Stage one entry that ends the attempts whose claims hold."""
+        """Stage one entry that ends the attempts whose claims still hold. Return the status of each claim."""
         draft = Draft(self._engine, self._engine.limits, self._runner.tick_locked())
         queues = JobQueues(self._engine, queue, group)
 
@@ -84,36 +92,42 @@ class Attempts:
         held: dict[tuple[int, int], FinishedJob] = {}
         for job in finished:
             _check_outcome(job)
-            token = (job.claim.lease_id, job.claim.offset)
+            receipt = (job.claim.lease_id, job.claim.offset)
             lease = self._lease_of(queues, job.claim)
-            if job.claim.lease_id and (lease is None or token in held):
+            if job.claim.lease_id and (lease is None or receipt in held):
                 statuses.append(ClaimStatus.LOST)
                 continue
 
-            held[token] = job
+            held[receipt] = job
             statuses.append(ClaimStatus.HELD)
             self._add_consequences(draft, queues, job)
+
             outcome = job.outcome if job.outcome.state in ENDED else self._affordable_retry(job.outcome)
             if job.claim.keep is not None and outcome is not None:
                 records.append(outcome_record(job.claim, outcome))
             if lease is not None:
                 self._end_delivery(draft, lease, job)
 
-        if held:
-            queues.add_records(draft, records)
-            if queues.group is not None and queues.group.limits is not None:
-                skipped = [token for token, job in held.items() if job.outcome.skipped]
-                draft.operations += claims.refund_starts(queues.group, skipped)
+        if not held:
+            return statuses
 
-            log_index = self._runner.stage_locked(draft.entry(), reserved=False, write=Write.OUTCOME)
-            for job in held.values():
-                self._runner.first_attempts.end(queues.stem, job, draft.now_ms, log_index)
+        queues.add_records(draft, records)
+        if queues.group is not None and queues.group.limits is not None:
+            skipped = [receipt for receipt, job in held.items() if job.outcome.skipped]
+            draft.operations += claims.refund_starts(queues.group, skipped)
+
+        log_index = self._runner.stage_locked(draft.entry(), reserved=False, write=Write.OUTCOME)
+        for job in held.values():
+            self._runner.first_attempts.end(queues.stem, job, draft.now_ms, log_index)
         return statuses
 
     def use_starts_locked(self, queue: str, group: str, heartbeats: Sequence[JobHeartbeat]) -> bool:
-        """Note that jobs use their starts. Returns whether one that counts against a rate is about to begin."""
-        found = self._engine.queues.get(queue)
-        workers = found.groups.get(group) if found else None
+        """Mark jobs as started, so that their starts cannot be refunded to a rate limit.
+
+        Returns whether a job that counts against a rate limit is about to begin.
+        """
+        job_queue = self._engine.queues.get(queue)
+        workers = job_queue.groups.get(group) if job_queue else None
         if workers is None or workers.limits is None:
             return False
 
@@ -125,7 +139,7 @@ class Attempts:
         return begins
 
     def follow_locked(self, queue: str, group: str, job_id: str, wake: Callable[[], None]) -> FirstAttempt | None:
-        """If a job's first attempt runs, return that, and have `wake` called when the job may have ended."""
+        """Return a job's first attempt if it is running, and register `wake` for when the job may have ended."""
         queues = JobQueues(self._engine, queue, group)
         attempt = self._runner.first_attempts.get(queues.stem, job_id)
         if attempt is None or self._runner.closed or self._lease_of(queues, attempt.start.claim) is None:
@@ -135,7 +149,7 @@ class Attempts:
         return attempt
 
     def _lease_of(self, queues: JobQueues, claim: JobClaim) -> HeldLease | None:
-        """The lease of a claim, if it is this group's and still holds the job's message."""
+        """Return the lease of a claim, if it belongs to this group and still holds the job's message."""
         lease = self._engine.leases.get(claim.lease_id)
         if lease is None or lease.group is not queues.group:
             return None
@@ -151,6 +165,7 @@ class Attempts:
         return None
 
     def _record_running(self, queues: JobQueues, heartbeats: list[JobHeartbeat], now_ms: int) -> None:
+        """Stage the records that say that jobs are running. On a full disk they are left out."""
         runner = self._runner
         if full_disk.is_crowded(runner.local_log):
             heartbeats = [replace(each, call=b"") for each in heartbeats]
@@ -173,6 +188,7 @@ class Attempts:
         return draft.entry()
 
     def _add_consequences(self, draft: Draft, queues: JobQueues, job: FinishedJob) -> None:
+        """Add the messages that a finished attempt sends, and clean up its checkpoint and its cancellation."""
         for batch in job.batches:
             draft.send(batch)
         if self.checkpoints.in_use:
@@ -202,6 +218,7 @@ class Attempts:
         draft.operations.append(Settle(lease.id, offsets))
 
     def _is_cancelled(self, queues: JobQueues, job_id: str) -> bool:
+        """Return whether a job was cancelled. Raises IndexBehind if more cancellations must be read first."""
         if queues.cancellations is None:
             return False
 
@@ -218,7 +235,7 @@ class Attempts:
 
 
 class _CancelledIds:
-    """The keys in a partition of cancellations, between the offsets `start` and `position`."""
+    """The job ids in a partition of cancellations, as read from the offset `start` up to `position`."""
 
     def __init__(self, partition: Partition) -> None:
         self.start = partition.start
@@ -227,6 +244,7 @@ class _CancelledIds:
         self._generations = (partition.generation, partition.indexed)
 
     def read_more(self, reader: MessageReader, partition: Partition) -> None:
+        """Read the next cancellations. A message with an empty body withdraws a cancellation."""
         generations = (partition.generation, partition.indexed)
         if generations != self._generations and self.position < partition.compacted:
             # Compaction may have removed deletions that were not read yet.
@@ -244,10 +262,11 @@ class _CancelledIds:
 
 
 def _check_outcome(job: FinishedJob) -> None:
+    """Raise if a worker reports an outcome that cannot be stored."""
     check_nack_delay(job.outcome.delay)
     if len(job.outcome.call) > MAX_BODY_BYTES:
         raise body_too_large(len(job.outcome.call), MAX_BODY_BYTES)
     if job.outcome.state in (JobState.RUNNING, JobState.UNKNOWN):
-        raise bad_argument(f"an attempt cannot end as {job.outcome.state}", field="state")
+        raise bad_argument(f"an attempt cannot end in the state {job.outcome.state}", field="state")
     if job.claim.keep is not None and not 0 <= job.claim.keep < math.inf:
         raise bad_argument(f"keep must be a number of seconds, not {job.claim.keep!r}", field="keep")

@@ -44,7 +44,10 @@ class KeyLocked(Exception):
 def enqueue(
     runner: Runner, batches: Sequence[OutgoingBatch], conditions: JobConditions, index: GroupIndex, *others: GroupIndex
 ) -> str | None:
-    """Store batches, or return the job that holds their unique key. Raises KeyLocked, and 1406 for an id in use."""
+    """Store batches, or return the job that holds their unique key.
+
+    Raises KeyLocked, and `Code.DESTINATION_ALREADY_EXISTS` for an id in use.
+    """
     draft = _draft(runner, index)
     for job_id in conditions.ids:
         for each in (index, *others):
@@ -93,7 +96,8 @@ def revoke(runner: Runner, job_id: str, index: GroupIndex) -> bool:
 def retry(runner: Runner, job_id: str, index: GroupIndex) -> bool:
     """Send a failed job's dead letter back, and return whether it has one.
 
-    Raises 1406 while another job holds its unique key, and 1502 while a redrive holds the letter.
+    Raises `Code.DESTINATION_ALREADY_EXISTS` while another job holds its unique key, and `Code.STORAGE_SERVICE_BUSY`
+    while a redrive holds the letter.
     """
     queues = index.queues
     job = _failed_job(index, job_id)
@@ -119,7 +123,7 @@ def retry(runner: Runner, job_id: str, index: GroupIndex) -> bool:
 
 
 def delete(runner: Runner, job_id: str, index: GroupIndex) -> None:
-    """Make a failed job unknown. Raises 1502 while a redrive holds its dead letter."""
+    """Make a failed job unknown. Raises `Code.STORAGE_SERVICE_BUSY` while a redrive holds its dead letter."""
     job = _failed_job(index, job_id)
     if job is None:
         return
@@ -151,7 +155,10 @@ def _is_cancelled(index: GroupIndex, job: IndexedJob) -> bool:
 
 
 def _free_id(draft: Draft, index: GroupIndex, job_id: str) -> None:
-    """Delete what an earlier job has left under an id. Raises 1406 if that would pass for the new job's."""
+    """Delete what an earlier job has left under an id.
+
+    Raises `Code.DESTINATION_ALREADY_EXISTS` if that would pass for the new job's.
+    """
     if found := index.find(job_id):
         job, status = found
         is_known = status.state is not JobState.UNKNOWN
@@ -185,7 +192,10 @@ def _free_key(draft: Draft, index: GroupIndex, digest: str) -> IndexedJob | None
 
 
 def _take_key_back(draft: Draft, index: GroupIndex, job_id: str, body: bytes) -> None:
-    """Have a failed job hold its unique key again, if it had one. Raises 1406 if another job has that now."""
+    """Have a failed job hold its unique key again, if it had one.
+
+    Raises `Code.DESTINATION_ALREADY_EXISTS` if another job has that now.
+    """
     for lock in unique_locks_of(body):
         if holder := _free_key(draft, index, digest_of(lock)):
             raise key_in_use(job_id, holder.id)
@@ -223,7 +233,10 @@ def _partition_number(draft: Draft, queue: str, failed_in: object) -> int | None
 
 
 def _only_for(queues: JobQueues) -> int | None:
-    """The id of the group that alone gets a job again. Raises 1404 if it is gone, and others would get the job."""
+    """The id of the group that alone gets a job again.
+
+    Raises `Code.DESTINATION_NOT_FOUND` if it is gone, and others would get the job.
+    """
     if queues.group:
         return queues.group.id
 

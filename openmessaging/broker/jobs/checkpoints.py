@@ -34,7 +34,10 @@ class Checkpoints:
         self._swept_offsets: dict[str, int] = {}
 
     def save(self, queues: JobQueues, heartbeats: Sequence[JobHeartbeat], now_ms: int) -> None:
-        """Stage the checkpoints of heartbeats. Raises 1404 without a queue of notes, and as a send on a full disk."""
+        """Stage the checkpoints of heartbeats.
+
+        Raises `Code.DESTINATION_NOT_FOUND` without a queue of notes, and as a send on a full disk.
+        """
         queues.require_notes()
         draft = Draft(self._runner.engine, self._runner.engine.limits, now_ms)
         for heartbeat in heartbeats:
@@ -44,7 +47,7 @@ class Checkpoints:
         self._runner.stage_locked(draft.entry(), reserved=False, write=Write.MOVE)
 
     def load(self, job_id: str, index: GroupIndex) -> bytes:
-        """Return a job's checkpoint, or nothing. Raises OMSRuntimeException 1501 if it is damaged."""
+        """Return a job's checkpoint, or nothing. Raises `Code.STORAGE_SERVICE_ERROR` if it is damaged."""
         self._sweep(index)
 
         place = _find(index, job_id)

@@ -121,7 +121,10 @@ class JobIndex:
                 raise IndexBehind from failure
 
     def maintain(self, now_ms: int) -> None:
-        """Do one step of a round over all groups, and begin one unless `active`. Raises OMSRuntimeException 1501."""
+        """Do one step of a round over all groups, and begin one unless `active`.
+
+        Raises `Code.STORAGE_SERVICE_ERROR`.
+        """
         with self.lock:
             if self.runner is not None and self.runner.closed:
                 self.active = False
@@ -160,7 +163,7 @@ class JobIndex:
         return 0
 
     def save_if_due(self, now_ms: int) -> None:
-        """Save the index if enough has changed. This syncs the log. Raises OMSRuntimeException 1501."""
+        """Save the index if enough has changed. This syncs the log. Raises `Code.STORAGE_SERVICE_ERROR`."""
         with self.lock:
             if self._database is None or now_ms < self._no_save_before_ms:
                 return

@@ -38,7 +38,7 @@ _COUNT_STEP = 5_000
 
 
 def describe_job(index: GroupIndex, job: IndexedJob, status: Status) -> JobRecord:
-    """Read all that is known of a job from the log. Raises OMSRuntimeException 1501 for a damaged result."""
+    """Read all that is known of a job from the log. Raises `Code.STORAGE_SERVICE_ERROR` for a damaged result."""
     found = _summary(index, job, status)
     if status.state is JobState.UNKNOWN:
         return found
@@ -61,7 +61,7 @@ def describe_job(index: GroupIndex, job: IndexedJob, status: Status) -> JobRecor
 
 
 def list_jobs(index: GroupIndex, state: JobState | None, task: str | None, limit: int, before: str) -> JobPage:
-    """List a page of jobs. Raises OMSRuntimeException 1418 for an invalid limit or cursor."""
+    """List a page of jobs. Raises `Code.BAD_PARAMETER` for an invalid limit or cursor."""
     if limit < 1:
         raise bad_argument(f"limit must be at least 1, not {limit}", field="limit")
     limit = min(limit, LARGEST_PAGE)
@@ -90,7 +90,7 @@ def count_jobs(index: GroupIndex) -> list[JobCount]:
 
 
 def check_intervals(intervals: Intervals) -> None:
-    """Raise OMSRuntimeException 1418 for intervals that a timeline cannot have."""
+    """Raise `Code.BAD_PARAMETER` for intervals that a timeline cannot have."""
     if not 1 <= intervals.count <= MAX_INTERVALS or not 0 <= intervals.start_ms < intervals.end_ms <= LARGEST:
         step = f"Give 1 to {MAX_INTERVALS} intervals of at least 1 ms, from 1970 on"
         raise bad_argument(f"invalid {intervals}", next_step=step, field="intervals")
@@ -115,7 +115,7 @@ def list_notes(index: GroupIndex, subject: str, after: int = -1) -> NotePage:
 
 
 def _summary(index: GroupIndex, job: IndexedJob, status: Status) -> JobRecord:
-    """A job with its attempt, value and error, but without its history."""
+    """Return a job with its attempt, value and error, but without its history."""
     state = status.state
     if state is JobState.FAILED and status.anchor in job.letters:
         return _summary_of_letter(index, job, status.anchor)
@@ -131,7 +131,9 @@ def _summary(index: GroupIndex, job: IndexedJob, status: Status) -> JobRecord:
     found = JobRecord(job.id, state, task=job.task)
     if record is None or report is None or _was_redriven(job, status):
         return found
-    if state is JobState.WAITING and report.state is not JobState.WAITING:
+
+    is_from_earlier_run = state is JobState.WAITING and report.state is not JobState.WAITING
+    if is_from_earlier_run:
         return found
 
     found.attempt = counted_attempts(report)
@@ -140,13 +142,21 @@ def _summary(index: GroupIndex, job: IndexedJob, status: Status) -> JobRecord:
         if report.body:
             found.value = EncodedValue(report.body, record.data)
     elif state is not JobState.CANCELLED:
-        found.error = LOST if report.state is JobState.RUNNING else report.error
+        found.error = _error_of(state, report.state, report.error)
 
     if state is JobState.RETRYING:
         found.retry_ms = report.retry_ms(status.since_ms)
-    if state is JobState.FAILED and report.state is not JobState.FAILED:
-        found.error = f"{EXPIRED}, after: {found.error}" if found.error else EXPIRED
     return found
+
+
+def _error_of(state: JobState, reported_state: JobState, reported_error: str | None) -> str | None:
+    """Return the error to show for a job that is not running, given the last report of a worker."""
+    last_error = LOST if reported_state is JobState.RUNNING else reported_error
+
+    has_expired = state is JobState.FAILED and reported_state is not JobState.FAILED
+    if not has_expired:
+        return last_error
+    return f"{EXPIRED}, after: {last_error}" if last_error else EXPIRED
 
 
 def _summary_of_letter(index: GroupIndex, job: IndexedJob, pointer: Pointer) -> JobRecord:

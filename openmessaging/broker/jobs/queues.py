@@ -52,14 +52,14 @@ class JobQueues:
         self._leased: dict[int, list[tuple[int, int, int]]] = {}
 
     def require_states(self) -> Queue:
-        """Return the queue of records. Raises OMSDestinationException 1404."""
+        """Return the queue of records. Raises `Code.DESTINATION_NOT_FOUND`."""
         if self.states is None:
             text = f"the group {self.group_name} of {self.queue_name} keeps no results"
             raise error(Code.DESTINATION_NOT_FOUND, text, next_step="Give its listener keep_results=, and start it")
         return self.states
 
     def require_notes(self) -> None:
-        """Raise OMSDestinationException 1404 if the group has no queue of notes."""
+        """Raise `Code.DESTINATION_NOT_FOUND` if the group has no queue of notes."""
         if self.notes is None:
             text = f"there is no queue {self.stem}{NOTES}"
             raise error(Code.DESTINATION_NOT_FOUND, text, next_step="Restart a worker, which creates it")
@@ -141,7 +141,10 @@ class JobQueues:
     # ---- writing -----------------------------------------------------------------------------------------------------
 
     def add_records(self, draft: Draft, records: list[Record]) -> None:
-        """Add records of jobs to an entry. Raises 1404 as `require_states`, and 1413 if one is too large."""
+        """Add records of jobs to an entry.
+
+        Raises `Code.DESTINATION_NOT_FOUND` as `require_states`, and `Code.MESSAGE_BODY_TOO_LARGE` if one is too large.
+        """
         batches: dict[Partition, list[Record]] = {}
         for record in records:
             if len(record.data) > MAX_BODY_BYTES:
@@ -157,14 +160,14 @@ class JobQueues:
             _add(draft, partition, batch)
 
     def set_cancelled(self, draft: Draft, job_id: str, is_cancelled: bool) -> None:
-        """Write or delete a job's row in the cancellations. Raises OMSDestinationException 1404."""
+        """Write or delete a job's row in the cancellations. Raises `Code.DESTINATION_NOT_FOUND`."""
         if self.cancellations is None:
             text = f"there is no queue {self.stem}{CANCELLATIONS}"
             raise error(Code.DESTINATION_NOT_FOUND, text, next_step="Restart a worker, which creates it")
         _add(draft, partition_for(self.cancellations, job_id), [Record(b"1" if is_cancelled else b"", job_id)])
 
     def put_note(self, draft: Draft, key: str, body: bytes, task: str | None = None) -> None:
-        """Add a note to an entry. Raises OMSMessageFormatException 1413 if it is too large."""
+        """Add a note to an entry. Raises `Code.MESSAGE_BODY_TOO_LARGE` if it is too large."""
         if len(body) > MAX_BODY_BYTES:
             raise body_too_large(len(body), MAX_BODY_BYTES)
 

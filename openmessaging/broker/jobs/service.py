@@ -1,4 +1,12 @@
-"""`JobOperations` on a running store: which thread does the work, and what an answer waits for."""
+"""Implements `JobOperations` on a running store.
+
+The rules are in `attempts.py` (a worker's calls), `lookups.py` (queries) and `changes.py` (enqueue, cancel, retry,
+delete). This file decides which thread does the work, and what an answer waits for. Answers wait until the entries that
+they depend on are durable, except for a plain heartbeat.
+
+A step that finds the job index behind the log raises IndexBehind. The method then lets the event loop run, and tries
+again.
+"""
 
 from __future__ import annotations
 
@@ -43,14 +51,16 @@ from openmessaging.system.threads import in_thread
 
 T = TypeVar("T")
 _LOCK_PAUSE = 0.02
-"""Seconds between two looks at a lock that a sender of 0.4.0 holds."""
+"""Seconds between two checks of a unique key that a sender of release 0.4.0 has locked."""
 _checkpoint_of = attrgetter("checkpoint")
 
 
 class JobService:
     """The operations on a store's jobs, as `JobOperations` describes them. Several event loops may use it.
 
-    `nodes_without_limits` returns the nodes of a cluster that could not read the limits of tasks.
+    Args:
+        runner: The store's runner.
+        nodes_without_limits: Returns the nodes of a cluster whose release cannot read the limits of tasks.
     """
 
     def __init__(self, runner: Runner, nodes_without_limits: Callable[[], Sequence[str]] = tuple) -> None:
@@ -62,7 +72,7 @@ class JobService:
     # ---- workers -----------------------------------------------------------------------------------------------------
 
     async def heartbeat_jobs(self, queue: str, group: str, heartbeats: list[JobHeartbeat]) -> list[ClaimStatus]:
-        """Record that jobs start or still run."""
+        """Record that jobs are starting or still running, and return the status of each claim."""
         while True:
             try:
                 with self._runner.lock:
@@ -78,7 +88,7 @@ class JobService:
         return statuses
 
     async def finish_jobs(self, queue: str, group: str, finished: list[FinishedJob]) -> list[ClaimStatus]:
-        """End attempts, atomically and durably."""
+        """End attempts atomically and durably, and return the status of each claim."""
         statuses: list[ClaimStatus] | None = None
 
         def stage() -> bool:
@@ -97,7 +107,7 @@ class JobService:
 
     async def get_job_checkpoint(self, queue: str, group: str, job_id: str) -> bytes:
         """Return a job's checkpoint."""
-        return await self._answer(queue, group, partial(self._attempts.checkpoints.load, job_id))
+        return await self._query_durably(queue, group, partial(self._attempts.checkpoints.load, job_id))
 
     # ---- limits ------------------------------------------------------------------------------------------------------
 
@@ -156,24 +166,30 @@ class JobService:
     # ---- lookups -----------------------------------------------------------------------------------------------------
 
     async def get_job(self, queue: str, group: str | None, job_id: str, wait: float = 0.0) -> JobRecord:
-        """Return a job, after up to `wait` seconds for its end."""
+        """Return a job, after waiting up to `wait` seconds for it to end."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + min(wait, LONGEST_WAIT)
-        if wait > 0 and (job := await self._await_first_attempt(queue, group or DEFAULT_GROUP, job_id, deadline)):
-            return job
+        if wait > 0:
+            job = await self._await_first_attempt(queue, group or DEFAULT_GROUP, job_id, deadline)
+            if job:
+                return job
 
         while loop.time() < deadline:
             with _Waiter(self._runner, job_id) as waiter:
-                if job := await self._get(queue, group, job_id, waiter.wake):
+                job = await self._get_or_subscribe(queue, group, job_id, waiter.wake)
+                if job:
                     return job
                 await waiter.sleep_until(deadline)
 
-        job = await self._get(queue, group, job_id, None)
+        job = await self._get_or_subscribe(queue, group, job_id, None)
         assert job is not None
         return job
 
     async def _await_first_attempt(self, queue: str, group: str, job_id: str, deadline: float) -> JobRecord | None:
-        """If a job's first attempt runs, wait for its end. Returns the job if that has made it done."""
+        """Wait for a job's first attempt, if it is running. Return the job if that attempt has succeeded.
+
+        This is the common case of waiting for a result, and it does not need the index.
+        """
         with _Waiter(self._runner, job_id) as waiter:
             with self._runner.lock:
                 attempt = self._attempts.follow_locked(queue, group, job_id, waiter.wake)
@@ -183,10 +199,10 @@ class JobService:
             await waiter.sleep_until(deadline)
             return attempt.done_job(self._runner.engine.durable)
 
-    async def _get(
+    async def _get_or_subscribe(
         self, queue: str, group: str | None, job_id: str, wake: Callable[[], None] | None
     ) -> JobRecord | None:
-        """Return a job. With `wake`, register that and return None if the job has yet to end."""
+        """Return a job. If `wake` is given and the job has not ended, register `wake` and return None instead."""
 
         def look(index: GroupIndex) -> tuple[JobRecord | None, bool]:
             found = index.find(job_id)
@@ -202,7 +218,7 @@ class JobService:
             is_durable = status.anchor.offset < self._runner.engine.partitions[status.anchor.partition_id].visible
             return lookups.describe_job(index, job, status), is_durable and status.state is JobState.DONE
 
-        job, is_final = await self._ask(queue, group, look)
+        job, is_final = await self._query(queue, group, look)
         if job is not None and not is_final:
             await self._confirm()
         return job
@@ -212,11 +228,11 @@ class JobService:
     ) -> JobPage:
         """List jobs, the newest first."""
         page = partial(lookups.list_jobs, state=state, task=task, limit=limit, before=before)
-        return await self._answer(queue, group, page, recheck=True)
+        return await self._query_durably(queue, group, page, recheck=True)
 
     async def count_jobs(self, queue: str, group: str | None) -> list[JobCount]:
         """Count the jobs by task and state."""
-        return await self._answer(queue, group, lookups.count_jobs, recheck=True)
+        return await self._query_durably(queue, group, lookups.count_jobs, recheck=True)
 
     async def job_timeline(self, queue: str, group: str | None, intervals: Intervals) -> list[IntervalCount]:
         """Count the done and failed jobs by interval. The lock is released after every few thousand."""
@@ -227,32 +243,38 @@ class JobService:
             from_ms = intervals.start_ms
             while series.state in CHARTED and from_ms < intervals.end_ms:
                 count = partial(lookups.count_by_interval, series=series, intervals=intervals, from_ms=from_ms)
-                counts, from_ms = await self._ask(queue, group, count)
+                counts, from_ms = await self._query(queue, group, count)
                 timeline += counts
                 await asyncio.sleep(0)
         return timeline
 
     async def list_job_notes(self, queue: str, group: str, subject: str, after: int = -1) -> NotePage:
         """List a subject's notes."""
-        return await self._answer(queue, group, partial(lookups.list_notes, subject=subject, after=after))
+        return await self._query_durably(queue, group, partial(lookups.list_notes, subject=subject, after=after))
 
     # ---- changes -----------------------------------------------------------------------------------------------------
 
     async def enqueue_jobs(
         self, queue: str, group: str, batches: list[OutgoingBatch], conditions: JobConditions, since_ms: int = 0
     ) -> str | None:
-        """Store batches if the conditions hold."""
+        """Store batches if the conditions hold. If another job holds the unique key, return that job's id.
+
+        `since_ms` marks a repeated call, and is the time from which its first try may have stored the batches.
+        """
         if await self._was_stored(batches, since_ms):
             return None
 
-        # The first try of a repeated call may still have been under way, and then is what this one runs into.
+        # If this call is a repeat, the conflict may be with its own first try, which was still under way.
         try:
             holder = await self._enqueue(queue, group, batches, conditions)
         except OMSRuntimeException as refusal:
             if refusal.code == Code.DESTINATION_ALREADY_EXISTS and await self._was_stored(batches, since_ms):
                 return None
             raise
-        return None if holder and await self._was_stored(batches, since_ms) else holder
+
+        if holder and await self._was_stored(batches, since_ms):
+            return None
+        return holder
 
     async def _enqueue(
         self, queue: str, group: str, batches: list[OutgoingBatch], conditions: JobConditions
@@ -261,45 +283,48 @@ class JobService:
             await self._commit(lambda: bool(batches and self._runner.stage_send_locked(batches)))
             return None
 
+        # A job id must also be free in the other queues of the conditions, as far as they exist.
         existing = self._runner.engine.queues
         others = sorted(set(conditions.queues) - {queue}) if conditions.ids else []
         others = [each for each in others if each in existing or f"{each}.{group}{STATES}" in existing]
 
         decide = partial(changes.enqueue, self._runner, batches, conditions)
-        return await self._answer_once_unlocked(queue, group, decide, others)
+        return await self._query_once_unlocked(queue, group, decide, others)
 
-    async def _answer_once_unlocked(
+    async def _query_once_unlocked(
         self, queue: str, group: str, decide: Callable[..., T], others: Sequence[str] = ()
     ) -> T:
+        """Call `_query_durably`, and repeat it while the unique key is locked."""
         while True:
             try:
-                return await self._answer(queue, group, decide, others)
+                return await self._query_durably(queue, group, decide, others)
             except changes.KeyLocked:
                 await asyncio.sleep(_LOCK_PAUSE)
 
     async def _was_stored(self, batches: list[OutgoingBatch], since_ms: int) -> bool:
+        """Return whether an earlier try of the same call has stored the batches."""
         if not since_ms:
             return False
 
-        # One entry has them all, but a note may have been compacted away since.
+        # All batches are in one entry, so one match is enough. Some may have been compacted away since.
         search = ResendSearch(self._runner)
         return await in_thread(lambda: any(search.find(batch, since_ms) for batch in reversed(batches)))
 
     async def revoke_job(self, queue: str, group: str, job_id: str) -> bool:
         """Cancel a job."""
-        return await self._answer(queue, group, partial(changes.revoke, self._runner, job_id))
+        return await self._query_durably(queue, group, partial(changes.revoke, self._runner, job_id))
 
     async def retry_job(self, queue: str, group: str, job_id: str) -> bool:
-        """Send a failed job's dead letter back."""
-        return await self._answer_once_unlocked(queue, group, partial(changes.retry, self._runner, job_id))
+        """Send a failed job's dead letter back to its queue."""
+        return await self._query_once_unlocked(queue, group, partial(changes.retry, self._runner, job_id))
 
     async def delete_job(self, queue: str, group: str, job_id: str) -> None:
         """Forget a failed job and its dead letter."""
-        await self._answer(queue, group, partial(changes.delete, self._runner, job_id))
+        await self._query_durably(queue, group, partial(changes.delete, self._runner, job_id))
 
     # ---- waiting for the index and the disk --------------------------------------------------------------------------
 
-    async def _answer(
+    async def _query_durably(
         self,
         queue: str,
         group: str | None,
@@ -307,12 +332,12 @@ class JobService:
         others: Sequence[str] = (),
         recheck: bool = False,
     ) -> T:
-        """As `_ask`, once all that the answer rests on is durable."""
-        answer = await self._ask(queue, group, question, others, recheck)
+        """Call `_query`, and return the answer once everything that it depends on is durable."""
+        answer = await self._query(queue, group, question, others, recheck)
         await self._confirm()
         return answer
 
-    async def _ask(
+    async def _query(
         self,
         queue: str,
         group: str | None,
@@ -320,7 +345,10 @@ class JobService:
         others: Sequence[str] = (),
         recheck: bool = False,
     ) -> T:
-        """Call `question` with the group's index in `queue` and in `others`, as soon as those have caught up."""
+        """Call `question` with the group's index in `queue` and in `others`, as soon as those have caught up.
+
+        The call runs on the event loop, unless the index may have to wait for the disk.
+        """
         names = [(name, group or DEFAULT_GROUP) for name in (queue, *others)]
         ask = partial(self._index.ask, names, question, recheck=recheck)
         try:
@@ -330,7 +358,7 @@ class JobService:
             in_loop = not self._index.may_block
             while True:
                 try:
-                    return ask() if in_loop else await in_thread(self._ask_in_thread, ask)
+                    return ask() if in_loop else await in_thread(self._query_in_thread, ask)
                 except IndexBehind:
                     in_loop = self._index.directory is None
                     await asyncio.sleep(0)
@@ -339,7 +367,7 @@ class JobService:
                 await self._confirm()
             raise
 
-    def _ask_in_thread(self, ask: Callable[[], T]) -> T:
+    def _query_in_thread(self, ask: Callable[[], T]) -> T:
         self._index.save_if_due(self._runner.clock.now_ms())
         answer = ask()
         with self._runner.lock:  # The caller, who would sync a change, may have been cancelled meanwhile.
@@ -347,7 +375,7 @@ class JobService:
         return answer
 
     async def _confirm(self) -> None:
-        """Wait until all that is staged is durable and, in a cluster, this node is known to lead."""
+        """Wait until everything staged is durable and, in a cluster, this node is confirmed as the leader."""
         if self._runner.replicated:
             await in_thread(self._runner.confirm_leadership)
         else:
@@ -359,6 +387,7 @@ class JobService:
         return self._runner.engine.durable < self._runner.storage.max_index()
 
     async def _commit(self, stage: Callable[[], bool]) -> None:
+        """Call `stage` under the runner's lock. If it returns True, wait until its entries are durable."""
         durable: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         if not self._runner.submit_soon(stage, partial(_complete, durable)):
             await durable

@@ -33,7 +33,8 @@ class TopicAccess:
     def change(self, queue: Queue | None, decide: Callable[[Engine, int], Entry | None], *, dry: bool = False) -> bool:
         """Decide on an entry about a queue and, unless `dry`, apply it; return whether there is one to be synced.
 
-        Raises what `decide` raises, KafkaError if the queue was deleted meanwhile, and OMSRuntimeException 1501, 1503.
+        Raises what `decide` raises, KafkaError if the queue was deleted meanwhile, and `Code.STORAGE_SERVICE_ERROR`,
+        `Code.SERVICE_NOT_AVAILABLE`.
         """
         runner = self.runner
         if not self.engine.has_had_topics and (outdated := self._outdated_nodes()):

@@ -88,7 +88,9 @@ def produce(engine: Engine, now_ms: int, partition: Partition, sent: Header, bat
 
 
 def commit(engine: Engine, now_ms: int, queue: Queue, name: str, offsets: Mapping[int, Committed]) -> Entry:
-    """Store a group's offsets by partition number, creating the group if needed. Raises 1418 for a route's group.
+    """Store a group's offsets by partition number, creating the group if needed.
+
+    Raises `Code.BAD_PARAMETER` for a route's group.
 
     Offsets that are stored already are left out, since idle consumers repeat theirs every few seconds.
     """

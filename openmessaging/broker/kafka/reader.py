@@ -112,44 +112,62 @@ class TopicReader:
         if offset < partition.start == partition.visible:
             yield [_spanning(offset, partition.start)]
             return
+
+        # Continue after the gap that the last read found, if this read starts inside it.
         if gap.config is not partition.queue.config or not gap.start <= offset < gap.end:
-            gap.config, gap.start, gap.end = partition.queue.config, offset, offset
-        asked, offset, first = offset, gap.end, gap.end
-        has_records, end = False, partition.high_watermark if aborted is None else partition.visible
-        limit, work = min(budget.bytes + max_bytes, budget.max_bytes), min(budget.work + budget.work_each, _WORK)
+            gap.config = partition.queue.config
+            gap.start = gap.end = offset
+        asked_offset = offset
+        offset = known_gap_end = gap.end
+
+        end = partition.high_watermark if aborted is None else partition.visible
+        byte_limit = min(budget.bytes + max_bytes, budget.max_bytes)
+        work_limit = min(budget.work + budget.work_each, _WORK)
+        has_records = False
         for entry in self._entries(partition, offset, end):
             if aborted and entry.base_offset > offset:  # compacted just now, and the reader would miss an abort marker
                 break
-            if budget.work >= work or (budget.batches and budget.bytes + entry.size - HEADER.size > limit):
+
+            is_too_large = budget.batches and budget.bytes + entry.size - HEADER.size > byte_limit
+            if budget.work >= work_limit or is_too_large:
                 budget.exhausted = True
                 break
+
             try:
-                found, after = self._batch(partition, entry, offset, budget, aborted)
+                data, next_offset = self._batch(partition, entry, offset, budget, aborted)
                 _check_range(partition, offset)  # it may have been deleted just now
-                offset = after
+                offset = next_offset
             except KafkaError:
-                if has_records:
+                if has_records:  # The next fetch reports the error.
                     break
                 raise
             budget.work += _BATCH_WORK
-            if len(found) == batch.HEADER.size:
+
+            is_empty = len(data) == batch.HEADER.size
+            if is_empty:
                 if not has_records:
                     gap.end = offset
                 yield ()
                 continue
-            if budget.batches and budget.bytes + len(found) > limit:  # it has grown by its conversion
+
+            if budget.batches and budget.bytes + len(data) > byte_limit:  # it has grown by its conversion
                 budget.exhausted = True
                 break
+
             has_records = True
-            budget.bytes += len(found)
+            budget.bytes += len(data)
             budget.batches += 1
-            yield _placed(found, entry)
-            if offset < entry.base_offset + entry.count:
+            yield _placed(data, entry)
+
+            was_cut_short = offset < entry.base_offset + entry.count
+            if was_cut_short:
                 budget.exhausted = True
                 break
-        if not has_records and gap.end > asked:
-            budget.bytes += batch.HEADER.size if gap.end > first else 0  # a repeated one ends no wait
-            yield [_spanning(asked, gap.end)]
+
+        if not has_records and gap.end > asked_offset:
+            if gap.end > known_gap_end:  # A gap that was reported before must not end the fetch's wait.
+                budget.bytes += batch.HEADER.size
+            yield [_spanning(asked_offset, gap.end)]
 
     def batch_with(self, partition: Partition, entry: IndexEntry, start: int, end: int) -> tuple[bytes, memoryview]:
         """A batch with at least its records from `start` to `end`, as buffers. Raises KafkaError as `fetch`."""

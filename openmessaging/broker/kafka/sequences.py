@@ -48,7 +48,7 @@ class Sequences:
         if producer is None:  # it may have expired, so any number is the next
             return None
         if batch.epoch < producer.epoch:
-            raise KafkaError(Error.INVALID_PRODUCER_EPOCH, f"the producer has the epoch {producer.epoch} by now")
+            raise KafkaError(Error.INVALID_PRODUCER_EPOCH, f"the producer's current epoch is {producer.epoch}")
         expected = 0
         if batch.epoch == producer.epoch:
             for first, last, offset in producer.batches:

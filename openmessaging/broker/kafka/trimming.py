@@ -14,7 +14,10 @@ _STEP = 1_000
 
 
 def trim(runner: Runner, starts: Mapping[Partition, int]) -> None:
-    """Move the starts of partitions, and wait for the disk. Raises OMSRuntimeException 1501, 1503."""
+    """Move the starts of partitions, and wait for the disk.
+
+    Raises `Code.STORAGE_SERVICE_ERROR`, `Code.SERVICE_NOT_AVAILABLE`.
+    """
     while not _try_trim(runner, starts):
         pass
     runner.flush()  # another caller's trim may be pending, and the index must not get ahead of the log

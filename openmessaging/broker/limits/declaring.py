@@ -18,7 +18,8 @@ _MAX_NUMBER = 1 << 53
 def decide_declare(now_ms: int, group: Group, declared: TaskLimits, outdated_nodes: Sequence[str]) -> Entry | None:
     """Return the entry that sets and removes limits, or None if nothing changes.
 
-    Raises 1418 for an invalid limit, and OMSUnsupportException while any `outdated_nodes` could not read the entry.
+    Raises `Code.BAD_PARAMETER` for an invalid limit, and OMSUnsupportException while any `outdated_nodes` could not
+    read the entry.
     """
     present = group.limits.by_task if group.limits else {}
     changes = {task: limit for task, limit in declared.items() if present.get(task) != limit}

@@ -28,12 +28,15 @@ class BackupAdmin:
     runner: Runner
 
     def begin_backup(self) -> BackupPlan:
-        """Pin the store's current state. Raises OMSUnsupportException for a store in memory, 1501, 1503."""
+        """Pin the store's current state.
+
+        Raises OMSUnsupportException for a store in memory, `Code.STORAGE_SERVICE_ERROR`, `Code.SERVICE_NOT_AVAILABLE`.
+        """
         runner = self.runner
         storage = runner.local_log
         if not isinstance(storage, Log):
-            step = "A backup is of a store in a directory"
-            raise OMSUnsupportException(Code.BAD_REQUEST, "a store in memory has no backups", next_step=step)
+            step = "Use a store in a directory"
+            raise OMSUnsupportException(Code.BAD_REQUEST, "a store in memory cannot be backed up", next_step=step)
         with runner.reclaiming, runner.lock:
             time_ms = runner.tick_locked()
             index, position = storage.max_index(), storage.max_position()
@@ -66,10 +69,14 @@ class BackupAdmin:
         )
 
     def read_backup(self, backup_id: int, base_position: int, at: int, size: int) -> bytes:
-        """Read bytes of a pinned segment or state. Raises 1418 for anything else, 1501."""
+        """Read bytes of a pinned segment or state.
+
+        Raises `Code.BAD_PARAMETER` for anything else, `Code.STORAGE_SERVICE_ERROR`.
+        """
         runner = self.runner
         if not 0 <= size <= MAX_READ_BYTES or at < 0:
-            raise bad_argument(f"{size:,} bytes from {at:,} on", next_step=f"At most {MAX_READ_BYTES:,}", field="size")
+            step = f"Read at most {MAX_READ_BYTES:,} bytes at a time"
+            raise bad_argument(f"cannot read {size:,} bytes at byte {at:,}", next_step=step, field="size")
         with runner.lock:
             state = runner.backup_pins.use(backup_id, runner.clock.monotonic())
         if base_position == STATE:

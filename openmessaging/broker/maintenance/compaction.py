@@ -58,6 +58,12 @@ class _Turns:
     """Its state when it was last found not to be due, which holds until `look_at`."""
     look_at: float = 0.0
 
+    def has_grown_much(self, clean: int, dirty: int, share: float, *, disk_is_short: bool) -> bool:
+        """Return whether so many messages have arrived since the last review that the next one is due at once."""
+        if dirty > 2 * self.dirty and dirty >= share * clean:
+            return True
+        return disk_is_short and 8 * (dirty - self.dirty) > clean + self.dirty
+
 
 class Compactor(Rounds):
     """Compacts a store's queues, on the maintenance thread."""
@@ -114,34 +120,44 @@ class Compactor(Rounds):
             yield cost(messages=100)
 
     def _due(self, partition: Partition, turns: _Turns, min_bytes: int, at_rest: bool) -> Pass | None:
-        """The pass that a partition is due for; otherwise sets when to look again."""
-        runner, now = self._runner, self._runner.clock.monotonic()
-        start, clean_end, end = partition.start, partition.clean_end, _cleanable_end(runner, partition)
+        """Return the pass that a partition is due for. If there is none, set when to check again."""
+        runner = self._runner
+        now = runner.clock.monotonic()
+        start = partition.start
+        clean_end = partition.clean_end
+        end = _cleanable_end(runner, partition)
         if partition.id in runner.rewriting:
             return None
+
         is_held = end < (runner.contents.before(partition.id, partition.visible) or 0)  # by a view or a minimum lag
         turns.look_at = now if is_held else now + 60.0
         if end < max(partition.compacted, start + 1):
             return None
+
+        # The clean part was compacted before, and the dirty part is new.
         clean_bytes = runner.indexes.size(partition.id, start, clean_end).bytes
         dirty_bytes = runner.indexes.size(partition.id, clean_end, end).bytes
-        clean, dirty, share = clean_end - start - partition.holes, end - clean_end, 0.5 if at_rest else 1.0
-        enough = dirty >= self.min_dirty or dirty_bytes >= min_bytes
+        clean = clean_end - start - partition.holes
+        dirty = end - clean_end
+        share = 0.5 if at_rest else 1.0
+
+        has_enough_new = dirty >= self.min_dirty or dirty_bytes >= min_bytes
         overdue_in = self._overdue_in(partition) if dirty else inf
-        is_due = (enough and dirty_bytes >= share * clean_bytes) or overdue_in <= 0
+        is_due = (has_enough_new and dirty_bytes >= share * clean_bytes) or overdue_in <= 0
         may_not_fit = clean_bytes + dirty_bytes > room_for_a_pass(runner)
         if is_due and not may_not_fit:
             return Pass(runner, partition, end, self.max_keys)
-        # Few bytes may replace or delete many, which only reading the table tells.
+
+        # A few new bytes may replace or delete many old ones. Only a review, which reads the table, can tell.
         review_at = inf
-        if enough or is_due or clean_bytes >= min_bytes:
-            are_many = dirty > 2 * turns.dirty and dirty >= share * clean
-            if are_many or (may_not_fit and 8 * (dirty - turns.dirty) > clean + turns.dirty):  # sooner on a short disk
+        if has_enough_new or is_due or clean_bytes >= min_bytes:
+            if turns.has_grown_much(clean, dirty, share, disk_is_short=may_not_fit):
                 review_at = now
             elif dirty > turns.dirty or turns.has_tombstones:
                 review_at = turns.read_at + max(REVIEW_INTERVAL, clean_bytes / _REVIEW_RATE)
         if review_at <= now:
             return Pass(runner, partition, end, self.max_keys, min_gain=_GAIN)
+
         turns.look_at = min(turns.look_at, review_at, now + max(overdue_in, 1.0))
         return None
 
@@ -154,8 +170,10 @@ class Compactor(Rounds):
         return inf if oldest is None else (oldest.timestamp_ms + int(lag_ms) - self._runner.clock.now_ms()) / 1000
 
     def repair_indexes(self) -> None:
-        """Rebuild indexes that a completed pass could not write, before a snapshot or the next pass needs them. Raises
-        OMSRuntimeException 1501."""
+        """Rebuild indexes that a completed pass could not write, before a snapshot or the next pass needs them.
+
+        Raises `Code.STORAGE_SERVICE_ERROR`.
+        """
         runner = self._runner
         with runner.lock:
             behind = [each.id for each in runner.engine.partitions.values() if each.indexed != each.generation]
@@ -216,7 +234,7 @@ class Pass(Rewrite):
         return (read(self._runner, self.partition, entry) for entry in self._entries(start))
 
     def _pays(self, lost_before: tuple[int, int]) -> Steps[bool]:
-        """Whether the pass would free enough. Raises OMSRuntimeException 1501 if the disk has no room for it."""
+        """Whether the pass would free enough. Raises `Code.STORAGE_SERVICE_ERROR` if the disk has no room for it."""
         size = kept = 0.0
         for stored in self._batches(self._start):
             size += stored[0].size

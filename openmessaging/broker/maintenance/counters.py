@@ -37,37 +37,40 @@ class GroupCounters:
 
     def applying(self, state: State, entry: Entry) -> None:
         """Count an entry before it is applied."""
-        leased: Lease | None = None
+        last_lease: Lease | None = None
         placed: dict[str, int] | None = None
         for operation in entry.operations:
-            kind = type(operation)
-            if kind is Lease:
-                assert isinstance(operation, Lease)
-                count, leased = self.by_group[operation.group_id], operation
+            if type(operation) is Lease:
+                last_lease = operation
+                count = self.by_group[operation.group_id]
                 count.received += operation.end - operation.start
                 if operation.attempt > 1:
                     count.redelivered += operation.end - operation.start
-            elif kind is Select:
-                assert isinstance(operation, Select)
-                self.by_group[operation.group_id].received += ranges.size(operation.found)
-            elif kind is Settle:
-                assert isinstance(operation, Settle)
-                if leased is not None and leased.lease_id == operation.lease_id:  # its offsets without a message
-                    self.by_group[leased.group_id].received -= sum(end - start for start, end in operation.ranges or ())
+
+            elif type(operation) is Settle:
+                # A lease that is settled by its own entry covers offsets without a message.
+                if last_lease is not None and last_lease.lease_id == operation.lease_id:
+                    holes = sum(end - start for start, end in operation.ranges or ())
+                    self.by_group[last_lease.group_id].received -= holes
                 if placed is None and entry.placed:
                     placed = _placed_by_queue(state, entry)
                 self._settled(state, placed, operation)
-            elif kind is CommitOffset:
-                assert isinstance(operation, CommitOffset)
+
+            elif type(operation) is Select:
+                self.by_group[operation.group_id].received += ranges.size(operation.found)
+
+            elif type(operation) is CommitOffset:
                 group = state.groups.get(operation.group_id)
                 if group is not None:  # where a new group began to read is unknown
                     passed = operation.position - group.by_partition[operation.partition_id].floor()
                     self.by_group[group.id].acknowledged += max(passed, 0)
-            elif kind is DeleteGroup:
-                assert isinstance(operation, DeleteGroup)
-                self._end([group] if (group := state.groups.get(operation.group_id)) else [])
-            elif kind is DeleteQueue:
-                assert isinstance(operation, DeleteQueue)
+
+            elif type(operation) is DeleteGroup:
+                group = state.groups.get(operation.group_id)
+                if group is not None:
+                    self._end([group])
+
+            elif type(operation) is DeleteQueue:
                 self._end([group for group in state.groups.values() if group.queue.id == operation.queue_id])
 
     def _end(self, groups: list[Group]) -> None:

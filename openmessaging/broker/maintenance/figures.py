@@ -132,7 +132,10 @@ class StoreFigures:
             return [] if queue is None else [(each.start, each.visible) for each in queue.partitions]
 
     def newest_batch(self, name: str) -> Delivery | None:
-        """Read the last batch of a queue's first partition; None if that is empty. Raises 1404, 1503."""
+        """Read the last batch of a queue's first partition; None if that is empty.
+
+        Raises `Code.DESTINATION_NOT_FOUND`, `Code.SERVICE_NOT_AVAILABLE`.
+        """
         return Browser(self._runner).read_before(name, 0, sys.maxsize)
 
     def age(self, store_ms: int) -> float:

@@ -141,7 +141,10 @@ class Maintenance:
 
     def snapshot(self, *, again: bool = False) -> None:
         """Sync the log and write a snapshot. If the newest is current, do nothing, or with `again` append an empty
-        entry to get a second one. Raises 1501."""
+        entry to get a second one.
+
+        Raises `Code.STORAGE_SERVICE_ERROR`.
+        """
         runner = self._runner
         self.compactor.repair_indexes()
         with runner.lock:
@@ -230,7 +233,7 @@ class Maintenance:
             failure = refusal
         except Exception as unexpected:  # The supervisor's pauses before a restart would hold up timers and syncs.
             report_failure("maintenance", unexpected)
-            reason = f"it fails with {type(unexpected).__name__}"
+            reason = f"maintenance failed with {type(unexpected).__name__}"
             failure = error(Code.SERVER_ERROR, reason, next_step="Report this as a bug, with the traceback in the log")
 
         if failure is not None and failure is not self.reclaimer.failure:
@@ -244,7 +247,7 @@ class Maintenance:
         return self.round_interval if due_ms is None else (due_ms - self._runner.clock.now_ms()) / 1000
 
     def work(self, *, full_round: bool) -> None:
-        """Run due work; a full round includes snapshots and reclaiming. Raises OMSRuntimeException 1501."""
+        """Run due work; a full round includes snapshots and reclaiming. Raises `Code.STORAGE_SERVICE_ERROR`."""
         runner = self._runner
         if runner.commit_at != _NEVER and not runner.postpone_commit():
             self._commit()

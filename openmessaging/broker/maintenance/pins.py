@@ -26,11 +26,11 @@ class BackupPins:
         self._pins[number] = state, now + self.SECONDS
 
     def use(self, number: int, now: float) -> bytes:
-        """Renew a pin and return its state. Raises OMSRuntimeException 1418 if it has expired."""
+        """Renew a pin and return its state. Raises `Code.BAD_PARAMETER` if it has expired."""
         state, deadline = self._pins.get(number, (b"", 0.0))
         if deadline <= now:
             text = f"this backup has expired: it was not read for {self.SECONDS:g} s"
-            raise error(Code.BAD_PARAMETER, text, next_step="Begin it again", field="backup_id")
+            raise error(Code.BAD_PARAMETER, text, next_step="Start the backup again", field="backup_id")
         self._pins[number] = state, now + self.SECONDS
         return state
 
@@ -61,7 +61,7 @@ class Views:
         return number
 
     def renew(self, number: int, now: float) -> None:
-        """Keep a view alive. Raises OMSRuntimeException 1418 if it has expired."""
+        """Keep a view alive. Raises `Code.BAD_PARAMETER` if it has expired."""
         ends, deadline = self._views.get(number, ({}, 0.0))
         if deadline <= now:
             text = f"this table view has expired: it was not used for {Views.SECONDS:g} s"

@@ -295,7 +295,10 @@ class Reclaimer(Rounds):
         yield from self._move(found)
 
     def _check_copy(self, partition: Partition, stored: StoredBatch) -> None:
-        """Raise 1501 for a damaged batch that is still needed. In a copy, `oms store repair` would not find it."""
+        """Raise `Code.STORAGE_SERVICE_ERROR` for a damaged batch that is still needed.
+
+        In a copy, `oms store repair` would not find it.
+        """
         if is_whole(bytes(stored.data)):
             return
 

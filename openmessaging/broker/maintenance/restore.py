@@ -22,7 +22,7 @@ from openmessaging.system import Disk
 def index_at(disk: Disk, backup: str, time_ms: int) -> int:
     """The last entry that a backup's store had at a time.
 
-    Raises OMSRuntimeException 1418 if the store's clock was set back across that time, so that it passed it twice.
+    Raises `Code.BAD_PARAMETER` if the store's clock was set back across that time, so that it passed it twice.
     """
     manifest = manifest_of(disk, backup)
     # The time that `oms backup` has printed means that backup, whatever the clock did.

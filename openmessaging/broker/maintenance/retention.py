@@ -24,7 +24,10 @@ class Retention:
         """Names the nodes of a cluster that could not read a trim between holes."""
 
     def expire(self, segment: int) -> Steps[None]:
-        """Trim the partitions if it is time, or the newest segment is another than before. Raises 1501."""
+        """Trim the partitions if it is time, or the newest segment is another than before.
+
+        Raises `Code.STORAGE_SERVICE_ERROR`.
+        """
         runner, starts = self._runner, {}
         if runner.clock.monotonic() < self._check_at and segment == self._segment:
             return

@@ -68,7 +68,7 @@ class Copies:
     def write(self, *, urgent: bool) -> list[tuple[Placed, int, int]]:
         """Append the batches and wait for the disk; return each with its position and size.
 
-        `urgent` ones may use the space that senders leave free. Raises OMSRuntimeException 1501.
+        `urgent` ones may use the space that senders leave free. Raises `Code.STORAGE_SERVICE_ERROR`.
         """
         runner, placed, batches = self._runner, self._placed, self._batches
         if not placed:
@@ -86,7 +86,7 @@ class Copies:
 
 
 def read(runner: Runner, partition: Partition, entry: IndexEntry) -> Stored:
-    """Read and decode a batch. Raises OMSRuntimeException 1501 for damage.
+    """Read and decode a batch. Raises `Code.STORAGE_SERVICE_ERROR` for damage.
 
     A batch that `oms store repair` has given up gets placeholders for its messages, so that it can be copied whole.
     """
@@ -164,7 +164,7 @@ class Rewrite(ABC):
         self._visible = partition.visible
 
     def steps(self) -> Steps[None]:
-        """Run the pass. Raises OMSRuntimeException 1501, also for damage: nothing may be lost by it."""
+        """Run the pass. Raises `Code.STORAGE_SERVICE_ERROR`, also for damage: nothing may be lost by it."""
         self._runner.rewriting[self.partition.id] = self._first_index
         try:
             if (yield from self._select()):

@@ -89,7 +89,7 @@ class SegmentScan:
         self._end_index = end_index
 
     def list_batches(self) -> Steps[None]:
-        """Fill `held`. Raises OMSRuntimeException 1501."""
+        """Fill `held`. Raises `Code.STORAGE_SERVICE_ERROR`."""
         for effort, batches in self.read():
             for stored in batches:
                 end = stored.placed.base_offset + stored.placed.count
@@ -100,7 +100,7 @@ class SegmentScan:
             of_partition.finish()
 
     def read(self) -> Iterator[tuple[int, list[StoredBatch]]]:
-        """Yield a few batches at a time, with the cost of finding them. Raises OMSRuntimeException 1501."""
+        """Yield a few batches at a time, with the cost of finding them. Raises `Code.STORAGE_SERVICE_ERROR`."""
         runner = self._runner
         first = max(self.segment.base_index, runner.engine.reclaimed)  # An earlier leader's segments ended elsewhere.
         position = self.segment.base_position

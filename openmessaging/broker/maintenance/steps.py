@@ -31,7 +31,7 @@ class Rounds:
         return self._steps is not None
 
     def step(self) -> None:
-        """Run one step of the round, if any. Raises OMSRuntimeException 1501 and abandons the round."""
+        """Run one step of the round, if any. Raises `Code.STORAGE_SERVICE_ERROR` and abandons the round."""
         steps, self._steps, spent = self._steps, None, 0
         for more in steps or ():
             self._gil_yield()

@@ -78,7 +78,7 @@ class Thinner:
         return known.garbage if since == known.since and state[0] >= known.state[0] else 0
 
     def thin(self, partition: Partition, position: int) -> Steps[None]:
-        """Thin out a partition if that pays, as far as the disk has room. Raises OMSRuntimeException 1501."""
+        """Thin out a partition if that pays, as far as the disk has room. Raises `Code.STORAGE_SERVICE_ERROR`."""
         runner, known = self._runner, self._known[partition.id]
         garbage = yield from self.garbage(runner.live.needed(partition), position)
         if runner.clock.monotonic() < known.retry_at or partition.queue.compact:

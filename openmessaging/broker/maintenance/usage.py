@@ -22,7 +22,8 @@ from openmessaging.system import Clock, Disk
 def holders_in(directory: str, disk: Disk, clock: Clock) -> list[Holder]:
     """The live bytes of a store that may be in use, the largest first. It reads the log after the newest snapshot.
 
-    Raises OMSRuntimeException 1501 if files are damaged or missing, 1101 for those of a newer release.
+    Raises `Code.STORAGE_SERVICE_ERROR` if files are damaged or missing, `Code.UNSUPPORTED_VERSION` for those of a newer
+    release.
     """
     engine = replay_engine()
     indexes, files = PartitionIndexes(None, os.path.join(directory, "index")), OpenFiles(disk)

@@ -28,7 +28,7 @@ from openmessaging.system import Disk, SystemDisk
 def verify(directory: str, disk: Disk | None = None) -> VerifyReport:
     """Check every checksum, decode every entry, and replay the log after the newest snapshot, in memory.
 
-    Raises OMSRuntimeException 1418 when there is no store, 1101 when a newer release wrote it.
+    Raises `Code.BAD_PARAMETER` when there is no store, `Code.UNSUPPORTED_VERSION` when a newer release wrote it.
     """
     disk = disk or SystemDisk()
     report = inspect.verify(directory, disk)

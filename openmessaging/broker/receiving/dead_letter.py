@@ -1,13 +1,13 @@
-"""Moves failed messages to their group's dead-letter queue, and redrives them.
+"""Moves failed messages to their group's dead-letter queue, and redrives them from there.
 
-A dead letter keeps body, key, properties and headers, and as headers of its own the message id, born time and born
-host of the first sending. Properties that begin with `dead-letter.` say what happened.
+A dead letter keeps the body, key, properties and headers of the failed message. It also keeps the message id, born time
+and born host of the first send, as headers. Properties whose names begin with `dead-letter.` say what happened.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from openmessaging.broker import ranges
 from openmessaging.broker.draft import Draft, batches, original
@@ -36,45 +36,53 @@ class DeadLettered(NamedTuple):
 def add_dead_letters(
     draft: Draft, contents: Contents, lease: HeldLease, spans: list[tuple[int, int]], reason: str, body: bytes = b""
 ) -> DeadLettered:
-    """Add leased messages to the draft as dead letters, in order, as many as fit and at least one. Creates the
-    dead-letter queue if missing. A `body` replaces their own."""
+    """Add leased messages to a draft as dead letters, and create the dead-letter queue if it is missing.
+
+    The messages are added in order, as many as fit the entry, and at least one. A non-empty `body` replaces their own.
+    """
     partition = lease.cursor.partition
     records: list[Record] = []
     done: list[int] = []
     damaged: list[int] = []
     failure: OMSRuntimeException | None = None
-    room, whole = draft.room, True
+    room = draft.room
+    whole = True
+
     for start, end in spans:
-        at = start
+        next_offset = start
         try:
             offsets = _offsets(contents, partition, start, end)
         except OMSRuntimeException as cause:
             ranges.extend(damaged, start, end)
             failure = cause
             continue
+
         for offset in offsets:
             if room <= 0 and records:
                 whole = False
                 break
-            ranges.extend(done, at, offset)  # offsets removed by compaction
-            at = offset + 1
+            ranges.extend(done, next_offset, offset)  # offsets removed by compaction
+            next_offset = offset + 1
             try:
                 record = original(contents, partition.id, offset)
             except OMSRuntimeException as cause:
-                ranges.extend(damaged, offset, at)
+                ranges.extend(damaged, offset, next_offset)
                 failure = cause
                 continue
-            facts = gained(
+
+            failure_properties = gained(
                 reason, lease.group.queue.name, lease.group.name, partition.number, lease.attempt, draft.now_ms, offset
             )
-            record.properties = {**(record.properties or {}), **facts}
+            record.properties = {**(record.properties or {}), **failure_properties}
             record.data = body or record.data
             records.append(record)
             room -= size_of(record)
-            ranges.extend(done, offset, at)
+            ranges.extend(done, offset, next_offset)
+
         if not whole:
             break
-        ranges.extend(done, at, end)
+        ranges.extend(done, next_offset, end)
+
     name = lease.group.dead_letter_queue
     if records and not draft.has_queue(name):
         draft.create_queue(name, 1, {}, limited=False)
@@ -93,17 +101,21 @@ def move(
     max_redrives: int,
     allowed: Callable[[str], bool] | None = None,
 ) -> list[Refused]:
-    """Redrive dead letters to `target` and all its groups, or (None) each to its own queue and group.
+    """Redrive dead letters, and return those that were refused.
 
-    They keep id, priority and, if possible, partition, and lose the dead-letter properties except the redrive count.
-    Returns the refused ones: of unknown origin, redriven `max_redrives` times, for a queue that is not `allowed`, or
-    for a group that is gone while others would get them.
+    With a `target`, they go to that queue and all its groups. With None, each goes back to its own queue and group.
+    They keep their id, their priority and, if possible, their partition. They lose the dead-letter properties, except
+    for the redrive count.
 
-    Raises what `Draft.require_queue` raises.
+    A dead letter is refused if its origin is unknown, if it was redriven `max_redrives` times, if its queue is not
+    `allowed`, or if its group is gone and other groups would get it.
+
+    Raises as `Draft.require_queue`.
     """
     refused: list[Refused] = []
     partition = lease.cursor.partition
-    found: dict[tuple[str, int | None, int | None, int | None], list[Record]] = {}
+    # The key is the queue, the partition number, the priority, and the id of the only group that gets the messages.
+    by_destination: dict[tuple[str, int | None, int | None, int | None], list[Record]] = {}
     for start, end in spans:
         for offset in _offsets(contents, partition, start, end):
             record = original(contents, partition.id, offset)
@@ -112,35 +124,52 @@ def move(
             if allowed is not None and isinstance(name, str) and not allowed(name):
                 refused.append(Refused(offset, f"no right to send to {name}"))
                 continue
-            if reason := why_it_stays(properties, name, max_redrives):
+
+            reason = why_it_stays(properties, name, max_redrives)
+            if reason:
                 refused.append(Refused(offset, reason))
                 continue
             assert isinstance(name, str)
-            failed_in = None if target else properties.get(f"{PREFIX}group")
-            group = draft.groups(name).get(failed_in) if isinstance(failed_in, str) else None
-            if failed_in is not None and group is None and draft.groups(name):
-                refused.append(Refused(offset, f"{name} has no group {failed_in} any more"))
+
+            group_name = None if target else properties.get(f"{PREFIX}group")
+            group = draft.groups(name).get(group_name) if isinstance(group_name, str) else None
+            group_is_gone = group_name is not None and group is None
+            if group_is_gone and draft.groups(name):
+                refused.append(Refused(offset, f"{name} has no group {group_name} any more"))
                 continue
-            number = properties.get(f"{PREFIX}partition")
+
             record.properties = sent_back(properties)
             draft.require_queue(name)
-            if isinstance(number, int):
-                number = draft.base(str(properties.get(f"{PREFIX}queue")), number)
-            fits = isinstance(number, int) and 0 <= number < draft.partitions(name)
-            given = (record.headers or {}).get("priority")
-            priority = given if isinstance(given, int) else None
+            number = _original_partition(draft, name, properties)
             only_for = None if group is None else group.id
-            found.setdefault((name, number if fits else None, priority, only_for), []).append(record)
-    for (name, number, priority, only_for), records in found.items():
+            by_destination.setdefault((name, number, _priority_of(record), only_for), []).append(record)
+
+    for (name, number, priority, only_for), records in by_destination.items():
         for batch in batches(records, draft.now_ms):
             draft.place(name, number, batch, priority, only_for)
     return refused
 
 
+def _original_partition(draft: Draft, queue: str, properties: dict[str, Any]) -> int | None:
+    """Return the number of the partition that a dead letter came from, or None if `queue` has no such partition."""
+    number = properties.get(f"{PREFIX}partition")
+    if not isinstance(number, int):
+        return None
+
+    number = draft.base(str(properties.get(f"{PREFIX}queue")), number)
+    return number if 0 <= number < draft.partitions(queue) else None
+
+
+def _priority_of(record: Record) -> int | None:
+    priority = (record.headers or {}).get("priority")
+    return priority if isinstance(priority, int) else None
+
+
 def _offsets(contents: Contents, partition: Partition, start: int, end: int) -> Iterable[int]:
-    """The offsets of a range that still have a message."""
+    """Return the offsets in `[start, end)` that still have a message after compaction."""
     if start >= partition.compacted:
         return range(start, end)
+
     _, holes = contents.live(partition.id, start, end, end - start)
     left = [start, end]
     for first, last in holes:

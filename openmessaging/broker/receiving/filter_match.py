@@ -17,7 +17,7 @@ _HOLE = FilterView(Raw(b""))
 
 
 def matching_offsets(data: bytes, condition: Condition, partition: Partition, entry: IndexEntry) -> Sequence[int]:
-    """The matching offsets, in order. Raises OMSRuntimeException 1501 for damaged bytes."""
+    """The matching offsets, in order. Raises `Code.STORAGE_SERVICE_ERROR` for damaged bytes."""
     batch = opened(data)
     plain = data if isinstance(batch.payload, memoryview) else batch.payload
     for needle in condition.needles:

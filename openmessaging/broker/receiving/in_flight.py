@@ -1,12 +1,15 @@
 """Tracks the messages that this process is handling, in a memory-mapped file that survives a crash.
 
-Updates need no system call. A lease is logged shortly after delivery and also covers prefetched messages. After a crash
-this file shows which message was being handled: its attempt counts, however fast it crashed, while those of later
-messages do not. If the file is missing or stale (power cut, older release), whole leases count and unlogged ones are
-ignored.
+The log alone cannot say which deliveries should count after a crash. A lease is logged only shortly after the delivery,
+and it also covers prefetched messages. This file shows which message was being handled. That message's attempt counts,
+however quickly the process crashed, while the attempts of later messages do not. An update of the file needs no system
+call.
+
+If the file is missing or stale, as after a power cut or with an older release, whole leases count and leases that were
+never logged are ignored.
 
 The file is in shared memory, and the store's directory holds its name. Mapping a file on a stalled disk would block all
-Python threads, so that is only the fallback where shared memory was lost before, as in a container.
+Python threads. So a file on disk is only the fallback where shared memory has been lost before, as in a container.
 """
 
 from __future__ import annotations
@@ -37,6 +40,8 @@ _BYTES = _SLOTS * _LEASE.size
 
 
 class _Slot(NamedTuple):
+    """The record of one lease, which covers the offsets `[start, end)`."""
+
     lease_id: int
     group_id: int
     partition_id: int
@@ -50,15 +55,18 @@ class _Slot(NamedTuple):
 
 
 class InFlightTracker:
-    """The store owner's writer of that file. Thread-safe, because each lease belongs to one consumer.
+    """Writes the in-flight file, in the process that owns the store.
+
+    It is thread-safe, because each lease belongs to one consumer.
 
     Args:
-        disk: the file system.
-        directory: the store's.
-        engine: knows the leases.
-        memory: path for a file in memory; None: the file in the directory is to be used.
+        disk: The file system.
+        directory: The store's directory.
+        engine: The engine, which knows the leases.
+        memory: The path for a file in shared memory, or None to use a file in the directory.
 
-    Raises OSError when there is no space for the file.
+    Raises:
+        OSError: There is no space for the file.
     """
 
     reports_each = False
@@ -71,6 +79,7 @@ class InFlightTracker:
         self._memory[:] = bytes(len(self._memory))
 
     def _map(self, memory: str | None) -> memoryview:
+        """Map the file in shared memory, or the one in the store's directory if that fails."""
         if memory is not None:
             with suppress(OSError):  # no space there
                 _write(self._disk, self._directory, memory.encode())
@@ -81,8 +90,10 @@ class InFlightTracker:
         return self._disk.map(join(self._directory, NAME), _BYTES)
 
     def fetched(self, lease_id: int) -> Callable[[int, int], None] | None:
-        """Record a new lease with no message started. Returns a callback that takes the offsets `[first, end)` being
-        handled; earlier ones are done."""
+        """Record a new lease, of which no message has been started. Return None if the lease has ended.
+
+        The returned callback takes the offsets `[first, end)` that are being handled. Earlier offsets are done.
+        """
         lease = self._engine.leases.get(lease_id)
         if lease is None:
             return None
@@ -104,14 +115,19 @@ class InFlightTracker:
 
 
 def left_behind(disk: Disk, directory: str) -> tuple[bytes, bool]:
-    """Return the previous owner's in-flight records (empty if unknown) and whether shared memory outlives a process
-    here. `forget` deletes the records."""
-    found = _read(disk, join(directory, NAME))
-    memory = _memory_file(disk, found)
-    if memory is None:
-        return (found if len(found) >= _LEASE.size else b""), len(found) < _BYTES
-    found = _read(disk, memory)
-    return found, bool(found)
+    """Return the previous owner's in-flight records, and whether shared memory outlives a process here.
+
+    The records are empty if they are unknown. `forget` deletes them.
+    """
+    contents = _read(disk, join(directory, NAME))
+    memory = _memory_file(disk, contents)
+    if memory is not None:
+        records = _read(disk, memory)
+        return records, bool(records)
+
+    records = contents if len(contents) >= _LEASE.size else b""
+    was_mapped_on_disk = len(contents) >= _BYTES
+    return records, not was_mapped_on_disk
 
 
 def forget(disk: Disk, directory: str) -> None:
@@ -125,7 +141,7 @@ def forget(disk: Disk, directory: str) -> None:
 
 
 def _memory_file(disk: Disk, found: bytes) -> str | None:
-    """The shared-memory path in `found`; None for other content or a path from before the last reboot."""
+    """Return the shared-memory path in `found`, or None for other content or a path from before the last reboot."""
     name = found.decode(errors="replace") if len(found) < _LEASE.size else ""
     if disk.memory is None or not name.startswith(disk.memory) or not name.removeprefix(disk.memory).isalnum():
         return None
@@ -148,47 +164,70 @@ def _write(disk: Disk, directory: str, data: bytes) -> None:
 
 
 def decide_counted(engine: Engine, now_ms: int, left: bytes) -> Entry:
-    """Correct delivery counts after a restart, before the old leases end: release unstarted messages uncounted, and
-    lease the started ones whose lease was never logged."""
+    """Correct the delivery counts after a restart, before the old leases end.
+
+    `left` has the records that the previous owner left behind. Messages that it had not started are released without
+    counting the attempt. Messages that it had started are leased, if their lease was never logged.
+    """
     operations: list[AnyOperation] = []
-    unknown: list[_Slot] = []
+    unlogged: list[_Slot] = []
     for slot in _slots(left):
         lease = engine.leases.get(slot.lease_id)
-        if lease is None:
-            if slot.lease_id >= engine.next_lease_id:
-                unknown.append(slot)
-        elif (lease.holder or not lease.remote) and slot[1:3] == (lease.group.id, lease.cursor.partition.id):
-            others = list(lease.left)
-            counted = _counted_from(slot.attempt, slot.start, slot.first, lease.group)
-            if counted < slot.behind:
-                ranges.subtract(others, counted, slot.behind)
-            if others:
-                operations.append(Retry(lease.id, ranges.pairs(others), 0, counted=False))
-            if lease.remote:  # its holder had become the store's owner since, and has ended with it
-                operations.append(Extend(lease.id, now_ms))
-    number = engine.next_lease_id
-    leased: dict[tuple[int, int], list[tuple[int, int]]] = {}
-    for slot in sorted(unknown, reverse=True):  # newest first: released messages reappear in a later lease
-        group_id, partition_id = place = slot.group_id, slot.partition_id
-        taken = leased.setdefault(place, [])
-        for span in list(_free(engine, slot)):
-            free = list(span)
-            for start, end in taken:
-                ranges.subtract(free, start, end)
-            for start, end in ranges.pairs(free):
-                taken.append((start, end))
-                operations.append(Lease(number, group_id, partition_id, start, end, slot.attempt, now_ms))
-                number += 1
+        if lease is not None:
+            operations += _release_unstarted(lease, slot, now_ms)
+        elif slot.lease_id >= engine.next_lease_id:
+            unlogged.append(slot)
+
+    operations += _lease_started(engine, unlogged, now_ms)
     return Entry(now_ms, operations)
 
 
+def _release_unstarted(lease: HeldLease, slot: _Slot, now_ms: int) -> list[AnyOperation]:
+    """Return the operations that release the messages of a logged lease whose attempt does not count."""
+    may_be_the_owners = lease.holder or not lease.remote
+    is_same_lease = slot.group_id == lease.group.id and slot.partition_id == lease.cursor.partition.id
+    if not (may_be_the_owners and is_same_lease):
+        return []
+
+    uncounted = list(lease.left)
+    counted_from = _counted_from(slot.attempt, slot.start, slot.first, lease.group)
+    if counted_from < slot.behind:
+        ranges.subtract(uncounted, counted_from, slot.behind)
+
+    operations: list[AnyOperation] = []
+    if uncounted:
+        operations.append(Retry(lease.id, ranges.pairs(uncounted), 0, counted=False))
+    if lease.remote:  # Its holder had since become the store's owner, so it has ended too.
+        operations.append(Extend(lease.id, now_ms))
+    return operations
+
+
+def _lease_started(engine: Engine, unlogged: list[_Slot], now_ms: int) -> list[Lease]:
+    """Return leases for the started messages whose own leases never reached the log."""
+    leases: list[Lease] = []
+    leased: dict[tuple[int, int], list[tuple[int, int]]] = {}
+    for slot in sorted(unlogged, reverse=True):  # The newest first, since released messages reappear in a later lease.
+        taken = leased.setdefault((slot.group_id, slot.partition_id), [])
+        for span in list(_waiting_ranges(engine, slot)):
+            free = list(span)
+            for start, end in taken:
+                ranges.subtract(free, start, end)
+
+            for start, end in ranges.pairs(free):
+                taken.append((start, end))
+                lease_id = engine.next_lease_id + len(leases)
+                leases.append(Lease(lease_id, slot.group_id, slot.partition_id, start, end, slot.attempt, now_ms))
+    return leases
+
+
 def counted_offsets(lease: HeldLease, first: int, behind: int) -> list[int]:
-    """The offsets whose attempt counts when a consumer died while handling `[first, behind)`."""
+    """Return the offsets whose attempt counts when a consumer died while handling `[first, behind)`."""
     start = _counted_from(lease.attempt, 0, first, lease.group)
     return [offset for each, end in ranges.pairs(lease.left) for offset in range(max(each, start), min(end, behind))]
 
 
 def _slots(left: bytes) -> Iterator[_Slot]:
+    """Yield the slots of a file that are in use."""
     whole = len(left) // _LEASE.size * _LEASE.size
     for values in _LEASE.iter_unpack(left[:whole]):
         slot = _Slot(*values)
@@ -197,27 +236,30 @@ def _slots(left: bytes) -> Iterator[_Slot]:
 
 
 def _counted_from(attempt: int, start: int, first: int, group: Group) -> int:
-    """The first offset whose attempt counts.
+    """Return the first offset whose attempt counts.
 
-    Finished messages count too, since their ack may be lost and consumers detect redelivery by the count. The exception
-    is the last attempt: a crash must not dead-letter them.
+    Finished messages count too, since their ack may be lost, and consumers detect a redelivery by the count. The
+    exception is the last attempt, because a crash must not dead-letter a finished message.
     """
     return first if attempt >= group.config.backoff.max_delivery else start
 
 
-def _free(engine: Engine, slot: _Slot) -> Iterator[tuple[int, int]]:
-    """The ranges of a slot that are still waiting for the attempt it records."""
+def _waiting_ranges(engine: Engine, slot: _Slot) -> Iterator[tuple[int, int]]:
+    """Yield the ranges of a slot that are still waiting for the attempt that it records."""
     group = engine.groups.get(slot.group_id)
     cursor = group.by_partition.get(slot.partition_id) if group is not None else None
     if group is None or cursor is None:
         return
+
     counted = _counted_from(slot.attempt, slot.start, slot.first, group)
     start = max(counted, cursor.partition.start)
     end = min(slot.behind, slot.end, cursor.partition.end)
     if start >= end:
         return
+
     for span in cursor.waiting.within(start, end):
         if span.attempt == slot.attempt - 1:
             yield max(span.start, start), min(span.end, end)
+
     if slot.attempt == 1 and max(start, cursor.next) < end:
         yield max(start, cursor.next), end

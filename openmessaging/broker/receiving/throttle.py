@@ -26,7 +26,7 @@ def decide_pause(now_ms: int, group: Group, paused: bool) -> Entry | None:
 
 
 def decide_limit(now_ms: int, group: Group, rate_limit: float | None) -> Entry | None:
-    """Set or remove a group's rate limit; None if nothing changes. Raises 1418."""
+    """Set or remove a group's rate limit; None if nothing changes. Raises `Code.BAD_PARAMETER`."""
     rate_limit = per_second(rate_limit)
     found = group.throttle or Throttle(group.id)
     if found.rate_limit == rate_limit:

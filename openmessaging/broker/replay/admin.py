@@ -34,7 +34,7 @@ class ReplayAdmin(Browser):
         return self.runner.read(lambda engine: [copy.info for _, copy in sorted(engine.copies.items())])
 
     def end_copy(self, name: str) -> None:
-        """Forget a copy. Raises 1404."""
+        """Forget a copy. Raises `Code.DESTINATION_NOT_FOUND`."""
 
         def decide(engine: Engine, now_ms: int) -> Entry:
             copies.copy_named(engine, name)
@@ -43,7 +43,7 @@ class ReplayAdmin(Browser):
         self.runner.change(decide)
 
     def open_view(self, destination: str) -> TableView:
-        """Open a point-in-time view of a queue. Raises 1404."""
+        """Open a point-in-time view of a queue. Raises `Code.DESTINATION_NOT_FOUND`."""
 
         def look(engine: Engine) -> TableView:
             partitions = engine.queue(destination).partitions
@@ -54,7 +54,7 @@ class ReplayAdmin(Browser):
         return self.runner.read(look)
 
     def renew_view(self, view_id: int) -> None:
-        """Keep a view alive. Raises 1418 if it has expired."""
+        """Keep a view alive. Raises `Code.BAD_PARAMETER` if it has expired."""
         with self.runner.lock:
             self.runner.views.renew(view_id, self.runner.clock.monotonic())
 

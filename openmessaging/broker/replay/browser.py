@@ -28,8 +28,10 @@ class Browser:
         self, destination: str, partition: int, offset: int, max_messages: int, wake: Wake | None
     ) -> list[Delivery]:
         """Read up to `max_messages` and about `READ_BYTES` from an offset, clamped to the partition's start. If there
-        are none, `wake` is called once when there may be. Raises 1404 for a missing queue, 1418 for a missing
-        partition."""
+        are none, `wake` is called once when there may be.
+
+        Raises `Code.DESTINATION_NOT_FOUND` for a missing queue, `Code.BAD_PARAMETER` for a missing partition.
+        """
         runner = self.runner
         while True:
             with runner.lock:
@@ -116,7 +118,7 @@ class Browser:
         return self.runner.read(lambda _: self._at_time(self._partition(destination, partition), timestamp_ms))
 
     def peek(self, queue: str, group: str, max_messages: int, max_bytes: int) -> list[Delivery]:
-        """Return a group's next messages without leasing them (lease_id 0). Raises 1404."""
+        """Return a group's next messages without leasing them (lease_id 0). Raises `Code.DESTINATION_NOT_FOUND`."""
         runner = self.runner
 
         def look(engine: Engine) -> list[Found] | None:
@@ -158,7 +160,7 @@ class Browser:
         return partition.visible if entry is None else max(entry.base_offset, partition.start)
 
     def _offsets(self, destination: str, position: str) -> list[int]:
-        """Resolve a position to an offset per partition. Raises 1418 if it is invalid."""
+        """Resolve a position to an offset per partition. Raises `Code.BAD_PARAMETER` if it is invalid."""
         return self.runner.read(
             lambda engine: [self._offset(each, position) for each in engine.queue(destination).partitions]
         )
@@ -173,4 +175,4 @@ class Browser:
             if kind == "ts":
                 return self._at_time(partition, int(value))
             return min(max(int(value), partition.start), partition.visible)
-        raise bad_argument(f"{position!r} is no position", next_step="Use earliest, latest, offset:<n> or ts:<ms>")
+        raise bad_argument(f"invalid position {position!r}", next_step="Use earliest, latest, offset:<n> or ts:<ms>")

@@ -27,20 +27,22 @@ def begin(
 ) -> Entry:
     """Start a named copy unless it exists; `keep` retains its record after completion.
 
-    Raises 1404 for a missing queue, 1418 for a name that is another copy's, for bounds that do not fit the partitions,
-    and at the maximum.
+    Raises `Code.DESTINATION_NOT_FOUND` for a missing queue, `Code.BAD_PARAMETER` for a name that is another copy's, for
+    bounds that do not fit the partitions, and at the maximum.
     """
     found = state.copies.get(name)
     if found is not None:
         if (found.source, found.target) != (source, target):
-            text = f"the copy {name} is one from {found.source} to {found.target}"
+            text = f"the copy {name} already exists, from {found.source} to {found.target}"
             raise bad_argument(text, next_step="Give another name, or end that copy", field="name")
         return draft.entry()
     queue = queue_named(state, source)
     if len(bounds) > len(queue.partitions):
         raise no_partition(source, len(bounds) - 1, len(queue.partitions))
     if len(state.copies) >= MAX_KEPT:
-        raise bad_argument(f"there are {MAX_KEPT:,} copies", next_step="End those that are complete", field="name")
+        raise bad_argument(
+            f"the limit of {MAX_KEPT:,} copies is reached", next_step="End those that are complete", field="name"
+        )
     draft.require_queue(target)
     starts = [start for start, _ in bounds]
     ends = [min(end, partition.visible) for (_, end), partition in zip(bounds, queue.partitions, strict=False)]
@@ -52,8 +54,8 @@ def advance(draft: Draft, state: State, contents: Contents, name: str, max_messa
     """Copy about `max_messages` or a megabyte more; no operation if the copy is complete.
 
     Messages keep key, properties, id, priority and order; damaged ones are skipped. Partition `n` maps to `n` modulo
-    the target's partition count. Raises 1404 for a missing copy or queue, 1418 for a message without a key if the
-    target is compacted.
+    the target's partition count. Raises `Code.DESTINATION_NOT_FOUND` for a missing copy or queue, `Code.BAD_PARAMETER`
+    for a message without a key if the target is compacted.
     """
     copy = copy_named(state, name)
     source, target = queue_named(state, copy.source), queue_named(state, copy.target)
@@ -85,10 +87,10 @@ def advance(draft: Draft, state: State, contents: Contents, name: str, max_messa
 
 
 def copy_named(state: State, name: str) -> Copy:
-    """A copy by name. Raises 1404."""
+    """A copy by name. Raises `Code.DESTINATION_NOT_FOUND`."""
     copy = state.copies.get(name)
     if copy is None:
-        raise error(Code.DESTINATION_NOT_FOUND, f"there is no copy {name}", next_step="Begin it again")
+        raise error(Code.DESTINATION_NOT_FOUND, f"there is no copy {name}", next_step="Start the copy again")
     return copy
 
 

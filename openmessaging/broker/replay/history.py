@@ -15,14 +15,16 @@ from openmessaging.model.errors import bad_argument
 
 
 def checked(history: str, store_id: str, queue: Queue, number: int, contents: StoredContents) -> tuple[int, int]:
-    """The offset after a history's last message, and that message's store time. Raises OMSRuntimeException 1418."""
+    """The offset after a history's last message, and that message's store time. Raises `Code.BAD_PARAMETER`."""
     if not history:
         return 0, 0
     try:
         store, *numbers = history.split("-")
         queue_id, end, stored_ms = map(int, numbers)
     except ValueError:
-        raise bad_argument(f"{history!r:.80} is no history", next_step="Give that of the last page, or none") from None
+        raise bad_argument(
+            f"invalid history {history!r:.80}", next_step="Give the history of the last page, or leave it out"
+        ) from None
     if 0 <= number < len(queue.partitions):
         if end == 0:  # the reader has passed nothing
             return 0, 0

@@ -34,29 +34,29 @@ class RouteAdmin(ReplayAdmin):
     """The driver's route operations; each change returns once it is durable."""
 
     def create_route(self, route: Route, start: str) -> None:
-        """Create a route. Raises as `decisions.decide_create`, and 1418 for an invalid position."""
+        """Create a route. Raises as `decisions.decide_create`, and `Code.BAD_PARAMETER` for an invalid position."""
         check_operators(route.operators)  # outside the lock: it may import the parser
         starts = self._offsets(route.source, start) if route.source in self.runner.engine.queues else None
         self.runner.change(lambda engine, now_ms: decisions.decide_create(engine, now_ms, route, start, starts))
         self.runner.alarm.on_soon()  # wake maintenance
 
     def delete_route(self, name: str) -> None:
-        """Remove a route with its group. Raises 1404."""
+        """Remove a route with its group. Raises `Code.DESTINATION_NOT_FOUND`."""
         self.runner.change(lambda engine, now_ms: decisions.decide_delete(engine, now_ms, name))
 
     def pause_route(self, name: str, paused: bool) -> RouteInfo:
-        """Pause or resume a route. Raises 1404."""
+        """Pause or resume a route. Raises `Code.DESTINATION_NOT_FOUND`."""
         self.runner.change(lambda engine, now_ms: decisions.decide_pause(engine, now_ms, name, paused))
         self.runner.alarm.on_soon()
         return self.describe_route(name)
 
     def seen_by_route(self, name: str, digests: list[bytes]) -> list[int | None]:
-        """The store time that a route remembers for each digest. Raises 1404."""
+        """The store time that a route remembers for each digest. Raises `Code.DESTINATION_NOT_FOUND`."""
         with self.runner.lock:
             return list(map(decisions.route_named(self.runner.engine, name).seen.get, digests))
 
     def list_routes(self, namespace: str) -> list[RouteInfo]:
-        """The routes of a namespace, by name. Raises 1405."""
+        """The routes of a namespace, by name. Raises `Code.NAMESPACE_NOT_FOUND`."""
 
         def look(engine: Engine) -> list[RouteInfo]:
             engine.check_namespace(namespace)
@@ -67,7 +67,7 @@ class RouteAdmin(ReplayAdmin):
         return self.runner.read(look)
 
     def describe_route(self, name: str) -> RouteInfo:
-        """Describe a route. Raises 1404."""
+        """Describe a route. Raises `Code.DESTINATION_NOT_FOUND`."""
         return self.runner.read(lambda engine: decisions.describe(engine, decisions.route_named(engine, name)))
 
     def explain_route(self, queue: str, message: bytes) -> list[Explanation]:
@@ -78,7 +78,7 @@ class RouteAdmin(ReplayAdmin):
 def explain(state: State, now_ms: int, queue: str, message: bytes) -> list[Explanation]:
     """Dry-run a message (an encoded batch of one) through a queue's routes, operator by operator.
 
-    Raises 1404 for a missing queue, 1501 for an invalid batch.
+    Raises `Code.DESTINATION_NOT_FOUND` for a missing queue, `Code.STORAGE_SERVICE_ERROR` for an invalid batch.
     """
     queue_named(state, queue)
     header, shared, records = decode(message)

@@ -61,22 +61,25 @@ MAX_ENTRY_BYTES = 32 << 20
 def decide_create(engine: Engine, now_ms: int, route: Route, start: str, starts: Sequence[int] | None) -> Entry:
     """Create a route, its group and any missing queues; `starts` are the offsets in an existing source.
 
-    Raises 1406 if it exists; 1404, 1405, 1416 for queues; 1418 as `check_route`, for a name taken by a group, and at
-    the maximum.
+    Raises `Code.DESTINATION_ALREADY_EXISTS` if it exists; `Code.DESTINATION_NOT_FOUND`, `Code.NAMESPACE_NOT_FOUND`,
+    `Code.MAXIMUM_OF_QUEUES_REACHED` for queues; `Code.BAD_PARAMETER` as `check_route`, for a name taken by a group, and
+    at the maximum.
     """
     if route.name in engine.routes.by_name:
         raise error(
             Code.DESTINATION_ALREADY_EXISTS,
-            f"the route {route.name} is there already",
+            f"the route {route.name} already exists",
             next_step="Delete it first: oms route delete",
         )
     if len(engine.routes.by_name) >= MAX_ROUTES:
-        raise bad_argument(f"there are {MAX_ROUTES:,} routes", next_step="Delete those that are not needed")
+        raise bad_argument(
+            f"the limit of {MAX_ROUTES:,} routes is reached", next_step="Delete those that are not needed"
+        )
     check_route(route, [each.definition for each in engine.routes.by_name.values()])
     source = engine.queues.get(route.source)
     if source is not None and route.group in source.groups:
         step = "Delete the group, or give the route another name"
-        raise bad_argument(f"{route.source} has a group {route.group}", next_step=step, field="name")
+        raise bad_argument(f"{route.source} already has a group {route.group}", next_step=step, field="name")
     draft = Draft(engine, engine.limits, now_ms)
     draft.require_queue(route.source)  # first: its id is the next
     for target in route.targets:
@@ -94,18 +97,18 @@ def decide_create(engine: Engine, now_ms: int, route: Route, start: str, starts:
 
 
 def decide_delete(engine: Engine, now_ms: int, name: str) -> Entry:
-    """Remove a route with its group; its queues stay. Raises 1404."""
+    """Remove a route with its group; its queues stay. Raises `Code.DESTINATION_NOT_FOUND`."""
     route = route_named(engine, name)
     return Entry(now_ms, (DeleteRoute(name), DeleteGroup(route.group_id)))
 
 
 def decide_pause(engine: Engine, now_ms: int, name: str, paused: bool) -> Entry | None:
-    """Pause or resume a route; None if nothing changes. Raises 1404."""
+    """Pause or resume a route; None if nothing changes. Raises `Code.DESTINATION_NOT_FOUND`."""
     return None if route_named(engine, name).paused == paused else Entry(now_ms, (PauseRoute(name, paused),))
 
 
 def route_named(engine: Engine, name: str) -> StoredRoute:
-    """A route by its full name. Raises 1404."""
+    """A route by its full name. Raises `Code.DESTINATION_NOT_FOUND`."""
     route = engine.routes.by_name.get(name)
     if route is None:
         raise error(Code.DESTINATION_NOT_FOUND, f"there is no route {name}", next_step="See `oms route list`")
@@ -124,7 +127,7 @@ def describe(engine: Engine, route: StoredRoute) -> RouteInfo:
 def decide_step(engine: Engine, route: StoredRoute, now_ms: int, bound: Bound, messages: int) -> Entry:
     """Route up to `messages` messages; no operation if there are none.
 
-    Raises OMSRuntimeException 1501 for damage in the log.
+    Raises `Code.STORAGE_SERVICE_ERROR` for damage in the log.
     """
     step = _Step(engine, route, now_ms, messages, bound)
     step.run()

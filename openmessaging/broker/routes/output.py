@@ -54,7 +54,7 @@ class Member(NamedTuple):
 
 
 def pieces(contents: Contents, partition: Partition, ranges: Iterable[tuple[int, int]]) -> Iterator[Piece]:
-    """The stored batches that hold ranges of offsets, in order, each once. Raises OMSRuntimeException 1501."""
+    """The stored batches that hold ranges of offsets, in order, each once. Raises `Code.STORAGE_SERVICE_ERROR`."""
     piece: Piece | None = None
     for start, end in ranges:
         at = start

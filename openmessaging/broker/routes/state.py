@@ -86,14 +86,14 @@ class StoredRoutes:
         return [route for _, route in sorted(self.by_name.items()) if route.definition.source == queue]
 
     def check_unused(self, queue: str) -> None:
-        """Raises OMSRuntimeException 1400 for the source or target of a route."""
+        """Raises `Code.BAD_REQUEST` for the source or target of a route."""
         for name, route in sorted(self.by_name.items()):
             if queue == route.definition.source or queue in route.definition.targets:
                 step = f"Delete the route first: oms route delete {name}"
                 raise error(Code.BAD_REQUEST, f"{queue} is used by the route {name}", next_step=step)
 
     def check_free(self, group_id: int, *, joining: bool = False, next_step: str = "") -> None:
-        """Raises OMSRuntimeException 1418 for a route's group; that of a route with functions may be joined."""
+        """Raises `Code.BAD_PARAMETER` for a route's group; that of a route with functions may be joined."""
         route = self.by_group.get(group_id)
         if route is not None and not (joining and route.definition.functions):
             text = f"{route.definition.group} is the group of the route {route.definition.name}"
@@ -136,16 +136,18 @@ def load(state: State, dumped: list[Dumped]) -> None:
 def passed(state: State, group_id: int, passage: RouteResult) -> Routed:
     """The operation that records a step of a route that runs in a client.
 
-    Raises OMSRuntimeException 1418 if the group has no route, or if a message with the same digest was forwarded since
-    the client checked.
+    Raises `Code.BAD_PARAMETER` if the group has no route, or if a message with the same digest was forwarded since the
+    client checked.
     """
     route = state.routes.by_group.get(group_id)
     if route is None:
-        raise bad_argument("messages passed a route, and the group belongs to no route", field="passage")
+        raise bad_argument(
+            "messages were reported as routed, but the group does not belong to a route", field="passage"
+        )
     seen: list[tuple[int, bytes]] = []
     for digest, store_ms, known_ms in map(msgspec.structs.astuple, passage.seen):
         if route.seen.get(digest, known_ms) != known_ms or len(digest) != DIGEST_BYTES:
-            step = "Nothing was done; when it comes again, the duplicate is found"
+            step = "Nothing was done. The duplicate is detected when the message is delivered again"
             raise bad_argument("a duplicate went through the route at the same time", next_step=step, field="passage")
         seen.append((store_ms, digest))
     return Routed(route.definition.name, passage.routed, passage.dropped, 0, seen)

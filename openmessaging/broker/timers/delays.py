@@ -87,7 +87,10 @@ def fire(engine: Engine, draft: Draft) -> None:
 
 
 def decide_cancel(engine: Engine, now_ms: int, name: str, message_id: str) -> Entry | None:
-    """Cancel a delayed message; None if it is not pending. Raises 1404 for a missing queue, 1418 for an invalid id."""
+    """Cancel a delayed message; None if it is not pending.
+
+    Raises `Code.DESTINATION_NOT_FOUND` for a missing queue, `Code.BAD_PARAMETER` for an invalid id.
+    """
     found = _find(engine, name, message_id)
     return None if found is None else Entry(now_ms, (Leave(found[0].id, [found[1]]),))
 
@@ -109,7 +112,7 @@ def decide_reschedule(engine: Engine, now_ms: int, name: str, message_id: str, n
 
 
 def delayed(engine: Engine, name: str, maximum: int, positions: dict[int, int] | None = None) -> list[DelayedInfo]:
-    """List delayed messages of a queue, in the order of sending per partition. Raises 1404.
+    """List delayed messages of a queue, in the order of sending per partition. Raises `Code.DESTINATION_NOT_FOUND`.
 
     To list them in pages, pass the same `positions` to each call. It keeps the next offset by partition id.
     """
@@ -149,7 +152,9 @@ def _find(engine: Engine, name: str, message_id: str) -> tuple[DelayedPartition,
         number = -1
     if len(message_id) != 32 or number < 0:
         raise bad_argument(
-            f"{message_id!r} is not a message id", next_step="Give what the send returned", field="messageId"
+            f"{message_id!r} is not a message id",
+            next_step="Give the message id that the send returned",
+            field="messageId",
         )
     delayed_partitions = {partition.id: partition for partition in queue.delayed_partitions.values()}
     for delayed_id, offset in engine.timers.find(number):

@@ -52,4 +52,4 @@ class Rewind:
         names = ", ".join(self._moved[:_NAMED])
         if len(self._moved) > _NAMED:
             names += ", …"
-        _LOG.warning("the clock was set back: these schedules go on from the time that it shows now: %s", names)
+        _LOG.warning("the clock was set back: these schedules continue from the new time: %s", names)

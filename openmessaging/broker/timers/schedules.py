@@ -48,7 +48,8 @@ _SHARED_BY_EXTRAS = encode_shared({"bornHost": "manual"})
 def decide_create(engine: Engine, now_ms: int, spec: ScheduleSpec, replace: bool, drawn: float) -> Entry | None:
     """Create or replace a schedule; None if it is unchanged. `drawn` is a random number from 0 to 1.
 
-    Raises 1404, 1405, 1413, 1416, and 1418 for an invalid spec, a name in use, or at the maximum.
+    Raises `Code.DESTINATION_NOT_FOUND`, `Code.NAMESPACE_NOT_FOUND`, `Code.MESSAGE_BODY_TOO_LARGE`,
+    `Code.MAXIMUM_OF_QUEUES_REACHED`, and `Code.BAD_PARAMETER` for an invalid spec, a name in use, or at the maximum.
     """
     check_spec(spec)
     by_name = engine.timetable.by_name
@@ -65,19 +66,21 @@ def decide_create(engine: Engine, now_ms: int, spec: ScheduleSpec, replace: bool
 
 
 def is_new(spec: ScheduleSpec, found: Schedule | None, replace: bool, count: int, limit: int) -> bool:
-    """Whether a spec differs from `found`, the schedule of its name. Raises 1418 if that may not be replaced, or if it
-    would be one more than the limit."""
+    """Whether a spec differs from `found`, the schedule of its name.
+
+    Raises `Code.BAD_PARAMETER` if that may not be replaced, or if it would be one more than the limit.
+    """
     if found is not None and not replace:
         step = "Replace it, delete it, or choose another name"
         raise error(
             Code.BAD_PARAMETER,
-            f"there is a schedule {spec.name} already",
+            f"the schedule {spec.name} already exists",
             next_step=step,
             field="name",
             kind=ErrorKind.ALREADY_EXISTS,
         )
     if found is None and count >= limit:
-        text = f"there are {limit:,} schedules"
+        text = f"the limit of {limit:,} schedules is reached"
         raise error(
             Code.BAD_PARAMETER, text, next_step="Delete finished schedules", field="name", kind=ErrorKind.LIMIT_REACHED
         )
@@ -99,7 +102,7 @@ def toggled(found: Schedule, now_ms: int, paused: bool) -> Schedule:
 
 
 def decide_pause(engine: Engine, now_ms: int, name: str, paused: bool) -> Entry | None:
-    """Pause a schedule or resume it from now; None if nothing changes. Raises 1404."""
+    """Pause a schedule or resume it from now; None if nothing changes. Raises `Code.DESTINATION_NOT_FOUND`."""
     found = named(engine, name)
     if found.paused == paused:
         return None
@@ -107,7 +110,7 @@ def decide_pause(engine: Engine, now_ms: int, name: str, paused: bool) -> Entry 
 
 
 def decide_delete(engine: Engine, now_ms: int, name: str) -> Entry:
-    """Delete a schedule. Raises 1404."""
+    """Delete a schedule. Raises `Code.DESTINATION_NOT_FOUND`."""
     named(engine, name)
     return Entry(now_ms, (DropSchedule(name),))
 
@@ -126,7 +129,7 @@ def decide_rewind(found: Schedule, now_ms: int, by_ms: int) -> list[PutSchedule]
 
 
 def named(engine: Engine, name: str) -> Schedule:
-    """A schedule by its name. Raises 1404."""
+    """A schedule by its name. Raises `Code.DESTINATION_NOT_FOUND`."""
     found = engine.timetable.by_name.get(name)
     if found is None:
         raise no_schedule(name)
@@ -208,7 +211,11 @@ def _batch(schedule: Schedule, times: list[int], now_ms: int, shared: bytes = _S
 
 
 def check_spec(spec: ScheduleSpec) -> None:
-    """Raises 1418 naming what is wrong, 1400 for a header or property, 1413 for a body that is too large."""
+    """Check the definition of a schedule.
+
+    Raises `Code.BAD_PARAMETER` for an invalid field, `Code.BAD_REQUEST` for an invalid header or property, and
+    `Code.MESSAGE_BODY_TOO_LARGE` for a body that is too large.
+    """
     check_name(spec.name, "schedule")
     check_types(spec.record.headers or {})
     for name, value in (spec.record.properties or {}).items():
@@ -216,15 +223,15 @@ def check_spec(spec: ScheduleSpec) -> None:
     if len(spec.record.data) > MAX_BODY_BYTES:
         raise body_too_large(len(spec.record.data), MAX_BODY_BYTES)
     for field, good, want in (
-        ("every", bool(spec.cron) != bool(spec.every_ms), "one of cron and every is wanted"),
-        ("every", not spec.every_ms or spec.every_ms >= MIN_EVERY_MS, f"it is at least {MIN_EVERY_MS / 1000} s"),
+        ("every", bool(spec.cron) != bool(spec.every_ms), "give exactly one of cron and every"),
+        ("every", not spec.every_ms or spec.every_ms >= MIN_EVERY_MS, f"must be at least {MIN_EVERY_MS / 1000} s"),
         (
             "growth",
             not spec.growth or (bool(spec.every_ms) and MIN_GROWTH <= spec.growth <= MAX_GROWTH),
-            f"it goes with every, and is from {MIN_GROWTH} to {MAX_GROWTH:,}",
+            f"needs every, and must be from {MIN_GROWTH} to {MAX_GROWTH:,}",
         ),
-        ("count", spec.count >= 0, "it is at least 1"),
-        ("catch_up", 1 <= spec.catch_up <= MAX_CATCH_UP, f"it is from 1 to {MAX_CATCH_UP:,}"),
+        ("count", spec.count >= 0, "must be at least 1"),
+        ("catch_up", 1 <= spec.catch_up <= MAX_CATCH_UP, f"must be from 1 to {MAX_CATCH_UP:,}"),
     ):
         if not good:
-            raise bad_argument(f"{field}: {want}", next_step=f"Give another {field}, or none", field=field)
+            raise bad_argument(f"{field}: {want}", next_step=f"Change {field}, or leave it out", field=field)

@@ -121,7 +121,7 @@ class Passed(NamedTuple):
 def check(spec: ScheduleSpec, now_ms: int) -> int:
     """The first occurrence of a schedule from now on.
 
-    Raises OMSRuntimeException 1418 for a cron text or a zone that cannot be read, and when it never occurs;
+    Raises `Code.BAD_PARAMETER` for a cron text or a zone that cannot be read, and when it never occurs;
     OMSUnsupportException when the package for cron is not installed.
     """
     if spec.growth:

@@ -56,7 +56,7 @@ class Summary(msgspec.Struct):
 
 
 def format_of(disk: Disk, directory: str) -> Format:
-    """Whose log a directory holds. Raises OMSRuntimeException 1418 if it holds none."""
+    """Whose log a directory holds. Raises `Code.BAD_PARAMETER` if it holds none."""
     if disk.exists(os.path.join(directory, "log")):
         return "openmessaging"
     data = os.path.join(directory, "data")
@@ -74,8 +74,9 @@ def read(disk: Disk, directory: str) -> Iterable[DumpEntry | Finding]:
 def convert(source: str, target: str, advance: Callable[[int], None]) -> Summary:
     """Write a log in the other format. `target` appears only when it is complete; `advance` counts entries.
 
-    Raises OMSRuntimeException: 1418 if there is no source or the target exists, 1501 for damage, 1503 for a store that
-    is in use, 1413 for an entry that is too large for DLedger; OSError.
+    Raises `Code.BAD_PARAMETER` if there is no source or the target exists, `Code.STORAGE_SERVICE_ERROR` for damage,
+    `Code.SERVICE_NOT_AVAILABLE` for a store that is in use, `Code.MESSAGE_BODY_TOO_LARGE` for an entry that is too
+    large for DLedger; OSError.
     """
     disk = SystemDisk()
     items = read(disk, source)

@@ -68,7 +68,10 @@ class _Stream:
 
 
 def write(disk: Disk, directory: str, entries: Iterable[DumpEntry], layout: Layout) -> None:
-    """Write consecutive entries durably. Raises OMSRuntimeException 1413 for one that is too large, and OSError."""
+    """Write consecutive entries durably.
+
+    Raises `Code.MESSAGE_BODY_TOO_LARGE` for one that is too large, and OSError.
+    """
     data = _Stream(disk, os.path.join(directory, "data"), layout.data_file_bytes)
     units = _Stream(disk, os.path.join(directory, "index"), layout.index_file_bytes)
     largest = min(MAX_ENTRY_BYTES, layout.data_file_bytes - BLANK.size)

@@ -40,7 +40,7 @@ class Incoming:
 class Listener:
     """A listening socket. `serve` reads an authenticated connection until it ends, and may raise OSError.
 
-    Raises OMSRuntimeException 1503 if the address cannot be used.
+    Raises `Code.SERVICE_NOT_AVAILABLE` if the address cannot be used.
     """
 
     def __init__(

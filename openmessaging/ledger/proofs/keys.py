@@ -25,9 +25,16 @@ _Key = TypeVar("_Key")
 
 
 def create(path: str) -> str:
-    """Write a new private key, readable only by its owner, and the public key; returns the latter's path.
+    """Write a new private key, which only its owner can read, and its public key.
 
-    Raises OMSRuntimeException 1418 if either file exists or cannot be written.
+    Args:
+        path: The file for the private key. The public key goes to the same path with `.pub` added.
+
+    Returns:
+        The path of the public key.
+
+    Raises:
+        OMSRuntimeException: One of the files exists or cannot be written (`ErrorKind.BAD_ARGUMENT`).
     """
     key, pem, public = Ed25519PrivateKey.generate(), serialization.Encoding.PEM, f"{path}.pub"
     files = (
@@ -49,7 +56,11 @@ def create(path: str) -> str:
 
 
 def read_private(path: str) -> Ed25519PrivateKey:
-    """The private key in a file. Raises OMSRuntimeException 1418."""
+    """Read an unencrypted Ed25519 private key from a PEM file.
+
+    Raises:
+        OMSRuntimeException: The file cannot be read, or holds no such key (`ErrorKind.BAD_ARGUMENT`).
+    """
     key = _read(path, lambda data: serialization.load_pem_private_key(data, None))
     if not isinstance(key, Ed25519PrivateKey):
         reason = f"{path} is not an unencrypted Ed25519 private key in PEM"
@@ -58,7 +69,11 @@ def read_private(path: str) -> Ed25519PrivateKey:
 
 
 def read_public(path: str) -> Ed25519PublicKey:
-    """The public key in a file. Raises OMSRuntimeException 1418."""
+    """Read an Ed25519 public key from a PEM file.
+
+    Raises:
+        OMSRuntimeException: The file cannot be read, or holds no such key (`ErrorKind.BAD_ARGUMENT`).
+    """
     key = _read(path, serialization.load_pem_public_key)
     if not isinstance(key, Ed25519PublicKey):
         step = "Use the .pub file that `oms ledger keygen` wrote"
@@ -67,7 +82,7 @@ def read_public(path: str) -> Ed25519PublicKey:
 
 
 def is_signed(key: Ed25519PublicKey, data: bytes, signature: bytes) -> bool:
-    """Whether a signature is that key's."""
+    """Return whether `signature` is a valid signature of `data` for this key."""
     try:
         key.verify(signature, data)
     except InvalidSignature:

@@ -55,7 +55,7 @@ class Proof(_Strict, frozen=True):
 
 
 def parse(data: bytes, name: str) -> Proof:
-    """Decode a proof without verifying it. Raises OMSRuntimeException 1400."""
+    """Decode a proof without verifying it. Raises `Code.BAD_REQUEST`."""
     try:
         return msgspec.json.decode(data, type=Proof)
     except (msgspec.DecodeError, UnicodeDecodeError) as cause:
@@ -67,8 +67,8 @@ def parse(data: bytes, name: str) -> Proof:
 def verify(proof: Proof, keys: Sequence[Ed25519PublicKey], since: Head | None = None) -> None:
     """Check a proof's signature and paths, and with `since` that the log has only grown from that head.
 
-    That the entry has the message is checked where it is decoded, in `broker/proofs.py`. Raises OMSRuntimeException
-    1400 if the proof is invalid.
+    That the entry has the message is checked where it is decoded, in `broker/proofs.py`. Raises `Code.BAD_REQUEST` if
+    the proof is invalid.
     """
     head = proof.head
     _verify_signature(head, keys, "its head")

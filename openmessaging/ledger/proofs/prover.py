@@ -19,8 +19,8 @@ from openmessaging.system import Disk
 class Prover:
     """A store's log as of its newest head. `advance` counts the entries that are read.
 
-    Raises OMSRuntimeException: 1418 if it has no head, or for what the head does not cover; 1501 if log or tree
-    contradict the head. OSError if a file cannot be read.
+    Raises `Code.BAD_PARAMETER` if it has no head, or for what the head does not cover; `Code.STORAGE_SERVICE_ERROR` if
+    log or tree contradict the head. OSError if a file cannot be read.
     """
 
     def __init__(self, disk: Disk, directory: str, advance: Callable[[int], None]) -> None:

@@ -32,7 +32,7 @@ _FINISH_SECONDS = 5.0
 class Signer:
     """The writer of a store's `proofs` directory, for one thread at a time.
 
-    Raises OMSRuntimeException 1501 if the stored head cannot be read.
+    Raises `Code.STORAGE_SERVICE_ERROR` if the stored head cannot be read.
     """
 
     def __init__(self, disk: Disk, directory: str, key: Ed25519PrivateKey, clock: Clock) -> None:
@@ -104,7 +104,7 @@ class Signer:
         return index if self._diverged else min(index, self.head.last + 1 if self.head else 0)
 
     def check(self, log: Storage) -> None:
-        """Check that a log continues the newest head. Raises OMSRuntimeException 1501."""
+        """Check that a log continues the newest head. Raises `Code.STORAGE_SERVICE_ERROR`."""
         if (head := self.head) is None:
             return
         if log.max_index() < head.last:

@@ -4,6 +4,9 @@
 is Ongaro, *Consensus: Bridging Theory and Practice*. docs/design/raft.md argues what goes beyond them.
 `policy.py` chooses when to campaign, to whom to hand over, and which damaged follower to refill.
 
+Two terms go beyond the paper. A node is *recovering*, or *doubted*, if it may have lost entries or a vote, for example
+because its disk was replaced. It counts for no majority until the leader has *refilled* it with entries or files.
+
 The owner makes one call at a time:
 
 1. It reports what happened: `receive`, `tick`, `disconnected`, `set_disk`. On a `writable` leader it appends entries of
@@ -59,14 +62,14 @@ class Core:
     """One node's part in Raft.
 
     Args:
-        node: its id.
-        initial: the membership until the log has one.
-        log: its log.
-        vote: what was saved last; None on a new or wiped node.
-        random: for timeouts, and for numbers that tell fresh replies from old ones.
-        now: seconds of a monotonic clock, as in every method.
-        settings: timing and limits.
-        commit_index: an index known to be committed, such as that of a snapshot.
+        node: The node's id.
+        initial: The membership that holds until the log has one.
+        log: The node's log.
+        vote: The vote that was saved last, or None on a new or wiped node.
+        random: The source of timeouts, and of the numbers that tell fresh replies from old ones.
+        now: The time in seconds on a monotonic clock, as in every method.
+        settings: The timing and the limits.
+        commit_index: An index that is known to be committed, such as that of a snapshot. Default: -1.
     """
 
     def __init__(
@@ -94,8 +97,10 @@ class Core:
         self.term = vote.term
         self.voted_for = vote.voted_for
         self._recovery = self._nonce() if vote.recovering else 0
+        """A random number that identifies this node's current recovery, or 0 if it is not recovering."""
         self._doubt = vote.doubt
         self._unsaved: Vote | None = None
+        """The vote that is not on disk yet. No message is released until it is."""
         self._duties = Duties(None, [], [])
 
         self.role = Role.FOLLOWER
@@ -105,13 +110,13 @@ class Core:
         self.applied = inf
         """The state machine's last index; -inf while it loads. A hint for choosing leaders that any thread may set."""
         self.reluctant = False
-        """A like hint that another node should lead, as when this one's clock is wrong or its disk nearly full."""
+        """A similar hint that another node should lead, because this node's clock is wrong or its disk nearly full."""
         self.short_of_space = False
-        """A like hint that this node would soon refuse new messages, so that nothing is gained by making it lead."""
+        """A similar hint that this node would soon refuse new messages, so nothing is gained by making it lead."""
         self.arriving = 0
-        """Bytes that have arrived of an `Append` that is not whole yet. Any thread may set it."""
+        """The bytes received so far of an incomplete `Append`. Any thread may set it."""
         self.warnings: deque[str] = deque(maxlen=16)
-        """What the operator should know, for the owner to take and log."""
+        """Warnings for the operator. The owner removes and logs them."""
         self.membership_index, self.membership = self._membership_at(log.max_index())
         self._round = 0  # the leader's current one; on a follower, the highest seen in this term
         self._deadline = now  # of the next heartbeat on a leader, else of the next campaign
@@ -122,15 +127,15 @@ class Core:
         self.contradicted = False
         """A leader lacks an entry that this node knows to be committed. The owner must stop, and keep the log."""
         self._heard_at = -inf
-        self._matched = UNKNOWN
-        self._acknowledged = UNKNOWN
+        self._matched = UNKNOWN  # the last index at which the log is known to equal the leader's
+        self._acknowledged = UNKNOWN  # the last index that was reported to the leader as synced
 
         # As a candidate
-        self._campaign = 0
+        self._campaign = 0  # a random number that identifies the current pre-vote
         self._pre_votes: dict[str, int] = {}  # who granted, with its `recovery`
         self._votes: set[str] = set()  # empty unless this node can still win this term
         self._doubted: dict[str, int] = {}  # the recovering ones among the voters of this node's last election
-        self._hurry_until = -inf
+        self._hurry_until = -inf  # until then, a failed campaign is repeated quickly
         self._vouches_for: tuple[int, int] | None = None  # term and index, in place of the last entry's
 
         # As the leader
@@ -197,6 +202,7 @@ class Core:
         self._now = now
         if message.term != self.term and not self._reconcile_terms(sender, message):
             return
+
         match message:
             case AppendReply():
                 self._on_append_reply(sender, message)
@@ -218,12 +224,13 @@ class Core:
                 self._on_recovered(sender)
 
     def tick(self, now: float) -> None:
-        """Let time pass. It does nothing before `next_deadline`."""
+        """Handle the timers that are due. This does nothing before `next_deadline`."""
         self._now = now
         if now >= self._deferred_until:
             self._replicate_to_all()
         if now < self._deadline:
             return
+
         self._health.check(now)
         if self.role is Role.LEADER:
             self._on_heartbeat_timeout()
@@ -235,7 +242,7 @@ class Core:
             self._become_follower()
 
     def next_deadline(self) -> float:
-        """When to call `tick`. Any input can move it."""
+        """Return the time at which to call `tick`. Any input can move it."""
         return min(self._deadline, self._deferred_until)
 
     def appended(self, now: float) -> None:
@@ -244,8 +251,8 @@ class Core:
         A busy leader sends them to a majority first. The others get larger batches, which cost both sides less.
         """
         self._now = now
-        spare = self._beyond_majority() if now < self._busy_until else ()
-        self._deferred = [peer for peer in spare if now < self.progress[peer].sent_at + DEFER_LIMIT]
+        not_needed = self._beyond_majority() if now < self._busy_until else ()
+        self._deferred = [peer for peer in not_needed if now < self.progress[peer].sent_at + DEFER_LIMIT]
         self._deferred_until = now + DEFER_LIMIT if self._deferred else inf
         for peer, progress in self.progress.items():
             self._replicate(peer, progress)
@@ -264,14 +271,16 @@ class Core:
             self._reply(self.leader, self._round)
 
     def vote_saved(self, vote: Vote, now: float) -> None:
-        """Release what waited for `Duties.vote` to be on disk."""
+        """Report that `Duties.vote` is on disk, which releases the messages that waited for it."""
         self._now = now
-        if vote == self._unsaved:
-            self._unsaved = None
-            if self.role is not Role.LEADER:
-                self._reset_election_timer()  # the wait for the disk is no sign that the election has failed
-            if self.role is Role.CANDIDATE:
-                self._count_vote(self.node)
+        if vote != self._unsaved:
+            return
+
+        self._unsaved = None
+        if self.role is not Role.LEADER:
+            self._reset_election_timer()  # The wait for the disk does not mean that the election has failed.
+        if self.role is Role.CANDIDATE:
+            self._count_vote(self.node)
 
     def disconnected(self, peer: str, now: float) -> None:
         """Take a closed connection as a hint that a peer has died. A wrong hint costs only a pre-vote."""
@@ -279,7 +288,8 @@ class Core:
         if self.role is Role.FOLLOWER and peer == self.leader:
             self.leader = None
             others = [voter for voter in self.membership.voters if voter != peer]
-            if self.node in others and (delay := self._policy.early_campaign_delay(now)) is not None:
+            delay = self._policy.early_campaign_delay(now) if self.node in others else None
+            if delay is not None:
                 self._campaign_in_turn(others, delay)
                 self.tick(now)
         elif peer in self.progress:
@@ -288,7 +298,10 @@ class Core:
                 self.transferee = None
 
     def set_disk(self, state: DiskState, now: float) -> None:
-        """Report the state of the disk. A leader gives up at once if it has failed, else hands over unless it is OK."""
+        """Report the state of the disk.
+
+        A leader steps down at once if its disk has failed. In any other state but OK, it hands the leadership over.
+        """
         self._now = now
         self._health.state = state
         self._health.check(now)
@@ -300,11 +313,12 @@ class Core:
         self._health.call_seconds = seconds
 
     def duties(self) -> Duties:
-        """Take what the inputs since the last call require."""
+        """Return and clear what the owner must do after the inputs since the last call."""
         duties = self._duties
         self._duties = Duties(None, [], [])
         if self._must_hold_messages():
-            self._duties.messages, duties.messages = duties.messages[-MAX_HELD_MESSAGES:], []
+            self._duties.messages = duties.messages[-MAX_HELD_MESSAGES:]
+            duties.messages = []
         return duties
 
     # Safety rules. The simulator breaks them one at a time, to show that it would notice.
@@ -341,7 +355,7 @@ class Core:
         return self.membership.has_majority(votes)
 
     def _elects(self, votes: Collection[str], doubted: Container[str]) -> bool:
-        """A node that may be an old copy counts only if every voter agrees: then those that forgot nothing do too."""
+        """A node that may be an old copy counts only in a unanimous vote, which includes those that forgot nothing."""
         if self._last_entry()[0] == 0:
             return self._wins(votes)
         sure = [voter for voter in votes if voter not in doubted]
@@ -443,20 +457,25 @@ class Core:
         return all(other.round >= since for other in self._other_voters()) and not self._majority_forgot()
 
     def _majority_forgot(self) -> bool:
-        """A later leader's majority must include a node that remembers it. Who elected this leader knew of none."""
+        """A later leader's majority must include a node that remembers it.
+
+        Recovering nodes that voted for this leader are not counted as forgetful, because they knew of no later leader.
+        """
         forgetful = [peer for peer, each in self.progress.items() if each.recovery not in (0, self._doubted.get(peer))]
         return self.membership.has_majority(forgetful)
 
     # Terms (paper 5.1)
 
     def _reconcile_terms(self, sender: str, message: Message) -> bool:
-        """Deal with a term that is not ours; return whether to handle the message."""
+        """Handle a message's term that differs from this node's. Return whether to handle the message itself."""
         if isinstance(message, PreVote) or (isinstance(message, PreVoteReply) and message.granted):
             return True
+
         if self._is_stale(message.term):
             if isinstance(message, Append | Heartbeat):
                 self._send(sender, AppendReply(self.term, round=-1))
             return False
+
         if isinstance(message, RequestVote) and not message.transfer and self._hears_leader():
             return False
         if message.term > self.term:
@@ -504,18 +523,26 @@ class Core:
         self._hurry_until = self._now + self._timeout
 
     def _may_campaign(self) -> bool:
-        if self.disk is DiskState.FAILED or self._unsaved is not None or not self._may_vote(self._last_entry()[0]):
+        if self.disk is DiskState.FAILED or self._unsaved is not None:
             return False
+
+        last_term, _ = self._last_entry()
+        if not self._may_vote(last_term):
+            return False
+        if self.node in self.membership.voters:
+            return True
+
         # Until its removal is committed, a node may be the only one that can win (thesis 4.2.2).
-        return self.node in self.membership.voters or (
-            self.membership_index > self.commit_index
-            and self.node in self._membership_at(self.membership_index - 1)[1].voters
-        )
+        if self.membership_index <= self.commit_index:
+            return False
+        _, previous = self._membership_at(self.membership_index - 1)
+        return self.node in previous.voters
 
     def _become_pre_candidate(self) -> None:
         if self.role is not Role.PRE_CANDIDATE or self._now >= self._hurry_until:  # quick repeats may outrun replies
             self._campaign = self._nonce()
             self._pre_votes = {self.node: self._recovery}
+
         self.role = Role.PRE_CANDIDATE
         self.leader = None
         self._reset_election_timer()
@@ -529,6 +556,7 @@ class Core:
         self._send(voter, PreVote(self.term, last_index, last_term, self._campaign, counts_copies=True))
 
     def _supports(self, request: PreVote | RequestVote) -> bool:
+        """Return whether this node's disk, state and log allow it to vote for a candidate."""
         return (
             self.disk is not DiskState.FAILED
             and self._may_vote(request.last_term)
@@ -540,14 +568,17 @@ class Core:
         if self.doubt is Doubt.COPIED and request.last_term and not request.counts_copies:
             granted = False
         self._send(sender, PreVoteReply(self.term, granted, request.campaign, self._recovery))
-        theirs, own = (request.last_term, request.last_index), self._last_entry()
+
+        their_last_entry = (request.last_term, request.last_index)
+        own_last_entry = self._last_entry()
         if granted:
             # Two candidates at once would split the vote, so the worse one gives way.
             rank = self._policy.rank
-            if self.role is Role.PRE_CANDIDATE and (theirs > own or rank(sender) < rank(self.node)):
+            has_better_log = their_last_entry > own_last_entry
+            if self.role is Role.PRE_CANDIDATE and (has_better_log or rank(sender) < rank(self.node)):
                 self._become_follower()
             self._deadline = max(self._deadline, self._now + 3 * TURN * self._timeout)
-        elif self.role is Role.PRE_CANDIDATE and theirs < own and sender not in self._pre_votes:
+        elif self.role is Role.PRE_CANDIDATE and their_last_entry < own_last_entry and sender not in self._pre_votes:
             self._request_pre_vote(sender)  # it may have been down when this campaign began
 
     def _on_pre_vote_reply(self, sender: str, reply: PreVoteReply) -> None:
@@ -567,6 +598,7 @@ class Core:
         last_term, last_index = self._last_entry()
         if last_term == 0:  # every voter has said that the cluster is new
             self._recovery = 0
+
         self._enter_term(self.term + 1)
         self._save_vote(self.node)
         self._reset_election_timer()
@@ -577,8 +609,8 @@ class Core:
 
     def _on_request_vote(self, sender: str, request: RequestVote) -> None:
         # A recovering node must not take a request from before it was wiped for proof that the cluster is new.
-        fresh = self._recovery in (0, request.recovery)
-        granted = fresh and self._vote_is_free(sender) and self._supports(request)
+        is_fresh = self._recovery in (0, request.recovery)
+        granted = is_fresh and self._vote_is_free(sender) and self._supports(request)
         if granted and self.voted_for != sender:
             if request.last_term == 0:
                 self._recovery = 0
@@ -595,26 +627,35 @@ class Core:
         self.role = Role.LEADER
         self.leader = self.node
         self._vouches_for = None
+
         if not self.membership.has_all(self._votes):
             self._doubted = {}
         if self._recovery:  # no voter has a better log
             self._recovery = 0
             self._save_vote(self.node)
+
         self._votes.clear()
         self.term_start = self._commit_at_heartbeat = self.log.max_index() + 1
         self.confirmed_read = self._wanted_read = -1
         self._policy.transfer_deadline = -inf
         self._deadline = self._now + self._timeout / self.settings.heartbeats
-        if not self._append_control(self.membership if self.membership_index < 0 else None):
+
+        # The first entry of a new cluster is its membership. Any later term starts with an empty entry.
+        is_new_cluster = self.membership_index < 0
+        if not self._append_control(self.membership if is_new_cluster else None):
             self._become_follower()
 
     # Replication: the follower (paper 5.3)
 
     def _follow(self, leader: str, leader_round: int, leader_commit: int) -> None:
+        """Record that a leader was heard, and postpone the next campaign."""
         if self.leader != leader:
-            self._hurry_until, self._vouches_for, self.arriving = -inf, None, 0
+            self._hurry_until = -inf
+            self._vouches_for = None
+            self.arriving = 0
             self._become_follower()
             self.leader = leader
+
         self._reset_election_timer()
         self._heard_at = self._now
         if leader_round > self._round:
@@ -626,7 +667,7 @@ class Core:
         self._follow(sender, heartbeat.round, heartbeat.commit_index)
         self._health.check(self._now)
         if not self._recovery and self._has_forgotten(heartbeat.acknowledged):
-            self._begin_doubt(sender, heartbeat.acknowledged)
+            self._start_own_recovery(sender, heartbeat.acknowledged)
         self.commit_index = max(self.commit_index, self._follower_commit(heartbeat.commit_index))
         self._reply(sender, self._round)
 
@@ -634,9 +675,10 @@ class Core:
         self._follow(sender, append.round, append.commit_index)
         log = self.log
         start = log.min_index() - 1
-        if append.prev_index < self.commit_index and self._objects_to(append):
+        if append.prev_index < self.commit_index and self._contradicts_append(append):
             self.contradicted = True
             return
+
         if append.prev_index < start:  # what is committed matches every later leader
             self._matched = max(self._matched, self.commit_index)
         elif self._matches(append.prev_index, append.prev_term):
@@ -645,18 +687,27 @@ class Core:
             self.contradicted = True
             return
         else:
-            index = max(start, last_up_to_term(log, append.prev_term, min(append.prev_index - 1, log.max_index())))
+            # The logs differ here. Tell the leader the last index at which they may still match.
+            search_end = min(append.prev_index - 1, log.max_index())
+            index = max(start, last_up_to_term(log, append.prev_term, search_end))
             self._reply(sender, append.round, Conflict(index, log.term_at(index)))
             return
+
         self.commit_index = max(self.commit_index, self._follower_commit(append.commit_index))
         if not append.payload or self._acknowledgeable() == self._matched:  # otherwise `synced` replies
             self._reply(sender, self._round)
 
-    def _objects_to(self, append: Append) -> bool:
-        """Whether an append that begins among the committed entries differs from them."""
-        ends = append.prev_index + 1, min(append.last_index, self.commit_index)
-        named = [(append.prev_index, append.prev_term), *((end, append.last_term) for end in ends if append.payload)]
-        return any(self._contradicts(index, term) for index, term in named)
+    def _contradicts_append(self, append: Append) -> bool:
+        """Return whether an append that begins among the committed entries differs from them."""
+        if self._contradicts(append.prev_index, append.prev_term):
+            return True
+        if not append.payload:
+            return False
+
+        # All entries of an append have the same term, so it is enough to check both ends.
+        first = append.prev_index + 1
+        last = min(append.last_index, self.commit_index)
+        return self._contradicts(first, append.last_term) or self._contradicts(last, append.last_term)
 
     def _store(self, append: Append) -> int:
         """Stage the entries that the log lacks, in place of conflicting ones; return the last matching index."""
@@ -664,19 +715,24 @@ class Core:
         shared = self._last_shared(append)
         if shared == append.last_index or self._health.state is DiskState.FAILED:
             return shared
+
         assert shared >= self.commit_index, "the leader contradicts a committed entry"
         if shared == log.max_index() or log.truncate_after(shared):
             log.append_batch(append.payload, shared + 1)
             shared = log.max_index()  # a full disk may have taken only some
+
         self._reload_membership()
         return shared
 
-    def _reply(self, leader: str, answered: int, conflict: Conflict | None = None) -> None:
+    def _reply(self, leader: str, answered_round: int, conflict: Conflict | None = None) -> None:
         synced = self._acknowledged = self._acknowledgeable()
-        health, log = self._health, self.log
+        health = self._health
+        log = self.log
+        is_syncing = log.durable_index() < log.max_index() or health.call_seconds > 0
+
         reply = AppendReply(
             self.term,
-            answered,
+            answered_round,
             self._matched,
             synced,
             conflict,
@@ -684,7 +740,7 @@ class Core:
             health.stable and not self._policy.hesitates(self._now),
             self._recovery,
             self.arriving,
-            log.durable_index() < log.max_index() or health.call_seconds > 0,
+            is_syncing,
             health.state is DiskState.DAMAGED,
             REVISION,
         )
@@ -693,10 +749,12 @@ class Core:
     # Replication: the leader (paper 5.3, thesis 10.2.2)
 
     def _on_heartbeat_timeout(self) -> None:
+        """Do the leader's periodic work: check that it can still lead, then send heartbeats and probes."""
         self._deadline = self._now + self._timeout / self.settings.heartbeats
         for progress in self.progress.values():
             progress.count_heartbeat(self.log.max_index())
             progress.keeps_up = progress.missed <= 2 and progress.match >= self._commit_at_heartbeat
+
         self._commit_at_heartbeat = max(self.commit_index, self.term_start)
         if not self._has_quorum():
             self._become_follower()
@@ -704,14 +762,17 @@ class Core:
         if not self._can_commit():
             self._give_up()
             return
+
         self._send_heartbeats()
         for peer, progress in self.progress.items():
             if progress.state is not Flow.SNAPSHOT and progress.received < progress.next - 1:
                 self._send_probe(peer, progress)  # it is rejected if a batch was lost
+
         self._review_members()
         self._follow_policy()
 
     def _follow_policy(self) -> None:
+        """Start the leadership transfer and the refills that the policy asks for."""
         if self._now >= self._policy.transfer_deadline:
             self.transferee = None
         if successor := self._policy.better_leader(self._now):
@@ -726,6 +787,7 @@ class Core:
             self._send(peer, Heartbeat(self.term, self._round, self.commit_index, progress.promised))
 
     def _send_probe(self, peer: str, progress: Progress) -> None:
+        """Send an append without entries, to find out where a follower's log matches."""
         index = max(progress.next, self.log.min_index()) - 1
         term = self.log.term_at(index)
         self._send(peer, Append(self.term, self._round, self.commit_index, index, term, index, term))
@@ -733,18 +795,21 @@ class Core:
     def _beyond_majority(self) -> list[str]:
         """Return the in-sync followers that a commit does not need: the leader and those further ahead are a quorum."""
         voters = self.membership.voters
-        fit = [peer for peer in voters if self.caught_up(peer)]
-        fit.sort(key=lambda peer: -self.progress[peer].match)
-        return fit[len(voters) // 2 :]
+        in_sync = [peer for peer in voters if self.caught_up(peer)]
+        in_sync.sort(key=lambda peer: -self.progress[peer].match)
+        return in_sync[len(voters) // 2 :]
 
     def _replicate_to_all(self) -> None:
-        self._deferred, self._deferred_until = [], inf
+        self._deferred = []
+        self._deferred_until = inf
         for peer, progress in self.progress.items():
             self._replicate(peer, progress)
 
     def _replicate(self, peer: str, progress: Progress) -> None:
+        """Send a follower the entries that it lacks, as far as flow control allows. Each batch has one term."""
         if peer in self._deferred:
             return
+
         log = self.log
         end = log.max_index()
         while progress.next <= end and progress.has_room():
@@ -752,21 +817,26 @@ class Core:
             if first < log.min_index():
                 self._rewind(progress, first)
                 return
+
             if first > self.term_start:
                 prev_term = term = self.term
                 last = end
             else:
-                prev_term, term = log.term_at(first - 1), log.term_at(first)
+                prev_term = log.term_at(first - 1)
+                term = log.term_at(first)
                 last = last_up_to_term(log, term, end)
+
             batch = log.read_batch(first, last, self.settings.batch_bytes)
             if batch is None:
                 return
+
             last, payload = batch
             progress.sent(last, len(payload), self._now)
             append = Append(self.term, self._round, self.commit_index, first - 1, prev_term, last, term, payload)
             self._send(peer, append)
 
     def _rewind(self, progress: Progress, next_index: int) -> None:
+        """Probe a follower from an index, in a new round, so that replies to earlier appends are ignored."""
         self._round += 1
         progress.probe(next_index, self._round)
 
@@ -774,19 +844,23 @@ class Core:
         progress = self.progress.get(sender)
         if progress is None or reply.round < progress.first_round:
             return
+
         progress.answered(reply)
         if reply.recovery != progress.recovery:
             progress.recovery = reply.recovery
             if reply.recovery:
-                self._begin_recovery(sender, progress)
+                self._start_peer_recovery(sender, progress)
                 return
+
         if reply.round > progress.round:
             progress.round = reply.round
+
         if progress.state is not Flow.SNAPSHOT:
             if reply.conflict is None:
                 self._on_accepted(sender, progress, reply)
             else:
                 self._on_rejected(sender, progress, reply.conflict)
+
         if progress.recovery and self._has_recovered(sender, progress):
             self._send(sender, Recovered(self.term, progress.recovery))
         if progress.match > self.commit_index:
@@ -818,8 +892,8 @@ class Core:
 
     def _resume(self, peer: str, progress: Progress) -> None:
         """End probing, with entries or with a snapshot."""
-        gone = progress.next < self.log.min_index()
-        if gone:  # Files also cure a full or damaged disk. Only a stalled one could not take them.
+        entries_are_gone = progress.next < self.log.min_index()
+        if entries_are_gone:  # Files also cure a full or damaged disk. Only a stalled one could not take them.
             needs_files = progress.disk_ok or not progress.syncing
         else:
             needs_files = progress.disk_ok and not progress.after_snapshot and self.log.prefers_snapshot(progress.next)
@@ -827,11 +901,12 @@ class Core:
         if needs_files:
             progress.state = Flow.SNAPSHOT
             self._duties.snapshots.append(peer)
-        elif not gone:
+        elif not entries_are_gone:
             progress.state = Flow.REPLICATE
             progress.after_snapshot = False
 
     def _advance_commit(self) -> None:
+        """Raise the commit index to the highest index that a majority has synced."""
         matches = []
         for voter in self.membership.voters:
             if voter == self.node:
@@ -839,6 +914,7 @@ class Core:
             else:
                 progress = self.progress[voter]
                 matches.append(progress.match if self._counts(progress) else -1)
+
         index = self._majority_value(matches)
         if index > self.commit_index and self._may_commit(index):
             self.commit_index = index  # followers learn it from the next batch or heartbeat
@@ -855,15 +931,19 @@ class Core:
         Once `confirmed_read` reaches the ticket in the same term, the state at `commit_index` is linearizable.
         """
         self._require_leader(now)
-        idle = self._wanted_read <= self.confirmed_read
+        is_idle = self._wanted_read <= self.confirmed_read
         ticket = self._wanted_read = self._round + 1
-        if idle:  # otherwise it shares the next round with all reads that arrive until then
+        if is_idle:  # otherwise it shares the next round with all reads that arrive until then
             self._send_heartbeats()
         self._confirm_reads()
         return ticket
 
     def _confirm_reads(self) -> None:
-        while self._may_read() and (confirmed := self._confirmed_round()) > self.confirmed_read:
+        while self._may_read():
+            confirmed = self._confirmed_round()
+            if confirmed <= self.confirmed_read:
+                return
+
             self.confirmed_read = confirmed
             if self._wanted_read > self._round:
                 self._send_heartbeats()
@@ -898,7 +978,8 @@ class Core:
     def give_way(self, now: float) -> bool:
         """Start a transfer now if a voter is ready for it, and none has just failed. Returns whether it has begun."""
         self._now = now
-        if (successor := self._policy.ready_successor(now)) is None:
+        successor = self._policy.ready_successor(now)
+        if successor is None:
             return False
         self._begin_transfer(successor)
         return True
@@ -911,6 +992,7 @@ class Core:
         self._continue_transfer(node)
 
     def _continue_transfer(self, node: str) -> None:
+        """Tell the transferee to campaign, once it has the whole log."""
         # Waiting for the commit as well spares the last writers an unknown outcome.
         last = self.log.max_index()
         ready = self.progress[node].match == last and (self.commit_index == last or not self._health.ok)
@@ -920,7 +1002,8 @@ class Core:
 
     def _resign(self) -> None:
         """Step down now, and spare the others the election timeout."""
-        if (successor := self._policy.successor(can_catch_up=False)) is not None:
+        successor = self._policy.successor(can_catch_up=False)
+        if successor is not None:
             self._send(successor, TimeoutNow(self.term))
         self._become_follower()
 
@@ -928,7 +1011,7 @@ class Core:
         """Step down because nothing can be committed, and let the others try before this node does again."""
         stuck = sorted(peer for peer, progress in self.progress.items() if progress.reachable and progress.stuck)
         if not stuck:
-            self.warnings.append("steps down: the nodes that answer are no majority without those that are recovering")
+            self.warnings.append("steps down: too few nodes answer for a majority, since recovering nodes do not count")
             self._become_follower()
             return
         self.warnings.append(
@@ -936,6 +1019,7 @@ class Core:
             "Check their disks, and whether the network passes large packets (MTU)"
         )
         self._policy.probation.begin(self._now)
+
         # Nobody else can commit entries of this term by counting this node, so it need not insist on them in a vote.
         # If it did, a follower that they never reached could not win without a third node.
         index = max(self.commit_index, self.term_start - 1)
@@ -950,7 +1034,7 @@ class Core:
         return self.writable and self._may_change_membership()
 
     def caught_up(self, node: str) -> bool:
-        """Whether a follower is healthy and at most a heartbeat behind (thesis 4.2.1)."""
+        """Return whether a follower is healthy and at most a heartbeat behind (thesis 4.2.1)."""
         progress = self.progress.get(node)
         return progress is not None and progress.healthy and progress.keeps_up
 
@@ -963,6 +1047,7 @@ class Core:
             raise Refused("the last voter cannot be removed", "Add another node first.")
         if len(set(new.voters) ^ set(self.membership.voters)) > 1:
             raise Refused("more than one voter would change", "Add or remove one node at a time.")
+
         working = [self.node, *(peer for peer, progress in self.progress.items() if progress.healthy)]
         if not new.has_majority(working):
             reason = f"no majority of {', '.join(new.voters)} is working, so the cluster would stop"
@@ -972,17 +1057,21 @@ class Core:
         return self.membership_index
 
     def _membership_at(self, index: int) -> tuple[int, Membership]:
+        """Return the membership that holds at an index, with the index of its entry, or -1 for the initial one."""
         return self.log.membership_at(index) or (-1, self._initial)
 
     def _append_control(self, membership: Membership | None) -> bool:
+        """Append and send a new membership, or with None an empty entry. Return False if the log refuses it."""
         if not self.log.append_control(self.term, membership):
             return False
-        before = self.membership.nodes
+
+        previous_nodes = self.membership.nodes
         self._reload_membership()
         self._round += 1
         for peer in self.membership.nodes:
-            if peer != self.node and (peer not in self.progress or peer not in before):
+            if peer != self.node and (peer not in self.progress or peer not in previous_nodes):
                 self.progress[peer] = Progress(self.log.max_index(), self._round, self.settings)
+
         self._replicate_to_all()
         return True
 
@@ -990,10 +1079,14 @@ class Core:
         """Forget removed nodes once they have been told or are gone, and promote a learner that has caught up."""
         if not self.can_change_membership:
             return
+
         for peer, progress in list(self.progress.items()):
-            if peer not in self.membership.nodes and (progress.match >= self.membership_index or not progress.healthy):
+            was_removed = peer not in self.membership.nodes
+            if was_removed and (progress.match >= self.membership_index or not progress.healthy):
                 del self.progress[peer]
-        if learner := next(filter(self.caught_up, self.membership.learners), None):
+
+        learner = next(filter(self.caught_up, self.membership.learners), None)
+        if learner:
             self._append_control(self.membership.with_voter(learner))
 
     # Snapshots (paper 7)
@@ -1003,14 +1096,15 @@ class Core:
         self._now = now
         progress = self.progress.get(peer)
         if progress is not None and progress.state is Flow.SNAPSHOT:
-            progress.after_snapshot, progress.refilling = True, False
+            progress.after_snapshot = True
+            progress.refilling = False
             self._rewind(progress, self.log.max_index() + 1)
 
     def accepts_snapshot(self, sender: str, term: int, last_index: int, last_term: int, now: float) -> bool:
-        """Whether a leader's files, which end with the given entry, may replace the log before the next input."""
+        """Return whether a leader's files, which end with the given entry, may replace the log right now."""
         self._now = now
-        heals = self.disk is DiskState.DAMAGED and last_index >= self.log.max_index()
-        return term == self.term and sender == self.leader and (heals or self._lacks(last_index, last_term))
+        repairs_damage = self.disk is DiskState.DAMAGED and last_index >= self.log.max_index()
+        return term == self.term and sender == self.leader and (repairs_damage or self._lacks(last_index, last_term))
 
     def snapshot_installed(self, commit_index: int, now: float) -> None:
         """Go on with a log that was replaced by synced files, committed up to an index."""
@@ -1020,7 +1114,7 @@ class Core:
         self._reload_membership()
 
     def can_spare(self, peer: str) -> bool:
-        """Whether the leader and its healthy followers are a majority without this one."""
+        """Return whether the leader and its healthy followers are a majority without this peer."""
         healthy = [other for other, progress in self.progress.items() if progress.healthy and other != peer]
         return self.membership.has_majority([self.node, *healthy])
 
@@ -1035,7 +1129,8 @@ class Core:
             return progress.reachable
         return all(other.reachable for other in self._other_voters()) and not self._majority_forgot()
 
-    def _begin_doubt(self, leader: str, acknowledged: int) -> None:
+    def _start_own_recovery(self, leader: str, acknowledged: int) -> None:
+        """Stop voting, because this node's log lacks entries that it had acknowledged."""
         self.warnings.append(
             f"has lost entries: it had acknowledged {acknowledged} to node {leader}, but its log ends at "
             f"{self.log.max_index()}. It does not vote until it is refilled"
@@ -1043,16 +1138,19 @@ class Core:
         self._recovery, self._doubt = self._nonce(), Doubt.OLDER
         self._save_vote(self.voted_for)
 
-    def _begin_recovery(self, peer: str, progress: Progress) -> None:
+    def _start_peer_recovery(self, peer: str, progress: Progress) -> None:
+        """Forget the progress of a follower that reports that it has lost state."""
         if progress.promised >= 0:
             self.warnings.append(
                 f"no longer counts on node {peer}, which had acknowledged entry {progress.promised}: it was emptied, "
                 "damaged or put back from a copy. It votes again once it is refilled"
             )
+
         sending_files = progress.state is Flow.SNAPSHOT
         self._rewind(progress, self.log.max_index() + 1)
         progress.forget()
-        progress.recovery_index, progress.recovery_round = self.log.max_index(), self._round
+        progress.recovery_index = self.log.max_index()
+        progress.recovery_round = self._round
         if sending_files:  # the owner has yet to report the end of that transfer
             progress.state = Flow.SNAPSHOT
         else:

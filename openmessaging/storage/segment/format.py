@@ -1,24 +1,24 @@
-"""The bytes of a segment file, pure: encode, decode, no I/O.
+"""Encodes and decodes the bytes of a segment file, without any I/O. All integers are big-endian.
 
-Segment header, 4096 bytes so that entries never share a sector or page with it; integers are big-endian:
+A segment begins with a header. It takes 4096 bytes, so that entries never share a sector or page with it:
 
     0         8         10         12      16           24              32         40     48      52         4096
     | magic   | version | ~version | zeros | base index | base position | capacity | salt | CRC   | zeros …  |
     | OMS-LOG | u16     | u16      | 4     | u64        | u64           | u64      | u64  | u32   |          |
 
-Entry, aligned to 8 bytes, never across two segments; file offset = position - base position + 4096:
+Entries follow. Each is aligned to 8 bytes and lies within one segment, at file offset position - base position + 4096:
 
     0     4      8       10          12     13     16      24     32       size         multiple of 8
     | CRC | size | magic | size check| kind | lag  | index | term | body … | pad 1 to 8 |
     | u32 | u32  | u16   | u16       | u8   | u24  | u64   | u64  |        | 0xA5 …     |
 
-- `size` counts header and body. Its check makes a damaged size known without trusting it.
-- The CRC-32C covers everything after itself, pad included, and starts from the CRC of the segment header, which holds
-  a salt: bytes of another segment, or a body made to look like entries, do not pass.
+- `size` counts the header and the body. The size check reveals a damaged size before anything is read with it.
+- The CRC-32C covers everything after itself, including the pad. It starts from the CRC of the segment header, which
+  holds a salt. So neither bytes of another segment nor a body made to look like entries can pass.
 - `kind` is an `EntryKind`.
-- `lag` counts the entries before this one that were not yet durable when this one was staged: a valid entry proves that
-  all up to index - 1 - lag had been synced. All ones prove nothing.
-- The pad is never empty and never zero, so an entry whose last byte is zero was not written whole.
+- `lag` counts the earlier entries that were not yet durable when this one was staged. A valid entry thus proves that
+  all entries up to index - 1 - lag had been synced. A lag of `LAG_UNKNOWN` proves nothing.
+- The pad is never empty and never zero, so an entry whose last byte is zero was not written completely.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ crc_extend = google_crc32c.extend
 
 
 class SegmentHeader(msgspec.Struct, frozen=True):
-    """A decoded segment header. `capacity` is the planned file size in bytes, `seed` starts entry CRCs."""
+    """A decoded segment header. `capacity` is the planned file size in bytes. Entry CRCs start from `seed`."""
 
     base_index: int
     base_position: int
@@ -89,21 +89,26 @@ class EntryHeader(msgspec.Struct, frozen=True, gc=False):
 def encode_segment_header(
     base_index: int, base_position: int, capacity: int, salt: int, version: int = FORMAT
 ) -> tuple[bytes, int]:
-    """The first bytes of a segment file, and the seed of its entries' CRCs."""
+    """Return the first bytes of a segment file, and the seed of its entries' CRCs."""
     fields = _HEADER.pack(_MAGIC, version, version ^ 0xFFFF, base_index, base_position, capacity, salt)
     seed = int(google_crc32c.value(fields))
     return (fields + _CRC.pack(seed)).ljust(SEGMENT_HEADER_BYTES, b"\0"), seed
 
 
 def decode_segment_header(data: bytes, path: str) -> SegmentHeader:
-    """Check and decode. Raises OMSRuntimeException 1101 for a newer format, 1501 for damage."""
+    """Check and decode a segment header.
+
+    Raises `Code.UNSUPPORTED_VERSION` for a newer format, and `ErrorKind.DAMAGED` for damage.
+    """
     if len(data) < SEGMENT_HEADER_BYTES:
         raise damaged(path, "the segment header is cut short")
+
     magic, version, complement, base_index, base_position, capacity, salt = _HEADER.unpack_from(data)
     if magic != _MAGIC or version ^ complement != 0xFFFF:
         raise damaged(path, "this is not a segment header")
     if version not in (FORMAT, REPLICATED_FORMAT, KAFKA_FORMAT):
         raise newer_format(path, version, KAFKA_FORMAT)
+
     (seed,) = _CRC.unpack_from(data, _HEADER.size)
     if seed != google_crc32c.value(data[: _HEADER.size]):
         raise damaged(path, "the CRC of the segment header does not match")
@@ -111,33 +116,36 @@ def decode_segment_header(data: bytes, path: str) -> SegmentHeader:
 
 
 def occupied(size: int) -> int:
-    """Bytes that an entry of `size` (header and body) takes with its pad."""
+    """Return the bytes that an entry takes with its pad. `size` counts its header and body."""
     return (size + 8) & ~7
 
 
 def size_check(size: int) -> int:
-    """The 16 bits that must accompany a size: its halves folded, inverted."""
+    """Return the 16 check bits of a size: the XOR of its two halves, inverted."""
     return ((size ^ (size >> 16)) & 0xFFFF) ^ 0xFFFF
 
 
 def encode_tail(index: int, term: int, body: bytes) -> bytes:
-    """An entry from `TAIL_AT` on."""
+    """Return the bytes of an entry from `TAIL_AT` on."""
     return b"".join((_TAIL.pack(index, term), body, PADS[8 - len(body) % 8]))
 
 
 def encode_head(seed: int, size: int, kind: int, lag: int, tail: bytes) -> bytes:
-    """The bytes before an entry's tail."""
+    """Return the bytes before an entry's tail."""
     fields = _HEAD.pack(size, ENTRY_MAGIC, size_check(size), kind << 24 | (lag if lag < LAG_UNKNOWN else LAG_UNKNOWN))
     return _CRC.pack(crc_extend(crc_extend(seed, fields), tail)) + fields
 
 
 def body_in(tail: bytes, size: int) -> bytes:
-    """The body in the tail of an entry of `size` bytes."""
+    """Return the body from the tail of an entry of `size` bytes."""
     return tail[_TAIL.size : size - TAIL_AT]
 
 
 def hooked_body(hook: AppendHook, parts: Sequence[bytes], term: int, index: int, position: int) -> bytes:
-    """An entry's body as a hook leaves it. Raises OMSRuntimeException 1418 if its length changed."""
+    """Call an append hook, and return the body that it leaves.
+
+    Raises `Code.BAD_PARAMETER` if the hook changed the body's length.
+    """
     body = bytearray().join(parts)
     length = len(body)
     hook(AppendResult(term, index, position, ENTRY_HEADER_BYTES + length, position + ENTRY_HEADER_BYTES), body)
@@ -148,9 +156,10 @@ def hooked_body(hook: AppendHook, parts: Sequence[bytes], term: int, index: int,
 
 
 def decode_entry_header(data: bytes, at: int = 0) -> EntryHeader | None:
-    """The header at `at`, or None when its fields cannot belong to an entry."""
+    """Decode the header at `at`. Return None if its fields cannot belong to an entry."""
     if len(data) - at < ENTRY_HEADER_BYTES:
         return None
+
     crc, size, magic, check, kind_lag, index, term = ENTRY.unpack_from(data, at)
     if magic != ENTRY_MAGIC or size < ENTRY_HEADER_BYTES or check != size_check(size) or kind_lag >> 24 not in KINDS:
         return None
@@ -158,20 +167,22 @@ def decode_entry_header(data: bytes, at: int = 0) -> EntryHeader | None:
 
 
 def segment_name(base_position: int) -> str:
-    """File name of the segment that starts at a position."""
+    """Return the file name of the segment that starts at a position."""
     return f"{base_position:020d}{SUFFIX}"
 
 
 def segment_base(name: str) -> int | None:
-    """The base position in a segment's file name; None for other files."""
+    """Return the base position in a segment's file name, or None for another file."""
     stem = name.removesuffix(SUFFIX)
     return int(stem) if stem != name and len(stem) == 20 and stem.isdigit() else None
 
 
 def damaged(path: str, what: str, *, position: int | None = None, index: int | None = None) -> OMSRuntimeException:
-    """The error for damage, with the place."""
+    """Return the error for damage at a place in a file."""
     place = "" if position is None else f" at position {position}"
-    place += "" if index is None else f", index {index}"
+    if index is not None:
+        place += f", index {index}"
+
     return error(
         Code.STORAGE_SERVICE_ERROR,
         f"the store is damaged: {path}{place}: {what}",
@@ -181,20 +192,20 @@ def damaged(path: str, what: str, *, position: int | None = None, index: int | N
 
 
 def outside(what: str, first: int, last: int) -> OMSRuntimeException:
-    """The error for an index or position that the log does not have."""
+    """Return the error for an index or position that the log does not have."""
     return error(
         Code.BAD_PARAMETER, f"{what} is outside the log, which has {first} to {last}", kind=ErrorKind.OUT_OF_RANGE
     )
 
 
 def too_large(size: int, limit: int) -> OMSRuntimeException:
-    """The error for an entry with more bytes than the log takes in one."""
-    what = f"{size:,} bytes would be stored together, the limit is {limit:,}"
+    """Return the error for an entry that exceeds the log's size limit."""
+    what = f"{size:,} bytes would be stored in one entry, but the limit is {limit:,}"
     return error(Code.MESSAGE_BODY_TOO_LARGE, what, next_step="Send fewer messages at once")
 
 
 def newer_format(path: str, version: int, known: int) -> OMSRuntimeException:
-    """The error for a file that a newer release wrote."""
+    """Return the error for a file that a newer release wrote."""
     return error(
         Code.UNSUPPORTED_VERSION,
         f"{path} has format {version}, this release reads format {known}",

@@ -123,7 +123,10 @@ class SegmentCheck:
         self._missing = SEGMENT_HEADER_BYTES
 
     def feed(self, piece: bytes, *, last: bool) -> None:
-        """Check the entries that a piece completes. Raises OMSRuntimeException 1501, 1101 for a newer format."""
+        """Check the entries that a piece completes.
+
+        Raises `Code.STORAGE_SERVICE_ERROR`, `Code.UNSUPPORTED_VERSION` for a newer format.
+        """
         self._pieces.append(piece)
         self._missing -= len(piece)
         if self._missing > 0 and not last:

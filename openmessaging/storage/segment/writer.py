@@ -133,6 +133,9 @@ def new_segment(
 
 
 def load_segment(file: File, path: str) -> Segment:
-    """Read and check a segment's header. Raises OMSRuntimeException 1101 for a newer format, 1501 for damage."""
+    """Read and check a segment's header.
+
+    Raises `Code.UNSUPPORTED_VERSION` for a newer format, `Code.STORAGE_SERVICE_ERROR` for damage.
+    """
     header = decode_segment_header(file.read_at(0, SEGMENT_HEADER_BYTES), path)
     return Segment(path, header.base_index, header.base_position, header.capacity, header.seed, header.version)

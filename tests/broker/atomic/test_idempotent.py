@@ -61,7 +61,7 @@ def test_the_same_number_again_gives_the_first_place(broker: Broker) -> None:
     assert send(broker, Unique("p", epoch, 7)) is None
     assert send(broker, Unique("p", epoch, 2)) is None, "never stored, though later ones were"
     assert stored(broker) == 4
-    with pytest.raises(OMSRuntimeException, match="numbers 6 to 8 were stored in part") as caught:
+    with pytest.raises(OMSRuntimeException, match="only some of the sequence numbers 6 to 8 were stored") as caught:
         send(broker, Unique("p", epoch, 6), "b", "c", "d")
     assert caught.value.code == 1418
     assert broker.engine.once.producers["p"].queues[QUEUE].last == 7

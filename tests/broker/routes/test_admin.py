@@ -85,7 +85,7 @@ def test_making_and_removing(client: Client) -> None:
 def test_the_maximum_of_routes(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(decisions, "MAX_ROUTES", 1)
     add(client, route("r", "orders", "out"))
-    assert "there are 1 routes" in failure_of(client.admin.create_route, route("s", "orders", "x"), "latest").reason
+    assert "limit of 1 routes" in failure_of(client.admin.create_route, route("s", "orders", "x"), "latest").reason
 
 
 def test_what_a_route_needs_cannot_be_taken_from_it(client: Client) -> None:

@@ -123,5 +123,5 @@ def test_a_duplicate_that_went_through_meanwhile_is_found() -> None:
     routes.passed(engine, 7, RouteResult(1, 0, [SeenDigest(digest, 5, 4)]))
     made_route.seen.clear()  # its time was over
     routes.passed(engine, 7, RouteResult(1, 0, [SeenDigest(digest, 5, 4)]))
-    with pytest.raises(OMSRuntimeException, match="the group belongs to no route"):
+    with pytest.raises(OMSRuntimeException, match="the group does not belong to a route"):
         routes.passed(engine, 8, passage)

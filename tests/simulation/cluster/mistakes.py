@@ -220,7 +220,7 @@ MISTAKES = {
     "damaged node not refilled": Mistake("availability", Policy, "take_refills", _returns(())),
     "fallen acknowledgement not noticed": _core("_has_forgotten", _returns(False), "availability"),
     "last copy of committed entries given up": _core("_contradicts", _returns(False), "availability"),
-    "contradicted node goes on": Mistake("availability", Replica, "_object", _returns(None)),
+    "contradicted node goes on": Mistake("availability", Replica, "_stop_to_keep_commits", _returns(None)),
     # The replicated log
     "lost end not noticed": Mistake("log", Watermark, "raise_to", _returns(None)),
     "old copy not noticed": Mistake("log", SimulatedDisk, "file_id", _returns(1)),
