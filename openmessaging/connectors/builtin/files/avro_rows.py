@@ -72,7 +72,9 @@ def read_avro(file: IO[bytes], name: str) -> Iterator[Entry | None]:
                 yield None
             continue
         # Without the cause, since an EOFError here does not mean that the file is still being written.
-        raise ConnectException(f"{name}, record {done + 1} cannot be read ({fault}). Correct it where it is written")
+        raise ConnectException(
+            f"{name}, record {done + 1} cannot be read ({fault}). Correct the program that writes it"
+        )
 
 
 def _header(file: IO[bytes]) -> tuple[Any, str, bytes]:

@@ -52,7 +52,7 @@ class KnownText(str):
 class Fault(str):
     """A cell of a sheet that has no value, such as `#DIV/0!`."""
 
-    reason = "is an error of a formula. Correct it, or add the text to `null_values`"
+    reason = "is a formula error. Correct it, or add the text to `null_values`"
 
     def because(self, reason: str) -> Fault:
         """The same, with another cause and next step."""

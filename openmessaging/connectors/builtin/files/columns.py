@@ -74,28 +74,42 @@ class Column:
         self._values: dict[str, Any] = {}
 
     def _readings(self, cell: str, kind: str | None) -> dict[str, Any]:
-        """The possible values of a cell, by type; only those of `kind` if it is given."""
+        """The possible values of a cell, by convention. With a `kind`, only values of that type are tried.
+
+        This runs for each cell, as `_classify` and `_parse` do, so their steps are not functions of their own.
+        """
         text = cell.strip()
-        by_program = self._origin != "csv" and type(cell) is str
-        in_sheet = by_program and self._origin == "sheet"
+        has_fixed_spelling = self._origin != "csv" and type(cell) is str
+        in_sheet = has_fixed_spelling and self._origin == "sheet"
+
         if kind == "string" or (kind is None and _CODE.fullmatch(text)):
             return {}
         if kind == "time" or (kind is None and in_sheet and text[2:3] == ":"):
             return cells.times(text)
         if kind == "boolean" or (kind is None and text.lower() in ("true", "false")):
             return cells.booleans(text)
-        if kind not in _DATES and (kind or not cells.ISO.fullmatch(text)):
-            if text in _NOT_FINITE and (kind or by_program) and text not in self._missing:
+
+        may_be_number = kind not in _DATES and (kind or not cells.ISO.fullmatch(text))
+        if may_be_number:
+            if text in _NOT_FINITE and (kind or has_fixed_spelling) and text not in self._missing:
                 return {ANY: float(text)}
-            if in_sheet or (by_program and not self._decimal):  # without separators of thousands
+
+            if in_sheet or (has_fixed_spelling and not self._decimal):
+                # There are no thousands separators here, so either mark is the decimal mark.
                 found = cells.numbers(text.replace(",", "."))
-                found = {ANY: found["."]} if "." in found else found if ANY in found else {}
+                if "." in found:
+                    found = {ANY: found["."]}
+                elif ANY not in found:
+                    found = {}
             else:
                 found = cells.numbers(text)
             if found or kind:
                 return found
-        own_format = in_sheet and self._date_format not in cells.EPOCHS
-        return cells.dates(text, None if own_format else self._date_format) if len(text) <= 100 else {}
+
+        if len(text) > 100:
+            return {}
+        ignores_date_format = in_sheet and self._date_format not in cells.EPOCHS
+        return cells.dates(text, None if ignores_date_format else self._date_format)
 
     def observe(self, text: str, line: int) -> None:
         """Take note of a cell."""
@@ -117,37 +131,63 @@ class Column:
         self.counts[kind] += 1
 
     def _classify(self, text: str, line: int) -> str:
-        plain = type(text) is str
+        """Return the kind of a cell, and remember the first cell of each kind and trait.
+
+        The first three branches are short cuts for the most common cells. Any other cell is parsed under every
+        convention. It then has no reading (text), one reading, or two, as 1.234 and 01/02/2026 have.
+        """
+        is_plain = type(text) is str  # a subclass marks a cell that is known to be text
         traits: list[str] = []
-        if plain and self._numeric and _WHOLE.fullmatch(text):
+
+        if is_plain and self._numeric and _WHOLE.fullmatch(text):
             if "int64" in self._first and "ungrouped" in self._first:
                 return "int64"
-            kind, traits = "int64", ["ungrouped"]
-        elif plain and self._numeric and (found := _FRACTION.fullmatch(text)):
-            kind, traits = "float64", ["ungrouped", f"scale {len(found[1])}"]
-            if text[-1] == "0" and found[1] != "0":
+            kind = "int64"
+            traits = ["ungrouped"]
+
+        elif is_plain and self._numeric and (fraction := _FRACTION.fullmatch(text)):
+            kind = "float64"
+            traits = ["ungrouped", f"scale {len(fraction[1])}"]
+            if text[-1] == "0" and fraction[1] != "0":
                 traits.append("padded")
             if not self.evidence.get(".") and self._origin != "sheet":
                 self.evidence["."] = (line, text)
+
         elif "string" in self._first and (self.declared == "string" or (self._wordless and _WORDS.match(text))):
             return "string"
-        elif not (readings := self._readings(text, self.declared) if plain or self.declared else {}):
-            kind = "missing" if text.strip() in self._missing else "code" if _CODE.fullmatch(text) else "string"
-        elif len(readings) == 1:
-            [(convention, value)] = readings.items()
-            kind = _type_of(value, text)
-            if kind in NUMBERS and not self.declared and type(value) is not float:
-                traits = traits_of(value, text.strip())
-                if self._decimal or not (traits and traits[-1].startswith("grouped")):
-                    traits.append("ungrouped")
-            if convention:
-                self.evidence.setdefault(convention, (line, text))
+
         else:
-            kind = _type_of(readings[DAY_FIRST], text) if DAY_FIRST in readings else "point" if "." in text else "comma"
-            if DAY_FIRST not in readings:
-                traits = ["ungrouped", f"{kind} padded"] if text.rstrip(" )-").endswith("0") else ["ungrouped"]
-            self._ambiguous = self._ambiguous or (line, text)
-            self._only_zeros &= "000" in text
+            readings = self._readings(text, self.declared) if is_plain or self.declared else {}
+            if not readings:
+                if text.strip() in self._missing:
+                    kind = "missing"
+                elif _CODE.fullmatch(text):
+                    kind = "code"
+                else:
+                    kind = "string"
+
+            elif len(readings) == 1:
+                [(convention, value)] = readings.items()
+                kind = _type_of(value, text)
+                if kind in NUMBERS and not self.declared and type(value) is not float:
+                    traits = traits_of(value, text.strip())
+                    is_grouped = not self._decimal and traits and traits[-1].startswith("grouped")
+                    if not is_grouped:
+                        traits.append("ungrouped")
+                if convention:
+                    self.evidence.setdefault(convention, (line, text))
+
+            else:
+                if DAY_FIRST in readings:
+                    kind = _type_of(readings[DAY_FIRST], text)
+                else:
+                    kind = "point" if "." in text else "comma"
+                    traits = ["ungrouped"]
+                    if text.rstrip(" )-").endswith("0"):
+                        traits.append(f"{kind} padded")
+                self._ambiguous = self._ambiguous or (line, text)
+                self._only_zeros &= "000" in text
+
         for trait in (kind, *traits):
             if trait not in self._first:
                 self._first[trait] = (line, text[:60])
@@ -215,7 +255,7 @@ class Column:
         elif self._settled.lenient and "odd" in first:
             return f"{self._place(*first['odd'])} becomes a number, as it did before the upgrade. {cure}"
         elif self._settled.lenient and self.type == "float64" and "padded" in first:
-            return f"{self._place(*first['padded'])} loses its last zeros, as the column is float64 already. {cure}"
+            return f"{self._place(*first['padded'])} loses its trailing zeros, as the column is already float64. {cure}"
         elif self._doubtful_comma and self.type in NUMBERS:
             cure = 'Set `decimal: ","` to confirm it, or give it the type string in `columns`'
             return f"{self._place(*self._doubtful_comma)} is read with a decimal comma, but could be a list. {cure}"
@@ -275,30 +315,57 @@ class Column:
         return str(text) if self.type == "string" else self._parse(text, line)
 
     def _parse(self, text: str, line: int) -> Any:
-        kind, settled = self.type, self._settled
-        if kind == "float64" and self._convention == "." and text[-1:] != "0" and _FRACTION.fullmatch(text):
-            return float(text)
-        if kind == "float64" and self._convention == "." and settled and settled.padded and _FRACTION.fullmatch(text):
-            return Number(text)
+        """The value of a cell in a column that is not text. Raises ValueError if the cell does not fit the type."""
+        kind = self.type
+        settled = self._settled  # None if the type is declared
+
+        # Short cuts for the most common fractions.
+        if kind == "float64" and self._convention == ".":
+            if text[-1:] != "0" and _FRACTION.fullmatch(text):
+                return float(text)
+            if settled and settled.padded and _FRACTION.fullmatch(text):
+                return Number(text)
+
         bare = text.strip()
         if not bare or bare in self._missing:
             return None
+
         readings = self._readings(text, kind)
         reading = readings.get(ANY, readings.get(self._convention))
         value = None if reading is None else _exactly(reading, kind)
-        if settled and (value is None or _changes(reading, bare, settled, is_money=self._is_money)):
-            own = lossless(self._first.keys() | ({"float64"} if self.counts["point"] + self.counts["comma"] else set()))
-            better = own.type if own and own.type != kind else "decimal" if own and own.padded else "string"
-            raise ValueError(
-                f"{self._place(line, text)} {'is not a valid' if value is None else 'would change as'} {kind}, the "
-                f"type that the pipeline has inferred for this column from other rows. Correct it, or set "
-                f"`columns: {{{self.name}: {better}}}`"
-            )
+        if not settled:
+            if value is None:
+                raise ValueError(f"{self._place(line, text)} {self._fault(bare, readings)}")
+            return value
+
         if value is None:
-            raise ValueError(f"{self._place(line, text)} {self._fault(bare, readings)}")
-        if settled and not settled.lenient and kind == "float64" and isinstance(reading, Decimal):
-            return Number(f"{reading:f}") if "padded" in traits_of(reading, bare) else value
+            raise self._not_as_inferred(line, text, "is not a valid")
+        if _changes(reading, bare, settled, is_money=self._is_money):
+            raise self._not_as_inferred(line, text, "would change as")
+
+        keeps_zeros = kind == "float64" and not settled.lenient
+        if keeps_zeros and isinstance(reading, Decimal) and "padded" in traits_of(reading, bare):
+            return Number(f"{reading:f}")
         return value
+
+    def _not_as_inferred(self, line: int, text: str, problem: str) -> ValueError:
+        """The error for a cell that does not fit the inferred type. It suggests a type that fits this file."""
+        traits = set(self._first)
+        if self.counts["point"] or self.counts["comma"]:
+            traits.add("float64")
+
+        in_this_file = lossless(traits)
+        if in_this_file and in_this_file.type != self.type:
+            better = in_this_file.type
+        elif in_this_file and in_this_file.padded:
+            better = "decimal"
+        else:
+            better = "string"
+
+        return ValueError(
+            f"{self._place(line, text)} {problem} {self.type}, the type that the pipeline has inferred for this "
+            f"column from other rows. Correct it, or set `columns: {{{self.name}: {better}}}`"
+        )
 
     def _fault(self, text: str, readings: dict[str, Any]) -> str:
         kind = self.type
@@ -306,7 +373,7 @@ class Column:
             mark, minutes, seconds, half = short.groups()
             clock = (" %I:%M" if half else " %H:%M") * bool(minutes) + ":%S" * bool(seconds) + " %p" * bool(half)
             return (
-                "has a year of two digits, so its order and century are unknown. "
+                "has a two-digit year, so its order and century are unknown. "
                 f'Set `date_format`, such as "%d{mark}%m{mark}%y{clock}" or "%m{mark}%d{mark}%y{clock}"'
             )
         if kind in _DATES and not readings:

@@ -22,7 +22,7 @@ MAX_RECORD_BYTES = 16 << 20
 HTML = re.compile(rb"\s*(?:<\?xml[^>]*>\s*)?<(?:!doctype html|html|head)[\s>]", re.IGNORECASE)
 """The start of a web page."""
 NOT_DATA = (
-    "is a web page, perhaps to sign in or of an error. Check that `path` is the download itself, and the credentials"
+    "is a web page, perhaps a sign-in or error page. Check the credentials, and that `path` is the download itself"
 )
 
 
@@ -78,12 +78,12 @@ def format_of(name: str, *, table: bool = False) -> Format:
         if suffix in _FORMATS:
             return "csv" if table and _FORMATS[suffix] in ("jsonl", "json", "text") else _FORMATS[suffix]
         if suffix in OTHER_SPREADSHEETS and not table:  # many programs call their CSV so
-            raise ConnectException(f"{name}: spreadsheets of the kind .{suffix} are not read. Save it as .xlsx or CSV")
+            raise ConnectException(f"{name}: .{suffix} spreadsheets are not supported. Save it as .xlsx or CSV")
     if table:
         return "csv"
     raise ConnectException(
-        f"{name}: the name does not tell the format. Set `format` to jsonl, json, text, csv, parquet, avro or xlsx, "
-        "or leave the file out with a `path` such as data/*.csv"
+        f"{name}: the format cannot be inferred from the name. Set `format` to jsonl, json, text, csv, parquet, avro "
+        "or xlsx, or leave the file out with a `path` such as data/*.csv"
     )
 
 
@@ -125,13 +125,15 @@ def _unzipped(file: IO[bytes]) -> IO[bytes]:
     try:
         archive = zipfile.ZipFile(file)
     except zipfile.BadZipFile:
-        raise EOFError("a ZIP archive or spreadsheet without its end") from None
+        raise EOFError("the end of the ZIP archive or spreadsheet is missing") from None
     members = [each for each in archive.infolist() if not each.is_dir() and not each.filename.startswith("__MACOSX/")]
     if {"[Content_Types].xml", "_rels/.rels", "mimetype"}.intersection(archive.namelist()):  # a workbook or the like
         file.seek(0)
         return file
     if len(members) != 1:
-        raise Unreadable(f"is a ZIP archive of {len(members)} files, and only one of a single file is read. Unpack it")
+        raise Unreadable(
+            f"is a ZIP archive of {len(members)} files, but only archives with one file are supported. Unpack it"
+        )
     return open_member(archive, members[0])
 
 

@@ -45,29 +45,30 @@ def detect(file: str, lines: _Lines, settings: TableSettings) -> Layout | None:
     """The layout of a CSV that starts with these numbered lines; None if they are empty."""
     if not lines:
         return None
-    hint = re.match(r'"?sep=(.)', lines[0][1], re.IGNORECASE) if lines[0][0] == 1 and not settings.verbatim else None
+
+    hint = _delimiter_hint(lines[0], settings)
     first = settings.header or (2 if hint else 1)
     lines = [line for line in lines if line[0] >= first]
-    delimiters = settings.delimiter or (hint[1] if hint else _DELIMITERS)
-    if settings.verbatim and not settings.delimiter:
-        # The first line decides. A single column gets a delimiter that no text has.
-        unquoted = re.sub(r'"[^"]*"', "", "".join(text for _, text in lines)).partition("\n")[0]
-        delimiters = next((mark for mark in ",;\t|" if mark in unquoted), "\x1f")
+    delimiters = _possible_delimiters(lines, hint, settings)
     comments = 0
     if settings.header is None and not settings.comment and not settings.verbatim:
         comments = _comments(lines, delimiters, settings)
+
     delimiter, rows = _best(lines[comments:], delimiters, settings)
-    if wide := next((line for line, row in rows if len(row) > MAX_COLUMNS), None):
-        raise ConnectException(f"{file}, line {wide} has more than {MAX_COLUMNS:,} fields. Correct it, or `delimiter`")
+    for line, row in rows:
+        if len(row) > MAX_COLUMNS:
+            reason = f"{file}, line {line} has more than {MAX_COLUMNS:,} fields"
+            raise ConnectException(f"{reason}. Correct it, or set `delimiter`")
     if settings.header and not rows:
         raise ConnectException(f"{file}, line {settings.header} has no column names. {_set_header(delimiter)}")
     if not rows:
         return None
+
     layout = arrange(file, rows, delimiter, settings)
     if settings.header == 0:
         return layout._replace(header=first - 1)
-    cure = 'Set `comment: "#"` or `header` to confirm it'
     if comments:
+        cure = 'Set `comment: "#"` or `header` to confirm it'
         return layout._replace(warning=f"{file}: skipped the lines above the header in line {layout.header}. {cure}")
     if settings.header is None and layout.names[0].startswith("# "):
         cure = 'Set `header` to confirm it, or `comment: "#"` to skip it'
@@ -75,35 +76,72 @@ def detect(file: str, lines: _Lines, settings: TableSettings) -> Layout | None:
     return layout
 
 
+def _delimiter_hint(line: tuple[int, str], settings: TableSettings) -> str | None:
+    """The delimiter that a first line such as `sep=;` names, as Excel understands it."""
+    number, text = line
+    if number != 1 or settings.verbatim:
+        return None
+    found = re.match(r'"?sep=(.)', text, re.IGNORECASE)
+    return found[1] if found else None
+
+
+def _possible_delimiters(lines: _Lines, hint: str | None, settings: TableSettings) -> str:
+    """The characters that are worth trying as the delimiter."""
+    if settings.delimiter:
+        return settings.delimiter
+    if not settings.verbatim:
+        return hint or _DELIMITERS
+
+    # The first line decides. A single column gets a delimiter that no text has.
+    unquoted = re.sub(r'"[^"]*"', "", "".join(text for _, text in lines)).partition("\n")[0]
+    return next((mark for mark in ",;\t|" if mark in unquoted), "\x1f")
+
+
 def arrange(file: str, rows: list[Row], delimiter: str, settings: TableSettings) -> Layout:
     """The layout of a table with these first rows, of which none is above a `header` that is set."""
-    place, cure = f"{file}, {'line' if delimiter else 'row'}", _set_header(delimiter)
+    unit = "line" if delimiter else "row"
+    place = f"{file}, {unit}"
+    cure = _set_header(delimiter)
     if settings.header and rows[0][0] != settings.header:
         raise ConnectException(f"{place} {settings.header} has no column names. {cure}")
+
     width = Counter(len(row) for _, row in reversed(rows)).most_common(1)[0][0]
     if settings.header == 0:
         return Layout(delimiter, 0, [*settings.columns, *[""] * (width - len(settings.columns))], width)
+
     if settings.header or settings.verbatim:
-        line, names = rows[0]
+        line, header = rows[0]
     elif settings.columns:
-        line, names = max(rows, key=lambda row: _declared_in(row[1], settings))
+        line, header = max(rows, key=lambda row: _declared_in(row[1], settings))
     else:
-        line, names = _header(place, rows, cure)
-    declared = {_plain(name): name for name in settings.columns}
-    names = [
-        name if name in settings.columns else declared.get(_plain(name), name if settings.verbatim else name.strip())
-        for name in map(str, names)
-    ]
+        line, header = _header(place, rows, cure)
+
+    names = _column_names(header, settings)
     if missing := [name for name in settings.columns if name not in names]:
         raise ConnectException(
             f"{place} {line}: the header lacks {', '.join(missing)}; it has {str(names)[:200]}. "
-            f"Correct it or `columns`. {cure}"
+            f"Correct the header or `columns`. {cure}"
         )
     if twice := [name for name, count in Counter(names).items() if name and count > 1]:
         raise ConnectException(f"{place} {line}: two columns are named {twice[0]!r}. Rename one, or set `header`")
-    unit = place.rpartition(" ")[2]
-    warning = f"{file}: skipped the {unit}s above the header in {unit} {line}. Set `header` to confirm it"
-    return Layout(delimiter, line, names, len(names) if settings.verbatim else width, warning * (line > rows[0][0]))
+
+    warning = ""
+    if line > rows[0][0]:
+        warning = f"{file}: skipped the {unit}s above the header in {unit} {line}. Set `header` to confirm it"
+    return Layout(delimiter, line, names, len(names) if settings.verbatim else width, warning)
+
+
+def _column_names(header: list[str], settings: TableSettings) -> list[str]:
+    """The names in a header. One that differs from a declared name only in case or spacing gets the declared name."""
+    declared = {_plain(name): name for name in settings.columns}
+    names = []
+    for name in map(str, header):
+        if name in settings.columns:
+            names.append(name)
+        else:
+            as_written = name if settings.verbatim else name.strip()
+            names.append(declared.get(_plain(name), as_written))
+    return names
 
 
 def _set_header(delimiter: str) -> str:

@@ -17,7 +17,7 @@ import io
 import zipfile
 import zlib
 from collections import Counter
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import IO, Any, NamedTuple
@@ -28,7 +28,7 @@ from openmessaging.connectors.builtin.files.failures import detail_of, failure_o
 from openmessaging.connectors.builtin.files.follow.names import generation_of
 from openmessaging.connectors.builtin.files.formats import Format, Skipped, Unreadable, decompressed
 from openmessaging.connectors.builtin.files.location import File, Local, Remote
-from openmessaging.connectors.builtin.files.readers import Readers
+from openmessaging.connectors.builtin.files.readers import Item, Readers
 from openmessaging.connectors.builtin.files.streams import Window
 from openmessaging.connectors.builtin.files.text import Text, ends_line
 from openmessaging.connectors.interface import BadRecord, Checkpoint, ConnectException, Context, RetriableException
@@ -74,9 +74,20 @@ class _Tail(NamedTuple):
     expires: float
 
 
+class _Progress(NamedTuple):
+    """How far a pass over a file got."""
+
+    records: int
+    checksum: int
+    skipped: Counter[str]
+    """What was skipped after the last record, by reason."""
+    last_batch: Batch
+    """The records that are not yielded yet."""
+
+
 @dataclass
 class Reader:
-    """Reads files from their offsets, and keeps those."""
+    """Reads files from their offsets, and keeps the offsets up to date."""
 
     context: Context
     location: Local | Remote
@@ -102,7 +113,7 @@ class Reader:
                 raise unknown from None
 
     def move(self, name: str, offset: Offset) -> None:
-        """Note that a name stands for another file, with the offset of that."""
+        """Give a name the offset of the other file that has taken this name."""
         self.offsets[name] = offset
         self.forget(name)
 
@@ -148,10 +159,10 @@ class Reader:
         """Yield the records after a file's offset.
 
         Args:
-            file: as it was listed.
-            growing: whether it has changed lately.
-            whole_lines: whether a last line without a line end is left out even if it has not.
-            floor: the least value for `modified`.
+            file: The file as it was listed.
+            growing: Whether the file has changed recently.
+            whole_lines: Whether to leave out a last line without a line end, even if the file is not growing.
+            floor: The lowest value for the offset's `modified`.
         """
         kind = self.format_of(file.name)
         with self.opened(file) as whole, parsing(file.name, kind, whole):
@@ -175,87 +186,160 @@ class Reader:
     def _resume(
         self, file: File, kind: Format, stream: IO[bytes], growing: bool, floor: float
     ) -> Generator[Batch, None, bool]:
-        """Yield the records after the offset. Returns False, with none yielded, if those before it have changed."""
-        name, context = file.name, self.context
+        """Yield the records after the stored offset, and then a checkpoint for the end of the file.
+
+        There are two ways to reach the offset. Usually the file is parsed from its start, and the checksum of the
+        records up to the offset is compared with the stored one. A large file of lines that was read recently has a
+        `_Tail` instead, and `stream` continues from there.
+
+        Returns False, without having yielded a record, if the file no longer begins with the records that were read:
+        either it has fewer records than the offset, or their checksum differs.
+        """
+        name = file.name
         stored = self.offsets.get(name, START)
-        skip, tail = stored["records"], self._tail(name, stream)
+        tail = self._tail(name, stream)
         content = stream if tail else decompressed(stream)
         text = Text(content.read, name, self.readers.encoding, growing=growing)
-        count, checksum, text.line = (skip, tail.checksum, tail.line) if tail else (0, 0, 0)
-        known: Offset = {key: value for key, value in (("file", file.identity), ("of", stored.get("of"))) if value}
-        identity = "of" not in known and file.identity
+        text.line = tail.line if tail else 0
+
+        progress = yield from self._batches(
+            file, stream, self.readers.entries(kind, stream, text, stored), stored, tail
+        )
+        if progress is None or progress.records < stored["records"]:
+            return False
+
+        if progress.records == stored["records"]:
+            self._count(progress.skipped - Counter(stored.get("skipped")))
+        else:
+            self._count(progress.skipped)
+
+        # With its version stored, a file is not opened again. So all of it must have been compared.
+        is_final = file.reliable and not growing and not tail
+        version = file.version if is_final else None
+        end: Offset = {"records": progress.records, "checksum": progress.checksum, "version": version}
+        end |= _file_fields(file, stored)
+        if kind in GROWING and file.modified is not None:
+            end["modified"] = max(file.modified, floor, stored.get("modified", 0))
+        if progress.skipped:
+            end["skipped"] = dict(progress.skipped)
+        has_moved = end != self.offsets.get(name)
+        self.offsets[name] = end
+
+        is_uncompressed = content is stream
+        if kind in GROWING and is_uncompressed:
+            self._add_mark(name, progress)
+        self._tails.pop(name, None)
+        if kind in LINES and is_uncompressed:
+            self._keep_tail(name, stream, text, progress, tail)
+
+        yield [*progress.last_batch, Checkpoint(name, end)] if has_moved else progress.last_batch
+        return True
+
+    def _batches(
+        self,
+        file: File,
+        stream: IO[bytes],
+        entries: Iterable[Item],
+        stored: Offset,
+        tail: _Tail | None,
+    ) -> Generator[Batch, None, _Progress | None]:
+        """Skip the records up to the stored offset, and yield the others in batches, each record with its offset.
+
+        While it skips, it yields empty batches so that the task can be stopped. Returns None if the checksum at the
+        stored offset differs. The loop runs once for each record, which is why it is not split further.
+        """
+        name = file.name
+        context = self.context
+        done_before = context.done
+        already_read = stored["records"]
+        file_fields = _file_fields(file, stored)
+        identity = None if "of" in file_fields else file.identity
+
+        count, checksum = (tail.records, tail.checksum) if tail else (0, 0)
+        offset = stored
         batch: Batch = []
+        batch_bytes = 0
         skipped: Counter[str] = Counter()  # after the last record so far
-        counted: Counter[str] = Counter(stored.get("skipped"))
-        size, done, offset = 0, context.done, stored
-        for entry in self.readers.entries(kind, stream, text, stored):
+        for entry in entries:
             if type(entry) is not tuple:
-                if isinstance(entry, Skipped) and count >= skip:
+                if isinstance(entry, Skipped) and count >= already_read:
                     skipped[entry.reason] += entry.times
                 elif isinstance(entry, Checkpoint):
                     batch.append(entry)
                 elif entry is None:
                     yield []
                 continue
+
             raw, item = entry
             count += 1
-            size += len(raw)
+            batch_bytes += len(raw)
             checksum = google_crc32c.extend(checksum ^ 1, raw)  # the 1 marks the end of the record before
-            if count > skip:
+
+            if count > already_read:
                 if skipped:
-                    self._count(skipped - counted if count == skip + 1 else skipped)
+                    # The last pass has already counted what followed its last record.
+                    self._count(skipped - Counter(stored.get("skipped")) if count == already_read + 1 else skipped)
                     skipped.clear()
                 if identity:  # the usual case, without the cost of unpacking
                     offset = {"records": count, "checksum": checksum, "file": identity}
                 else:
-                    offset = {"records": count, "checksum": checksum, **known}
+                    offset = {"records": count, "checksum": checksum, **file_fields}
                 if isinstance(item, Record):
-                    item.partition, item.offset = name, offset
+                    item.partition = name
+                    item.offset = offset
                     batch.append(item)
                 else:
                     batch.append(BadRecord(item.body, item.error, name, offset))
-            elif count == skip and stored.get("checksum", checksum) != checksum:
-                return False
-            if size >= _BATCH_BYTES or count % _BATCH_RECORDS == 0:
+            elif count == already_read and stored.get("checksum", checksum) != checksum:
+                return None
+
+            if batch_bytes >= _BATCH_BYTES or count % _BATCH_RECORDS == 0:
                 if context.total:
-                    context.done = done + min(stream.tell(), file.size)
+                    context.done = done_before + min(stream.tell(), file.size)
                 if offset is not stored:
                     self.offsets[name] = offset
                     self.marks.setdefault(name, {count: checksum})
                 yield batch
-                batch, size = [], 0
-        if count < skip:
-            return False
-        self._count(skipped - counted if count == skip else skipped)
-        # With its version stored, a file is not opened again. So all of it must have been compared.
-        version = file.version if file.reliable and not growing and not tail else None
-        end = {"records": count, "checksum": checksum, "version": version, **known}
-        if kind in GROWING and file.modified is not None:
-            end["modified"] = max(file.modified, floor, stored.get("modified", 0))
-        if skipped:
-            end["skipped"] = dict(skipped)
-        is_new = end != self.offsets.get(name)
-        self.offsets[name] = end
-        if kind in GROWING and content is stream and count:
-            marks = self.marks.setdefault(name, {})
-            marks[count] = checksum
-            if len(marks) > _MARKS:
-                del marks[list(marks)[1]]
-        self._tails.pop(name, None)
-        is_between_lines = not text.rest or (growing and not text.rest.endswith(b"\r"))  # LF may follow a CR
-        if kind in LINES and content is stream and not text.encoding and is_between_lines:
-            position = stream.tell() - len(text.rest)
-            if position >= _TAIL_FROM_BYTES and context.total is None:
-                expires = tail.expires if tail else self.clock() + max(60, position >> 20)
-                self._tails[name] = _Tail(
-                    count, checksum, position, text.line, _bytes_before(stream, position), expires
-                )
-        yield [*batch, Checkpoint(name, end)] if is_new else batch
-        return True
+                batch = []
+                batch_bytes = 0
+
+        return _Progress(count, checksum, skipped, batch)
+
+    def _add_mark(self, name: str, progress: _Progress) -> None:
+        """Remember the checksum at the end of this pass. The first mark and the latest ones are kept."""
+        if not progress.records:
+            return
+
+        marks = self.marks.setdefault(name, {})
+        marks[progress.records] = progress.checksum
+        if len(marks) > _MARKS:
+            del marks[list(marks)[1]]
+
+    def _keep_tail(self, name: str, stream: IO[bytes], text: Text, progress: _Progress, previous: _Tail | None) -> None:
+        """Remember where a large followed file of lines continues, if that place is an exact byte position."""
+        is_between_lines = not text.rest or (text.growing and not text.rest.endswith(b"\r"))  # LF may follow a CR
+        if text.encoding or not is_between_lines:
+            return
+
+        position = stream.tell() - len(text.rest)
+        is_followed = self.context.total is None
+        if position < _TAIL_FROM_BYTES or not is_followed:
+            return
+
+        # A tail inherits its expiry, so that the whole file is compared from time to time.
+        expires = previous.expires if previous else self.clock() + max(60, position >> 20)
+        before = _bytes_before(stream, position)
+        self._tails[name] = _Tail(progress.records, progress.checksum, position, text.line, before, expires)
 
     def _count(self, skipped: Counter[str]) -> None:
         for reason, times in skipped.items():
             self.context.skip(reason, times)
+
+
+def _file_fields(file: File, stored: Offset) -> Offset:
+    """The fields `file` and `of` of a file's offsets, as far as they are known."""
+    fields = {"file": file.identity, "of": stored.get("of")}
+    return {key: value for key, value in fields.items() if value}
 
 
 def _bytes_before(stream: IO[bytes], position: int) -> bytes:
@@ -285,7 +369,7 @@ def parsing(name: str, kind: Format, stream: IO[bytes]) -> Iterator[None]:
         if is_worded:
             raise
         if isinstance(error, MemoryError):
-            raise ConnectException(f"{name} needs more memory than there is. Write it in smaller parts") from error
+            raise ConnectException(f"{name} needs more memory than is available. Write it in smaller parts") from error
         if isinstance(error, zlib.error) or decompressed(stream) is not stream:
             reason = f"{name} cannot be unpacked and read as {kind} ({detail_of(error)}). Check that it is not damaged"
         else:

@@ -34,8 +34,8 @@ _log = get_logger(__name__)
 _REWRITE_BYTES = 256 << 20
 """The most Parquet that is rewritten when the columns change."""
 _IN_THE_QUEUE = (
-    "A new transform does not reach the records that are in the queue. So for a copy of files, delete the sink's "
-    "directory too, and the next run starts over"
+    "A new transform does not apply to records that are already in the queue. So for a copy of files, delete the "
+    "sink's directory too, and the next run starts over"
 )
 
 
@@ -71,17 +71,20 @@ class Dataset:
 
 
 class FileSink:
-    """Write each batch as a file named `queue+partition+offset`, so that a repeat after a crash replaces it.
+    """Writes each batch as a file named `queue+partition+offset`, so that a repeat after a crash replaces it.
 
     Args:
-        path: a directory, also as a URL of fsspec such as `s3://bucket/events`. `{queue}` stands for the queue's name.
-        format: the format of the files.
-        compression: by default none, and Snappy for Parquet.
-        storage_options: the settings of the URL's file system, such as `key`, `secret` and `endpoint_url`.
-        delimiter: the character between CSV fields. Excel expects `;` where the decimal mark is a comma.
-        decimal: the decimal mark of a CSV.
-        bom: start a CSV with a byte order mark, without which Excel does not take it for UTF-8.
-        escape_formulas: put `'` before text in a CSV that a spreadsheet would run, such as `=1+1`.
+        path: The directory for the files, on disk or as an fsspec URL such as `s3://bucket/events`. `{queue}` stands
+            for the queue's name.
+        format: The format of the files.
+        compression: How the files are compressed. By default, Parquet files use Snappy and other files are not
+            compressed.
+        storage_options: The settings of the URL's file system, such as `key`, `secret` and `endpoint_url`.
+        delimiter: The character between CSV fields. Excel expects `;` where the decimal mark is a comma.
+        decimal: The decimal mark in CSV files.
+        bom: Whether CSV files start with a byte order mark. Excel needs one to recognise UTF-8.
+        escape_formulas: Whether to put `'` before a CSV value that a spreadsheet would run as a formula, such as
+            `=1+1`.
     """
 
     batch = {"count": 50_000, "bytes": 4 << 20, "seconds": 5}  # noqa: RUF012
@@ -100,7 +103,7 @@ class FileSink:
     ) -> None:
         if "." in path and path.lower().rpartition(".")[2] in ("xlsx", "xlsm", *OTHER_SPREADSHEETS):
             raise ValueError(
-                "`path` names a directory, and workbooks are not written. "
+                "`path` names a directory, and the sink cannot write workbooks. "
                 "For files that Excel opens, name a directory and set `format: csv` and `bom: true`"
             )
         if format != "csv" and (delimiter, decimal, bom) != (",", ".", False):
@@ -127,7 +130,8 @@ class FileSink:
         # For Parquet and Avro, a directory with the suffix is the custom.
         if is_new and not context.task and named_format(self._path) not in (None, "parquet", "avro"):
             _log.warning(
-                "%s is a directory, not one file: it gets a file *%s for each batch. `format` sets their kind",
+                "%s is a directory, not one file: it gets a file *%s for each batch. Set `format` to choose the file "
+                "type",
                 *(self._location.path, self._suffix),
             )
 

@@ -50,44 +50,50 @@ def read_files(
     folder_columns: bool = True,
     fill_merged: bool | None = None,
 ) -> Iterator[Batch]:
-    """Read files on disk or in an object store, in the order of their names. Compression is detected.
+    """Reads files on disk or in an object store, in the order of their names. Compression is detected.
 
     Args:
-        path: a file, a directory or a glob, also as a URL of fsspec such as `s3://bucket/*.csv`. A directory is read
-            with its subdirectories, except for names that start with `.` or `_`. Uploads in progress and side
-            files, such as `*.part` and `*.md5`, are passed over unless `path` ends as they do.
-        exclude: globs of files and folders that are not read, such as `*.txt` or `archive`.
-        format: by default, what each file's suffix says.
-        encoding: for text that is neither UTF-8 nor UTF-16, such as `cp1252`.
-        storage_options: the settings of the URL's file system, such as `key`, `secret` and `endpoint_url`.
-        follow: keep running, and read new files and what is appended.
-        interval: the seconds between listings, with `follow`.
-        settle: the seconds without a change after which a followed file counts as complete.
-        wait_for_line_end: read a file's last line only once it has its line end; by default, with `follow`. If it is
-            false there, the line is read after `settle`, which suits files that arrive whole.
-        on_change: what to do with a file in which records have changed since they were read, other than by rotation.
-        on_error: what to do with a file that cannot be read. `skip` sets it aside with a warning until it is mended.
-        columns: the columns that a CSV or a sheet must have, with their types. The types of other columns are
-            inferred once, and then hold for all files.
-        delimiter: the character between CSV fields. Comma, semicolon, tab and `|` are detected.
-        quote: the character around CSV fields; empty for none.
-        header: the line or row of the column names. With 0 there is none, and `columns` names them in order.
-        footer: the number of rows to skip at the end of a CSV or a sheet, not counting empty ones.
-        decimal: the decimal mark of a CSV.
-        date_format: a `strptime` format for a CSV's dates; or `excel`, `unix` or `unix_ms` for numbers in columns
-            that are declared as dates.
-        null_values: the texts that mean null in a CSV, besides the empty one. By default `NA`, `N/A`, `NULL`, `NaN`
-            and the like do, but not in text columns.
-        trim: remove the white space around CSV values, but not inside quotes.
-        all_text: read the columns that `columns` does not name as text, instead of inferring their types.
-        comment: the text that starts a comment line in a CSV, such as `#`.
-        escape: the character that makes a quote or delimiter after it an ordinary one in a CSV, usually a backslash.
-        verbatim: take every line of a CSV below the first as data, with nothing trimmed or skipped, and `""` as empty
-            text. By default, only the files of the `file` sink are read so.
-        sheet: the name of a workbook's sheet, or its number from 1. It is needed if several have data.
-        nanoseconds: what to do with a time in Parquet that is finer than a microsecond.
-        folder_columns: add the columns that folders such as `country=DE` name.
-        fill_merged: repeat the value of a sheet's merged cells. By default all but the first are null, with a warning.
+        path: A file, a directory or a glob, on disk or as an fsspec URL such as `s3://bucket/*.csv`. A directory is
+            read with its subdirectories, except for names that start with `.` or `_`. Unfinished uploads and side
+            files, such as `*.part` and `*.md5`, are ignored unless `path` has the same suffix.
+        exclude: Globs of the files and folders to leave out, such as `*.txt` or `archive`.
+        format: The format of the files. By default, it is inferred from each file's suffix.
+        encoding: The encoding of text that is neither UTF-8 nor UTF-16, such as `cp1252`.
+        storage_options: The settings of the URL's file system, such as `key`, `secret` and `endpoint_url`.
+        follow: Whether to keep running, and read new files and appended records as they arrive.
+        interval: With `follow`, the seconds between two listings of the files.
+        settle: With `follow`, a file counts as complete after this many seconds without a change.
+        wait_for_line_end: Whether a file's last line is read only once it has a line end. By default, this is on with
+            `follow`. If you turn it off there, the line is read after `settle` seconds, which suits files that arrive
+            whole.
+        on_change: What to do if records of a file have changed since they were read. `fail` stops the task, and
+            `reread` reads the file again from its start. Log rotation does not count as a change.
+        on_error: What to do with a file that cannot be read. `fail` stops the task. `skip` logs a warning, and sets the
+            file aside until it is fixed.
+        columns: The columns that a CSV file or a sheet must have, with their types. The types of other columns are
+            inferred once, and then apply to all files.
+        delimiter: The character between CSV fields. By default, a comma, semicolon, tab or `|` is detected.
+        quote: The character around quoted CSV fields. An empty string turns quoting off.
+        header: The number of the line or row that has the column names. With 0 there is no header, and `columns` names
+            the columns in order.
+        footer: The number of rows to skip at the end of a CSV file or a sheet. Empty rows do not count.
+        decimal: The decimal mark in CSV files.
+        date_format: The `strptime` format of dates in CSV files. For numbers in columns that are declared as dates, use
+            `excel`, `unix` or `unix_ms`.
+        null_values: The strings that mean null in CSV files, in addition to the empty string. By default, `NA`, `N/A`,
+            `NULL`, `NaN` and similar strings mean null, except in text columns.
+        trim: Whether to remove the white space around CSV values. White space inside quotes is kept.
+        all_text: Whether to read the columns that `columns` does not name as strings, instead of inferring their types.
+        comment: The string that starts a comment line in CSV files, such as `#`.
+        escape: The character that escapes a quote or a delimiter in CSV files, usually a backslash.
+        verbatim: Whether every line of a CSV file below the first is data. Nothing is then trimmed or skipped, and `""`
+            is an empty string. By default, only files that the `file` sink wrote are read in this way.
+        sheet: The name of a workbook's sheet, or its number, counted from 1. It is required if several sheets have
+            data.
+        nanoseconds: What to do with a Parquet time that is finer than a microsecond. `cut` drops the last three digits.
+        folder_columns: Whether to add a column for each folder with a name such as `country=DE`.
+        fill_merged: Whether to repeat the value of merged cells in a sheet. By default, all cells but the first are
+            null, and a warning is logged.
     """
     csv = TableSettings(
         columns or {},
@@ -126,7 +132,7 @@ def _validate(*, encoding: str | None = None, exclude: str | list[str] | None = 
         raise ValueError(f"the encoding {encoding!r} is not known. Set one such as cp1252 or shift_jis") from None
     for pattern in [exclude] if isinstance(exclude, str) else exclude or []:
         if not PurePosixPath(pattern.removeprefix("**/")).parts:
-            raise ValueError(f"{pattern!r} in `exclude` names no file. Write a pattern such as *.txt")
+            raise ValueError(f"{pattern!r} in `exclude` cannot match a file. Write a pattern such as *.txt")
 
 
 read_files.parallel = True  # type: ignore[attr-defined]

@@ -26,7 +26,7 @@ _STEP = 10_000
 """The cells between two chances to stop the task."""
 _REMEMBERED, _REMEMBERED_IN_ALL = 512, 200_000
 """The distinct cells of a column, and of a table, that are not parsed again."""
-NOT_REPLAYED = ". New settings do not reach a dead letter: for such a row, read the files again with `--from-start`"
+NOT_REPLAYED = ". New settings do not apply to a dead letter. For such a row, read the files again with `--from-start`"
 ABOVE_HEADER = Skipped("rows above the header")
 _FOOTER, REPEAT = Skipped("footer rows"), Skipped("repeated headers")
 
@@ -90,7 +90,7 @@ class Survey:
 
 
 def survey(table: Table) -> Generator[None, None, Survey]:
-    """Look at every cell. Yields now and then."""
+    """Look at every cell, in the first pass over a table. Yields now and then, so that the task can be stopped."""
     layout, settings = table.layout, table.settings
     remembered = min(_REMEMBERED, _REMEMBERED_IN_ALL // len(layout.names))
     taken = set(layout.names)
@@ -110,44 +110,61 @@ def survey(table: Table) -> Generator[None, None, Survey]:
             numbered_from.intersection_update([first for first in numbered_from if row[0] == str(first + found.count)])
         found.count += 1
 
-    ahead: deque[Row] = deque()
-    held, work = (settings.footer or 0) + 1, 0
-    for item in table.rows():
-        if item is None or isinstance(item, Skipped):
-            work += 1 if item else _STEP
-        else:
-            ahead.append(item)
-            work += len(item[1]) + (len(item[1][-1]) >> 6)
-            if len(ahead) > held:
-                observe(*ahead.popleft())
-        if work >= _STEP:
-            work = 0
-            yield
-    if len(ahead) == held:
-        line, row = ahead[0]
-        if found.count and settings.footer is None and table.origin != "verbatim" and _is_total(table, ahead[0], found):
+    last = yield from _observe_all_but_last(table, observe)
+    if last:
+        line, row = last
+        may_be_total = found.count and settings.footer is None and table.origin != "verbatim"
+        if may_be_total and _is_total(table, last, found):
             found.footer = 1
             unit = table.place.rpartition(" ")[2]
             found.warnings.append(f"{table.name}: skipped the totals in {unit} {line}. Set `footer: 1` to confirm it")
         else:
             observe(line, row)
-
     found.warnings += table.warnings
-    found.kept = [layout.names.index(name) for name in settings.columns]
-    found.kept += [
-        index
-        for index, name in enumerate(layout.names)
-        if not columns[index].declared and (name or columns[index].counts or columns[index].faulty)
-    ]
+
+    found.kept = _kept_columns(table, columns)
     if numbered_from and 0 in found.kept:
         found.warnings.append(f"{table.name}: skipped the first column, which has no name and only numbers the rows")
         found.kept.remove(0)
+
     found.conventions = {each for column in columns if column.kind() != "string" for each in column.evidence}
-    for column in map(columns.__getitem__, found.kept):
+    for index in found.kept:
+        column = columns[index]
         column.forget()
         if not column.declared:
             found.traits[column.name] = column.traits(found.conventions, layout.delimiter)
     return found
+
+
+def _observe_all_but_last(table: Table, observe: Callable[[int, list[str]], None]) -> Generator[None, None, Row | None]:
+    """Pass the rows above the footer to `observe`, except for the last one, which is returned: it may hold totals."""
+    held_back: deque[Row] = deque()
+    to_hold_back = (table.settings.footer or 0) + 1
+    work = 0
+    for item in table.rows():
+        if item is None or isinstance(item, Skipped):
+            work += 1 if item else _STEP
+        else:
+            held_back.append(item)
+            work += len(item[1]) + (len(item[1][-1]) >> 6)
+            if len(held_back) > to_hold_back:
+                observe(*held_back.popleft())
+
+        if work >= _STEP:
+            work = 0
+            yield
+
+    return held_back[0] if len(held_back) == to_hold_back else None
+
+
+def _kept_columns(table: Table, columns: list[Column]) -> list[int]:
+    """The indexes of the columns that records get: first the declared ones, then all others with a name or a value."""
+    names = table.layout.names
+    kept = [names.index(name) for name in table.settings.columns]
+    for index, (name, column) in enumerate(zip(names, columns, strict=True)):
+        if not column.declared and (name or column.counts or column.faulty):
+            kept.append(index)
+    return kept
 
 
 def convert(table: Table, found: Survey) -> Iterator[Entry | Skipped | None]:

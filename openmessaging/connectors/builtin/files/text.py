@@ -161,7 +161,7 @@ def read_json(text: Text) -> Iterator[Entry]:
         if not scanner.take("]"):
             raise scanner.error("Expecting ',' or ']'", cut=scanner.is_at_end())
     if scanner.peek():
-        raise scanner.error("There is more after the array")
+        raise scanner.error("There is extra data after the array")
 
 
 class _Scanner:

@@ -93,10 +93,10 @@ class Server:
         try:
             answer: aiohttp.ClientResponse = sync(self._system.loop, send)
         except aiohttp.ClientSSLError as cause:
-            step = "Check `path`; SSL_CERT_FILE names a private certificate authority"
+            step = "Check `path`. For a private certificate authority, set SSL_CERT_FILE"
             raise ConnectException(f"{_shown(url)}: TLS failed: {cause.__cause__}. {step}") from None
         except aiohttp.TooManyRedirects:
-            raise ConnectException(f"{_shown(url)} is redirected without end. Check `path`") from None
+            raise ConnectException(f"{_shown(url)} is redirected too many times. Check `path`") from None
         return answer
 
     def _close(self, answer: aiohttp.ClientResponse) -> None:

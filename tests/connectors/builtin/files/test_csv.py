@@ -150,6 +150,6 @@ def test_row_numbers_of_pandas_and_r_are_skipped_unless_they_say_more(table, fir
 
 def test_a_short_year_is_refused_with_a_format_that_reads_it(table):
     content, columns, cure = "a\n01/31/01 12:47 AM\n", {"a": "datetime"}, "%m/%d/%y %I:%M %p"
-    with pytest.raises(ValueError, match=f"two digits.*{cure}"):
+    with pytest.raises(ValueError, match=f"two-digit year.*{cure}"):
         table(content, columns=columns)
     assert table(content, columns=columns, date_format=cure) == [{"a": datetime(2001, 1, 31, 0, 47)}]

@@ -145,7 +145,7 @@ def test_csv_for_a_german_excel(tmp_path):
 @pytest.mark.parametrize(
     ("settings", "message"),
     [
-        ({"path": "out.XLSX"}, "workbooks are not written"),
+        ({"path": "out.XLSX"}, "cannot write workbooks"),
         ({"path": "out", "bom": True}, "format: csv"),
         ({"path": "out", "format": "csv", "decimal": ","}, "another delimiter"),
     ],

@@ -133,7 +133,9 @@ def test_damage_is_named_for_what_it_is(tmp_path):
         read(tmp_path / "b.json")
 
 
-@pytest.mark.parametrize(("settings", "message"), [({"encoding": "utf-9"}, "not known"), ({"exclude": ""}, "no file")])
+@pytest.mark.parametrize(
+    ("settings", "message"), [({"encoding": "utf-9"}, "not known"), ({"exclude": ""}, "cannot match a file")]
+)
 def test_lint_finds_wrong_settings(settings, message):
     (fault,) = lint({"name": "files", "source": {"type": "file", "path": "in", **settings}})
     assert message in fault.message

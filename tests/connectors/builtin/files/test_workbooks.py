@@ -125,7 +125,7 @@ def test_merged_cells(path, caplog):
 def test_formulas_give_their_stored_values_and_errors_are_bad_records(path):
     cells = ["<c><f>1+1</f><v>2</v></c>", '<c t="e"><v>#N/A</v></c>', '<c t="e"><f>1/0</f><v>#DIV/0!</v></c>']
     packed(path, HEADER + "".join(f"<row>{cell}</row>" for cell in cells))
-    with pytest.raises(ValueError, match=r"sheet 'S', row 4, column a: '#DIV/0!' is an error.*`null_values`"):
+    with pytest.raises(ValueError, match=r"sheet 'S', row 4, column a: '#DIV/0!' is a formula error.*`null_values`"):
         read(path)
     assert read(path, null_values=["#N/A", "#DIV/0!"]) == [{"a": 2}, {"a": None}, {"a": None}]
     book(["a"], ["=1+1"]).save(path)
@@ -158,7 +158,7 @@ def test_a_workbook_that_was_saved_again_with_more_rows_goes_on(path):
     ("rows", "before", "message"),
     [
         (HEADER, '<!DOCTYPE x [<!ENTITY a "b">]>', "document type"),
-        ("<a>" * 50_000, "", "as no spreadsheet writes it"),
+        ("<a>" * 50_000, "", "no spreadsheet program writes"),
         ("<row>", "", "faulty XML"),
         ('<row><c r="1A"><v>1</v></c></row>', "", "damaged in row 1"),
         (None, "", "unpacks from"),

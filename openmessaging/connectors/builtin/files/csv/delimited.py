@@ -61,31 +61,24 @@ def _begins_as_stored(table: Table, stored: Mapping[str, Any]) -> Generator[None
 
 
 def _table(reopen: Callable[[], Text], settings: TableSettings) -> Table | None:
+    """Detect the layout of a file from its first lines. Returns None if the file is empty."""
     text = reopen()
-    sample: list[tuple[int, str]] = []
-    size, more = 0, False
-    for line, content in _lines(text):
-        if line < (settings.header or 0) or (settings.comment and not sample and content.startswith(settings.comment)):
-            continue
-        if len(sample) == SAMPLE_ROWS or (size > SAMPLE_BYTES and len(sample) > 1):
-            if more := bool(content.strip()):
-                break
-        else:
-            sample.append((line, content))
-            size += len(content)
+    sample, has_more = _sample(text, settings)
     if HTML.match("".join(content for _, content in sample[:20]).encode()):
         raise ConnectException(f"{text.name.partition('?')[0]} {NOT_DATA}")
+
     layout = detect(text.name, sample, settings)
     if layout is None:
-        if more:
+        if has_more:
             raise ConnectException(f"{text.name} has no header in its first {SAMPLE_ROWS} lines. Set `header`")
         if text.line and not sample and settings.header and not text.growing:
             raise ConnectException(f"{text.name} ends before line {settings.header}. Correct `header`")
         return None
+
     origin: Origin = "verbatim" if settings.verbatim else "csv"
     warnings: list[str] = []
 
-    def joined(first: int, last: int) -> None:
+    def warn_of_joined_lines(first: int, last: int) -> None:
         if not warnings:
             warnings.append(
                 f"{text.name}: a quote joins the lines {first} to {last} into one row, though each looks like a row. "
@@ -93,8 +86,26 @@ def _table(reopen: Callable[[], Text], settings: TableSettings) -> Table | None:
             )
 
     # Many programs write tabs without any quoting, while a tab inside a value is rare.
-    note = joined if layout.delimiter == "\t" and not settings.verbatim else None
-    return Table(text.name, origin, layout, settings, lambda: _rows(reopen(), layout, settings, note), warnings)
+    joined = warn_of_joined_lines if layout.delimiter == "\t" and not settings.verbatim else None
+    return Table(text.name, origin, layout, settings, lambda: _rows(reopen(), layout, settings, joined), warnings)
+
+
+def _sample(text: Text, settings: TableSettings) -> tuple[list[tuple[int, str]], bool]:
+    """The first numbered lines from `header` on, and whether a line with content follows them."""
+    sample: list[tuple[int, str]] = []
+    size = 0
+    for line, content in _lines(text):
+        is_leading_comment = settings.comment and not sample and content.startswith(settings.comment)
+        if line < (settings.header or 0) or is_leading_comment:
+            continue
+
+        is_full = len(sample) == SAMPLE_ROWS or (size > SAMPLE_BYTES and len(sample) > 1)
+        if not is_full:
+            sample.append((line, content))
+            size += len(content)
+        elif content.strip():
+            return sample, True
+    return sample, False
 
 
 def _lines(text: Text) -> Iterator[tuple[int, str]]:

@@ -34,48 +34,68 @@ def split(
     strict: bool = True,
     joined: Callable[[int, int], None] | None = None,
 ) -> Iterator[Row | Skipped]:
-    """Yield the rows of numbered lines. Without `strict`, a delimiter is only being tried, and nothing is raised.
+    """Yield the rows of numbered lines.
 
-    `joined` gets the first and last line of a row whose quotes span lines that could each be a row of their own.
+    A line without a quote is split directly, and only the others go through the `csv` module. The loop runs once for
+    each row, so its steps are not functions of their own.
+
+    Args:
+        lines: The number and the content of each line.
+        delimiter: The character between two cells.
+        settings: How cells are quoted, escaped and trimmed.
+        strict: Whether a malformed row raises Malformed. If False, the rows end there, which suits trying a delimiter.
+        joined: Gets the first and last line of a row whose quotes span lines that could each be a row of their own.
     """
     csv.field_size_limit(max(csv.field_size_limit(), MAX_RECORD_BYTES))
-    quote, comment, verbatim = settings.quote, settings.comment, settings.verbatim
+    quote = settings.quote
+    comment = settings.comment
+    verbatim = settings.verbatim
     trim = settings.trim and not verbatim
     padded = trim and delimiter != " "
     source = _Lines(lines, delimiter, settings)
     reader = csv.reader(source, delimiter=delimiter, quotechar=quote or '"', skipinitialspace=padded, strict=strict)
+
     for line, text in source.rest:
         if comment and text.startswith(comment):
             yield _COMMENT
             continue
+
         try:
             if source.escapes:
                 source.begin(line, text)
                 text = source.hide_escaped(text)
-            if quote and quote in text:
+            has_quotes = quote and quote in text
+            if has_quotes:
                 source.begin(line, text)
-                cells = next(reader)
+                cells = next(reader)  # takes further lines while a quote is open
                 del cells[MAX_COLUMNS + 1 :]
                 if joined and len(source.taken) > 1 and _are_rows(source.taken, delimiter):
                     joined(line, line + len(source.taken) - 1)
-                row = list(map(str.strip, cells)) if trim else cells
-                filled = any(row) if trim else any(map(str.strip, cells))
-                if len(row) <= MAX_COLUMNS and (verbatim or (strict and row != cells)):
-                    for index in _quoted(cells, "".join(source.taken), quote, padded):
-                        row[index] = _known(cells[index]) if verbatim else cells[index]
             else:
                 cells = text.rstrip("\r\n").split(delimiter, MAX_COLUMNS)
-                row = list(map(str.strip, cells)) if trim else cells
-                filled = any(row) if trim else any(map(str.strip, cells))
         except (csv.Error, Malformed) as error:
             if not strict:
                 return
             raise error if isinstance(error, Malformed) else source.mismatch(error) from None
-        if strict and len(row) > MAX_COLUMNS:
-            raise Malformed(f"line {line} has more than {MAX_COLUMNS:,} fields. Correct it, or set `delimiter`")
+
+        if trim:
+            row = list(map(str.strip, cells))
+            has_content = any(row)
+        else:
+            row = cells
+            has_content = any(map(str.strip, cells))
+
+        if len(row) > MAX_COLUMNS:
+            if strict:
+                raise Malformed(f"line {line} has more than {MAX_COLUMNS:,} fields. Correct it, or set `delimiter`")
+        elif has_quotes and (verbatim or (strict and row != cells)):
+            # A quoted cell keeps its spaces, and in a verbatim file it is known to be text.
+            for index in _quoted(cells, "".join(source.taken), quote, padded):
+                row[index] = _known(cells[index]) if verbatim else cells[index]
+
         if source.escapes:
             row = list(map(source.show_escaped, row))
-        yield (line, row) if filled or verbatim else EMPTY_ROW
+        yield (line, row) if has_content or verbatim else EMPTY_ROW
 
 
 def _are_rows(lines: list[str], delimiter: str) -> bool:
@@ -155,7 +175,9 @@ class _Lines:
             if parts[-1].endswith(("\r", "\n")) or not text.endswith(("\r", "\n")):
                 return "".join(parts)
             if not (text := self._further()):
-                raise Unfinished(f"line {self._line}: the last line end is escaped. Correct the row, or `escape`")
+                raise Unfinished(
+                    f"line {self._line}: the last line end is escaped. Correct the row, or change `escape`"
+                )
 
     def show_escaped(self, cell: str) -> str:
         if cell.isascii():

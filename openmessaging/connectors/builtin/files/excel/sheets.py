@@ -68,7 +68,7 @@ def open_sheet(
     if merged and not settings.fill_merged:
         values.warnings.append(
             f"{name}, row {merged[0][0]}: merged cells have their value only in the first cell. "
-            "Set `fill_merged: true` to repeat it in the others, or `false` to confirm it"
+            "Set `fill_merged: true` to repeat it in the others, or `false` to leave them empty"
         )
 
     def rows() -> Iterator[Row | Skipped | None]:
@@ -218,7 +218,7 @@ class _Values:
                 return _iso(value.strip(), meaning)
             return self._number(value.strip(), meaning)
         except (ValueError, IndexError):
-            return Fault(value[:60]).because("is not what the cell's type says. Save the workbook again as .xlsx")
+            return Fault(value[:60]).because("does not match the cell's type. Save the workbook again as .xlsx")
 
     def _number(self, value: str, meaning: str) -> str:
         if not value.removeprefix("-").isdecimal():

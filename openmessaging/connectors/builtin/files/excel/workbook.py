@@ -51,7 +51,7 @@ class Workbook:
         file.seek(0)
         start = file.read(4)
         if start == b"\xd0\xcf\x11\xe0":
-            raise Unreadable("has a password, or is of the old kind .xls. Save it as .xlsx without a password")
+            raise Unreadable("has a password, or is in the old .xls format. Save it as .xlsx without a password")
         if not b"PK".startswith(start[:2]):
             raise Unreadable("is not a workbook. If it is text, set `format: csv`; else save it as .xlsx")
         try:
@@ -61,7 +61,7 @@ class Workbook:
         self._members = {each.filename.replace("\\", "/").lstrip("/").lower(): each for each in self._archive.filelist}
         main = next((part for kind, part in self._related("").values() if kind == "officeDocument"), "")
         if not main.endswith(".xml"):
-            raise Unreadable("is not a workbook of the kind .xlsx. Save it as one, or as CSV")
+            raise Unreadable("is not an .xlsx workbook. Save it as one, or as CSV")
         related = self._related(main)
         self._parts = dict(related.values())
         self.sheets: list[Sheet] = []
@@ -95,7 +95,10 @@ class Workbook:
             end(name.rpartition(":")[2] if ":" in name else name)
 
         def refuse(*_: object) -> None:
-            raise Unreadable(f"has a document type in {part}, as no spreadsheet writes it. Save it again as .xlsx")
+            raise Unreadable(
+                f"has a document type declaration in {part}, which no spreadsheet program writes. Save it again as "
+                ".xlsx"
+            )
 
         parser.buffer_text = True
         parser.StartElementHandler, parser.EndElementHandler, parser.CharacterDataHandler = opened, closed, text
@@ -105,7 +108,9 @@ class Workbook:
                 parser.Parse(chunk)
                 size += len(chunk)
                 if depth > _MAX_DEPTH or len(parser.intern) > _MAX_NAMES or size - parser.CurrentByteIndex > 4 << 20:
-                    raise Unreadable(f"has XML in {part} as no spreadsheet writes it. Save it again as .xlsx")
+                    raise Unreadable(
+                        f"has XML in {part} of a form that no spreadsheet program writes. Save it again as .xlsx"
+                    )
                 yield
             parser.Parse(b"", True)
             yield
@@ -236,7 +241,7 @@ class SharedStrings:
     def append(self, text: str) -> None:
         """Add a text. All are added before one is read."""
         if len(self._ends) > _MAX_STRINGS:
-            raise Unreadable(f"has more than {_MAX_STRINGS:,} different texts. Save the sheet as CSV")
+            raise Unreadable(f"has more than {_MAX_STRINGS:,} different strings. Save the sheet as CSV")
         self._ends.append(self._ends[-1] + self._file.write(unescaped(text).encode()))
 
     def get(self, index: int) -> str:
@@ -264,5 +269,5 @@ def unescaped(text: str) -> str:
 def column_index(letters: str) -> int:
     """The index of a column such as `AB`, from 0. Raises ValueError."""
     if not re.fullmatch("[A-Z]{1,3}", letters):
-        raise ValueError(f"{letters[:20]!r} is no column")
+        raise ValueError(f"{letters[:20]!r} is not a valid column")
     return reduce(lambda number, letter: number * 26 + ord(letter) - 64, letters, 0) - 1

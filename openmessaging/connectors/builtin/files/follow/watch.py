@@ -13,11 +13,20 @@ from fnmatch import fnmatchcase
 from typing import Literal
 
 from openmessaging.connectors.builtin.files.failures import accessing
-from openmessaging.connectors.builtin.files.follow.names import generation_of, is_excluded, is_side_file
+from openmessaging.connectors.builtin.files.follow.names import Generation, generation_of, is_excluded, is_side_file
 from openmessaging.connectors.builtin.files.follow.renames import Renames
 from openmessaging.connectors.builtin.files.formats import Format
 from openmessaging.connectors.builtin.files.location import File
-from openmessaging.connectors.builtin.files.reading import GROWING, LINES, START, Batch, CutShort, Reader
+from openmessaging.connectors.builtin.files.reading import (
+    GROWING,
+    LINES,
+    START,
+    Batch,
+    CutShort,
+    Offset,
+    Outcome,
+    Reader,
+)
 from openmessaging.connectors.interface import Checkpoint, ConnectException, RetriableException
 from openmessaging.model.message import partition_of_key
 from openmessaging.system.logs import get_logger
@@ -26,9 +35,13 @@ _log = get_logger(__name__)
 
 _MOST_ROUNDS = 20
 """The listings after which a run without `follow` gives up on files that are replaced faster than it opens them."""
-_GO_ON = "`exclude` leaves the file out, and `on_error: skip` sets it aside until it is mended"
+_GO_ON = "Add the file to `exclude`, or set `on_error: skip` to set it aside until it is fixed"
 _RETRY = 60.0
 """The seconds after which a file that was set aside is tried again, even if it has not changed."""
+
+_Hold = Literal["wait", "gone", "differs"]
+"""Why the later generations of a log must not be read yet: a rotated file has to settle first, it was renamed or
+removed since the listing, or it lacks the records of its offset."""
 
 
 @dataclass
@@ -77,16 +90,15 @@ class Watch:
         self._root = re.split(r"/[^/]*[*?\[]", self._location.path)[0]
 
     def once(self) -> Iterator[Batch]:
-        """Read the files that are there, and what they get meanwhile."""
+        """Read the files that are there, including what is appended to them or rotated during the run."""
         listed = self._list()
         mine = [file for file in listed.values() if self._owns(file.name)]
-        self._context.total, self._context.done = sum(file.size for file in mine), 0
+        self._context.total = sum(file.size for file in mine)
+        self._context.done = 0
         if self.on_error == "fail":
-            for file in mine:
-                try:  # a stray file stops the run before it starts, not halfway
-                    self.reader.format_of(file.name)
-                except ConnectException as error:
-                    self._set_aside(file.name, _State(file.version, 0), error)
+            self._check_formats(mine)
+
+        # There are at least two rounds, so that a change during the first one is noticed.
         families = {generation_of(name).base for name in listed}
         for number in range(_MOST_ROUNDS):
             again = yield from self._round(listed)
@@ -96,16 +108,13 @@ class Watch:
         else:
             reason = f"The files at {self._location.path} are replaced faster than they can be read"
             raise ConnectException(f"{reason}. Set `follow: true`, or run this again")
+
         if not families and not self._states:
-            passed = f", apart from {min(self._passed)} and others that are passed over" if self._passed else ""
+            passed = f", apart from {min(self._passed)} and others that are ignored" if self._passed else ""
             reason = f"There is no file at {self._location.path}{passed}"
             raise ConnectException(f"{reason}. Check `path`, or set `follow: true` to wait")
-        for file in mine:
-            state, stored = self._states.get(file.name), self._offsets.get(file.name, START)
-            if state and not state.problem and not stored["records"] and file.name not in self._renames.copies:
-                if file.name == self._location.path and not file.size and self._format_of(file.name) not in LINES:
-                    raise ConnectException(f"{file.name} is empty. Check the program that wrote it")
-                _log.warning("%s has no records", file.name)
+
+        self._report_empty(mine)
         self._context.done = self._context.total
 
     def forever(self, interval: float) -> Iterator[Batch]:
@@ -118,6 +127,26 @@ class Watch:
             while (left := deadline - self.reader.clock()) > 0:
                 time.sleep(min(left, 0.25))
                 yield []
+
+    def _check_formats(self, files: list[File]) -> None:
+        """Raise ConnectException for a file of an unknown format, so that it stops the run at once and not halfway."""
+        for file in files:
+            try:
+                self.reader.format_of(file.name)
+            except ConnectException as error:
+                self._set_aside(file.name, _State(file.version, 0), error)
+
+    def _report_empty(self, files: list[File]) -> None:
+        """Warn of files without records. Raises ConnectException if `path` names an empty file that needs content."""
+        for file in files:
+            state = self._states.get(file.name)
+            has_records = self._offsets.get(file.name, START)["records"]
+            if not state or state.problem or has_records or file.name in self._renames.copies:
+                continue
+
+            if file.name == self._location.path and not file.size and self._format_of(file.name) not in LINES:
+                raise ConnectException(f"{file.name} is empty. Check the program that wrote it")
+            _log.warning("%s has no records", file.name)
 
     def _owns(self, name: str) -> bool:
         """The generations of a log go to one task, which alone knows how far it has read them."""
@@ -143,45 +172,65 @@ class Watch:
             else:
                 listed[file.name] = file
                 if file.name not in self._offsets and (odd := self._context.offsets.get(file.name)):
-                    raise ConnectException(f'The offset of {file.name} is {odd!r}. Set one like {{"records": 100}}')
+                    raise ConnectException(
+                        f'The offset of {file.name} is {odd!r}. Set it to an object such as {{"records": 100}}'
+                    )
         passed |= {
             name: "copies of files" for name, copy in self._renames.copies.items() if copy.size and name in listed
         }
         for name in passed.keys() - self._passed:
             if self._owns(name):
-                _log.info("%s is passed over, as one of the %s", name, passed[name])
+                _log.info("%s is ignored (%s)", name, passed[name])
                 self._context.skip(passed[name])
         self._passed = set(passed)
         return listed
 
-    def _beside(self, listed: dict[str, File]) -> dict[str, File]:
-        """The files that `path` does not match, but that a log which it matches may have been rotated to."""
+    def _neighbours(self, listed: dict[str, File]) -> dict[str, File]:
+        """The files that `path` does not match, but that a matching log may have been rotated to.
+
+        With `path: app.log`, that is app.log.1, whose last lines may be unread.
+        """
         if not self._location.renames:
             return {}
-        path, is_directory = self._location.path, self._location.is_directory
-        pattern = path.replace("**/", "*").replace(f"**{os.sep}", "*")
-        inside = (f"{path}/", path + os.sep)
-        wanted = defaultdict(set)
+
+        prefixes = defaultdict(set)  # for each directory, the starts of the names to look for; "" is any name
         for name in self._offsets.keys() | listed.keys():
-            stored = self._offsets.get(name, START)
-            log = stored.get("of", name)
-            if name in listed:
-                is_due = stored.get("version") != listed[name].version
+            if name in listed and name in self._differing:
                 # A log behind a link is rotated where the link leads.
-                if name in self._differing and (target := self._location.target(name)) != name:
-                    wanted[os.path.dirname(target)].add("")
-                is_due = is_due and not is_directory
-            elif is_directory:
-                is_due = "of" in stored and log.startswith(inside) and not name.startswith(inside)
-            else:
-                is_due = "of" in stored or self._files is None or name in self._files
-                is_due = is_due and (log == path or fnmatchcase(log, pattern))
-            if is_due and self._owns(log) and self._format_of(name) in GROWING:
+                target = self._location.target(name)
+                if target != name:
+                    prefixes[os.path.dirname(target)].add("")
+
+            log = self._offsets.get(name, START).get("of", name)
+            if self._needs_neighbours(name, listed) and self._owns(log) and self._format_of(name) in GROWING:
                 directory, base = os.path.split(name)
-                wanted[directory].add("" if name in self._differing else base.partition(".")[0])
+                prefixes[directory].add("" if name in self._differing else base.partition(".")[0])
+
+        found: list[File] = []
         with accessing(self._location.path):
-            found = [file for place, starts in wanted.items() for file in self._location.beside(place, tuple(starts))]
+            for directory, starts in prefixes.items():
+                found += self._location.beside(directory, tuple(starts))
         return {file.name: file for file in found if file.name not in listed and self._may_be_rotated(file.name)}
+
+    def _needs_neighbours(self, name: str, listed: dict[str, File]) -> bool:
+        """Whether the directory of a known name has to be searched for rotated files."""
+        path = self._location.path
+        stored = self._offsets.get(name, START)
+        if name in listed:
+            # The listing of a directory already has the rotated files in it.
+            return stored.get("version") != listed[name].version and not self._location.is_directory
+
+        log: str = stored.get("of", name)
+        is_rotated = "of" in stored
+        if self._location.is_directory:
+            inside = (f"{path}/", path + os.sep)
+            return is_rotated and log.startswith(inside) and not name.startswith(inside)
+
+        has_just_vanished = self._files is None or name in self._files
+        if not (is_rotated or has_just_vanished):
+            return False
+        pattern = path.replace("**/", "*").replace(f"**{os.sep}", "*")
+        return log == path or fnmatchcase(log, pattern)
 
     def _may_be_rotated(self, name: str) -> bool:
         """Whether a file beside the input can be a generation of one of this task's logs."""
@@ -193,7 +242,7 @@ class Watch:
 
     def _round(self, listed: dict[str, File]) -> Generator[Batch, None, bool]:
         """Read what is new in a listing. Returns whether something has to be looked at again at once."""
-        files = listed | self._beside(listed)
+        files = listed | self._neighbours(listed)
         try:
             if not (yield from self._recognize(files, listed)):
                 return True
@@ -235,12 +284,17 @@ class Watch:
         bases, relisted = {generation_of(name).base for name in changes.offsets}, self._list()
         before, after = (
             {(name, file.identity) for name, file in each.items() if generation_of(name).base in bases}
-            for each in (files, relisted | self._beside(relisted))
+            for each in (files, relisted | self._neighbours(relisted))
         )
         if before != after:
             return False
         for name, earlier in changes.renamed.items():
-            _log.info("%s was %s, and goes on after record %d", name, earlier, changes.offsets[name]["records"])
+            _log.info(
+                "%s was named %s before. Reading continues after record %d",
+                name,
+                earlier,
+                changes.offsets[name]["records"],
+            )
         for name, offset in changes.offsets.items():
             self.reader.move(name, offset)
             self._differing.pop(name, None)
@@ -276,30 +330,49 @@ class Watch:
         return log, own.rank if own.base == log else ()
 
     def _report_missing(self, files: dict[str, File]) -> None:
-        """Warn of files that are gone before all of them was read, and forget what else is gone."""
-        for name in self._offsets.keys() - files.keys() if self._files is None else ():
+        """Warn of files that are gone before they were read to the end, and forget all files that are gone."""
+        if self._files is None:
+            self._report_missing_at_start(files)
+            return
+
+        gone = self._states.keys() - files.keys()
+        if not gone:
+            return
+
+        # A file that was only renamed is still there by its identity, its modification time or its rotated name.
+        names_by_identity = {file.identity: name for name, file in files.items() if file.identity}
+        times = {file.modified for file in files.values() if file.modified}
+        arrived = [generation_of(name) for name in files.keys() - self._states.keys()]
+
+        for name in gone:
+            state = self._states.pop(name)
+            stored = self._offsets.get(name, START)
+            file = self._files[name]
+            self._differing.pop(name, None)
+            self.reader.forget(name)
+
+            new_name = names_by_identity.get(stored.get("file", ""))
+            was_renamed = file.identity in names_by_identity or file.modified in times
+            if new_name and not self._owns(new_name) and stored["records"]:
+                _log.warning(
+                    "%s is now %s, which another task will read from the start. Set `tasks: 1` to avoid these "
+                    "duplicates",
+                    name,
+                    new_name,
+                )
+            elif file.size and not was_renamed and _is_lost_unread(name, state, stored, arrived):
+                _log.warning("%s was removed or renamed after record %d, before its end", name, stored["records"])
+
+    def _report_missing_at_start(self, files: dict[str, File]) -> None:
+        """Warn of files that an earlier run read only in part, and that are not in the first listing."""
+        for name in self._offsets.keys() - files.keys():
             if "version" not in self._offsets[name] and self._owns(name):
                 _log.warning(
-                    "%s was read only up to record %s, and is not in this input. Those records are not taken back, so "
+                    "%s was read only up to record %s, and is not in this input. Those records were already sent, so "
                     "a copy of it under another name repeats them",
                     name,
                     self._offsets[name]["records"],
                 )
-        gone = self._states.keys() - files.keys()
-        names = {file.identity: name for name, file in files.items() if file.identity} if gone else {}
-        arrived = [generation_of(name) for name in files.keys() - self._states.keys()] if gone else []
-        times = {file.modified for file in files.values() if file.modified} if gone else set()  # a rename keeps it
-        for name in gone:
-            state, stored = self._states.pop(name), self._offsets.get(name, START)
-            file = (self._files or {})[name]
-            is_unread = (state.problem or not state.looked) and stored.get("version") != state.version
-            is_unread = is_unread and not any(each.follows(generation_of(name)) for each in arrived)
-            self._differing.pop(name, None)
-            self.reader.forget(name)
-            if (other := names.get(stored.get("file", ""))) and not self._owns(other) and stored["records"]:
-                _log.warning("%s is now %s, which another task reads again. `tasks: 1` avoids that", name, other)
-            elif is_unread and file.size and file.identity not in names and file.modified not in times:
-                _log.warning("%s was removed or renamed after record %d, before its end", name, stored["records"])
 
     def _compare(self, files: list[File]) -> Iterator[Batch]:
         """Find all files that have changed, so that the next listing serves for them together."""
@@ -309,31 +382,38 @@ class Watch:
                     if (yield from self._renames.has_changed(file)):
                         self._differing.setdefault(file.name, self.reader.clock())
 
-    def _step(
-        self, file: File, files: dict[str, File], floor: float
-    ) -> Generator[Batch, None, Literal["wait", "gone", "differs"] | None]:
-        """Read a file if it is time. Returns why the later generations of its log must not be read yet."""
-        name, state, now = file.name, self._states[file.name], self.reader.clock()
+    def _step(self, file: File, files: dict[str, File], floor: float) -> Generator[Batch, None, _Hold | None]:
+        """Read a file if it is due. Returns why the later generations of its log must wait, if they must.
+
+        A followed file counts as growing until it has been unchanged for `settle` seconds. Lines are read while the
+        file grows, and other formats once it has settled.
+
+        If the file lacks the records of its offset, it was rotated, is being replaced by a longer copy, or was edited.
+        The next listing gets a chance to show a rotation, and a copy gets `settle` seconds to catch up. Only then does
+        `on_change` apply.
+        """
+        name = file.name
+        state = self._states[name]
+        now = self.reader.clock()
         growing = self.follow and now - state.since < self.settle
         kind = self._format_of(name)
+
         if growing:
-            # A CSV gets time to arrive whole, because its types depend on all rows.
-            state.waiting = now if state.waiting is None else state.waiting
-            if kind not in GROWING or (kind == "csv" and now - state.waiting < self.settle):
-                return "wait" if generation_of(name).mark else None
-            if state.looked and name not in self._differing:
-                return None
-        elif state.looked == "settled" and (
-            not self.follow or (state.problem and file.reliable and not 0 < state.retry_at <= now)
-        ):
+            if state.waiting is None:
+                state.waiting = now
+            if self._must_settle(kind, waited=now - state.waiting):
+                return _wait_if_rotated(name)
+        if self._is_up_to_date(file, state, growing, now):
             return None
+
         if self.follow:
             self._context.behind_ms = _age_ms(file.modified)
         whole_lines = self.wait_for_line_end and self._location.appends
         try:
             outcome = yield from self.reader.read(file, growing=growing, whole_lines=whole_lines, floor=floor)
             if outcome.differs:
-                if name not in self._differing and kind in GROWING and self._location.renames:
+                may_be_rotated = kind in GROWING and self._location.renames
+                if may_be_rotated and name not in self._differing:
                     self._differing[name] = now
                     return "differs"  # the next listing may show where its records went
                 if growing and now - self._differing.setdefault(name, now) < self.settle:
@@ -341,32 +421,72 @@ class Watch:
                 self._start_again(file, files)
                 outcome = yield from self.reader.read(file, growing=growing, whole_lines=whole_lines, floor=floor)
         except FileNotFoundError:
-            if self._location.renames:
-                return "gone"
-            _log.warning("%s was removed before it could be read", name)
-            state.looked, state.problem = "settled", "removed"
-            return None
+            return self._on_removed(name, state)
         except RetriableException:
             raise
         except ConnectException as error:
-            state.looked = "growing" if growing else "settled"
-            if not growing or now - (state.waiting or now) >= self.settle:  # until then, the error may pass
-                self._set_aside(name, state, error)
+            self._on_unreadable(name, state, error, growing, now)
             return None
+
         if outcome.unread:
-            return "wait" if generation_of(name).mark else None
+            return _wait_if_rotated(name)
+        self._on_read(name, state, outcome, growing)
+        return None
+
+    def _must_settle(self, kind: Format | None, waited: float) -> bool:
+        """Whether a growing file cannot be read yet, after `waited` seconds."""
+        if kind == "csv":
+            return waited < self.settle  # it gets time to arrive whole, because its types depend on all rows
+        return kind not in GROWING
+
+    def _is_up_to_date(self, file: File, state: _State, growing: bool, now: float) -> bool:
+        """Whether this version of a file was read already, and reading it again would bring nothing new."""
+        if growing:
+            return state.looked is not None and file.name not in self._differing
+        if state.looked != "settled":
+            return False
+        if not self.follow:
+            return True
+
+        is_retry_due = 0 < state.retry_at <= now
+        return bool(state.problem) and file.reliable and not is_retry_due
+
+    def _on_removed(self, name: str, state: _State) -> _Hold | None:
+        """Handle a file that has vanished since the listing."""
+        if self._location.renames:
+            return "gone"  # the next listing may have it under another name
+
+        _log.warning("%s was removed before it could be read", name)
+        state.looked = "settled"
+        state.problem = "removed"
+        return None
+
+    def _on_unreadable(self, name: str, state: _State, error: ConnectException, growing: bool, now: float) -> None:
+        """Set a file aside or raise its error, unless the error may pass when more of the file is written."""
+        state.looked = "growing" if growing else "settled"
+        may_pass = growing and now - (state.waiting or now) < self.settle
+        if not may_pass:
+            self._set_aside(name, state, error)
+
+    def _on_read(self, name: str, state: _State, outcome: Outcome, growing: bool) -> None:
+        """Update the state of a file that was read, and warn once of a last line without a line end."""
         self._differing.pop(name, None)
-        state.looked, state.waiting, state.retry_at = "growing" if growing else "settled", None, 0
-        if outcome.open_line and state.problem != "open line":
+        state.looked = "growing" if growing else "settled"
+        state.waiting = None
+        state.retry_at = 0
+
+        was_reported = state.problem == "open line"
+        if outcome.open_line and not was_reported:
             _log.warning(
-                "%s: the last line has no line end, and waits for it. If the file is complete, "
+                "%s: the last line has no line end, and is not read until it gets one. If the file is complete, "
                 "set `wait_for_line_end: false`",
                 name,
             )
             self._context.skip("last lines that wait for their end")
-        if not growing or state.problem != "open line":
+
+        # While a file grows, the outcome does not tell whether its last line is still open.
+        if not (growing and was_reported):
             state.problem = "open line" if outcome.open_line else None
-        return None
 
     def _start_again(self, file: File, files: dict[str, File]) -> None:
         """Take a file whose records have changed from its start, or raise ConnectException."""
@@ -382,9 +502,10 @@ class Watch:
             raise ConnectException(
                 f"{change}. To read it again from the start, set `on_change: reread`, or give it a new name"
             )
-        loss = ". If it was rotated to where it is not found, its last lines are missing" * (
-            self._format_of(name) in LINES
-        )
+
+        loss = ""
+        if self._format_of(name) in LINES:
+            loss = ". If it was rotated to a place where the source cannot find it, its last lines are missing"
         _log.warning("%s. Reading it again from the start%s", change, loss)
         self.reader.move(name, START | {"of": stored["of"]} if "of" in stored else START)
 
@@ -398,10 +519,23 @@ class Watch:
                 raise error
             raise ConnectException(f"{error}. {_GO_ON}") from error
         if state.problem != str(error):
-            _log.warning("%s. It is set aside, and read once it is %s", error, "complete" if is_upload else "mended")
+            _log.warning("%s. It is set aside, and read once it is %s", error, "complete" if is_upload else "fixed")
         if not state.retry_at:
             self._context.skip("incomplete files" if is_upload else "files set aside")
         state.problem, state.retry_at = str(error), self.reader.clock() + _RETRY
+
+
+def _is_lost_unread(name: str, state: _State, stored: Offset, arrived: list[Generation]) -> bool:
+    """Whether a file that is gone had an unread part, and no file that has `arrived` can be its rotated form."""
+    has_unread_part = (state.problem or not state.looked) and stored.get("version") != state.version
+    if not has_unread_part:
+        return False
+    return not any(generation.follows(generation_of(name)) for generation in arrived)
+
+
+def _wait_if_rotated(name: str) -> _Hold | None:
+    """A rotated file that cannot be read yet holds back the later generations of its log."""
+    return "wait" if generation_of(name).mark else None
 
 
 def _age_ms(moment: float | None) -> int | None:

@@ -30,42 +30,75 @@ class Weight(NamedTuple):
     """For all of its rows, at most."""
 
 
+class _Page(NamedTuple):
+    """What the header of a page says."""
+
+    is_dictionary: bool
+    size: int
+    """The bytes of the page after decompression."""
+    stored: int
+    """The bytes of the page in the file."""
+    values: int
+    encoding: int | None
+
+
 def weigh(file: IO[bytes], chunk: Any, column: Any, rows: int) -> Weight:
     """The weight of a column chunk. Raises ValueError if a header is damaged."""
     starts = [start for start in (chunk.dictionary_page_offset, chunk.data_page_offset) if start]
     position = min(starts, default=0)
-    end, left = position + chunk.total_compressed_size, chunk.num_values
-    variable, repeated = chunk.physical_type == "BYTE_ARRAY", column.max_repetition_level > 0
-    dictionary = longest = page = row = total = 0
-    while left > 0 and position < end:
+    end = position + chunk.total_compressed_size
+    values_left = chunk.num_values
+    has_variable_length = chunk.physical_type == "BYTE_ARRAY"
+    is_in_list = column.max_repetition_level > 0
+
+    dictionary = longest = largest_page = row = total = 0
+    while values_left > 0 and position < end:
         file.seek(position)
-        header = _Thrift(file).struct()
-        size, stored = header.get(2, -1), header.get(3, -1)
-        details = header.get(5) or header.get(7) or header.get(8) or {}
-        if (
-            not (isinstance(size, int) and isinstance(stored, int) and isinstance(details, dict))
-            or min(size, stored) < 0
-        ):
-            raise ValueError("the header of a page is not valid")
-        position, values = file.tell() + stored, details.get(1, 0)
-        if header.get(1) == _DICTIONARY_PAGE:
-            dictionary = 2 * size  # the page, and the values made from it
-            longest = _longest(file, chunk.compression, stored, size, values) if variable else 0
-        elif values > 0:
-            left -= values
-            encoding = details.get(4 if 8 in header else 2)
-            if not variable:
-                each = max(column.length, 0)
-            elif encoding in _FROM_DICTIONARY:
-                each = longest
-            else:  # with deltas, each value may repeat most of the one before
-                each = size if encoding == _DELTA_BYTE_ARRAY else size // values
-            unpacked = values * (each + _VALUE_BYTES)
+        page = _read_header(file)
+        position = file.tell() + page.stored
+
+        if page.is_dictionary:
+            dictionary = 2 * page.size  # the page, and the values made from it
+            if has_variable_length:
+                longest = _longest(file, chunk.compression, page.stored, page.size, page.values)
+        elif page.values > 0:
+            values_left -= page.values
+            value_size = _value_size(page, longest) if has_variable_length else max(column.length, 0)
+            unpacked = page.values * (value_size + _VALUE_BYTES)
             total += unpacked
-            page = max(page, size + (2 * values * _VALUE_BYTES if repeated else 0))
-            # The header does not say how many rows the items of lists belong to. Few pages have fewer than eight.
-            row = max(row, unpacked // 8 if repeated else each + _VALUE_BYTES)
-    return Weight(dictionary + page, max(row, total // max(rows, 1)), total)
+            if is_in_list:
+                largest_page = max(largest_page, page.size + 2 * page.values * _VALUE_BYTES)
+                # The header does not say how many rows the items of lists belong to. Few pages have fewer than eight.
+                row = max(row, unpacked // 8)
+            else:
+                largest_page = max(largest_page, page.size)
+                row = max(row, value_size + _VALUE_BYTES)
+
+    return Weight(dictionary + largest_page, max(row, total // max(rows, 1)), total)
+
+
+def _read_header(file: IO[bytes]) -> _Page:
+    """Read the header of the next page. The numbers are those of the fields of `PageHeader` in parquet.thrift."""
+    header = _Thrift(file).struct()
+    size = header.get(2, -1)
+    stored = header.get(3, -1)
+    details = header.get(5) or header.get(7) or header.get(8) or {}
+    has_right_types = isinstance(size, int) and isinstance(stored, int) and isinstance(details, dict)
+    if not has_right_types or min(size, stored) < 0:
+        raise ValueError("the header of a page is not valid")
+
+    is_version_2 = 8 in header
+    encoding = details.get(4 if is_version_2 else 2)
+    return _Page(header.get(1) == _DICTIONARY_PAGE, size, stored, details.get(1, 0), encoding)
+
+
+def _value_size(page: _Page, longest_in_dictionary: int) -> int:
+    """The bytes to allow for each value of a page whose values vary in length."""
+    if page.encoding in _FROM_DICTIONARY:
+        return longest_in_dictionary
+    if page.encoding == _DELTA_BYTE_ARRAY:
+        return page.size  # each value may repeat most of the one before
+    return page.size // page.values
 
 
 def _longest(file: IO[bytes], compression: str, stored: int, size: int, values: int) -> int:

@@ -59,7 +59,9 @@ def _declared(schema: Schema, values: list[Any]) -> Schema:
 
 def _warn_of_empty(schema: Schema, path: tuple[str, ...]) -> None:
     if path and schema.field_type == "struct" and not schema.fields:
-        _warn(f"The column {'.'.join(path)} has only empty objects, which Parquet lacks. They are written as null")
+        _warn(
+            f"The column {'.'.join(path)} has only empty objects, which Parquet cannot store. They are written as null"
+        )
     for name, part in fields_of(schema).items() if schema.fields else ():
         _warn_of_empty(part, (*path, name))
     if schema.value_schema:
