@@ -95,7 +95,9 @@ class _Interpreter(TreeInterpreter):  # type: ignore[misc]
         except TypeError:
             # The specification answers null, with which a filter would drop every record without a word.
             kinds = f"{type(left).__name__} with {type(right).__name__}"
-            raise ValueError(f"cannot compare {kinds}. Cast the field; write numbers as `1` and text as 'a'") from None
+            raise ValueError(
+                f"cannot compare {kinds}. Cast the field; write numbers as `1` and strings as 'a'"
+            ) from None
 
 
 class _Absent(Exception):
@@ -322,13 +324,13 @@ def _fields(node: _Node) -> Iterator[str]:
 
 def _parse(text: str) -> _Node:
     if re.search("`(True|TRUE|False|FALSE|None|NULL)`", text):  # the library would take it as text
-        raise ValueError(f"{text!r}: backticks hold JSON. Write `true`, `false` or `null`")
+        raise ValueError(f"{text!r}: the value in backticks must be JSON. Write `true`, `false` or `null`")
     try:
         tree: _Node = jmespath.compile(text).parsed
     except JMESPathError as cause:
         column = (getattr(cause, "lex_position", 0) or 0) + 1
         raise ValueError(
-            f"{text!r} is not JMESPath at column {column}. Write numbers as `1`, text as 'a', and use ==, && and ||"
+            f"{text!r} is not JMESPath at column {column}. Write numbers as `1`, strings as 'a', and use ==, && and ||"
         ) from None
     _check(tree, text, at_root=True)
     return tree
@@ -338,7 +340,9 @@ def _check(node: _Node, text: str, at_root: bool) -> None:
     """Refuse what the library would find only with the first record, or would read as null."""
     kind, name, children = node["type"], node.get("value"), node["children"]
     if kind == "field" and at_root and name not in NAMES:
-        cure = f"`{name}`" if name in ("true", "false", "null") else f"data.{name} for a field, or '{name}' for text"
+        cure = (
+            f"`{name}`" if name in ("true", "false", "null") else f"data.{name} for a field, or '{name}' for a string"
+        )
         raise ValueError(f"{text!r}: a record has no {name!r}. Write {cure}")
     if kind == "function_expression":
         table = _Functions.FUNCTION_TABLE

@@ -27,9 +27,9 @@ def check_tombstone(tombstone: Record, columns: Sequence[str] | None) -> None:
 
     field = columns[0] if columns and len(columns) == 1 else "COLUMN"
     raise ValueError(
-        f"The tombstone with the key {tombstone.key!r:.60} does not say of which column that is. If messages are keyed "
-        f"by {field}, add the transform {{type: hoist_field, field: {field}, part: key}}. Otherwise drop tombstones "
-        f"with {FILTER_NULLS}"
+        f"The tombstone with the key {tombstone.key!r:.60} does not say which column the key belongs to. If messages "
+        f"are keyed by {field}, add the transform {{type: hoist_field, field: {field}, part: key}}. Otherwise drop "
+        f"tombstones with {FILTER_NULLS}"
     )
 
 

@@ -37,17 +37,18 @@ async def receive(
     idle: Annotated[float, Meta(gt=0)] | None = None,
     attributes: dict[str, Any] | None = None,
 ) -> AsyncIterator[list[Record | BadRecord | Checkpoint]]:
-    """Receives from a queue of any messaging system, and acknowledges messages once they are stored here.
+    """Receives from a queue of any messaging system, and acknowledges messages once the pipeline has stored them.
 
     Args:
-        url: the system, such as `kafka://host`.
-        queue: the queue or topic.
-        group: the consumer group, which keeps the position. By default `connect-` and the pipeline's name.
-        start: where a new group begins.
-        format: `bytes` leaves body, key and properties unchanged. `json` parses the body, for transforms and for
-            sinks that write rows.
-        idle: end after this many seconds without a message. Without it, the source never ends.
-        attributes: attributes of the access point, such as `ACCOUNT_KEY` and `TLS`.
+        url: The URL of the messaging system, such as `kafka://host`.
+        queue: The queue or topic to read.
+        group: The consumer group, which keeps the position. By default, it is `connect-` followed by the pipeline's
+            name.
+        start: Where a new consumer group starts to read.
+        format: How a message becomes a record. `bytes` leaves the body, key and properties unchanged. `json` parses the
+            body, which transforms and sinks that write rows need.
+        idle: The source ends after this many seconds without a message. Without this setting, it never ends.
+        attributes: The attributes of the access point, such as `ACCOUNT_KEY` and `TLS`.
     """
     with _classified():
         async with connect(url, attributes) as mq:
@@ -67,7 +68,9 @@ async def receive(
                         await consumer.ack(messages)
                         await consumer.flush()
                     except OMSRuntimeException as cause:  # such as a lease that an outage has outlasted
-                        raise RetriableException(f"stored messages will come again: {cause}") from cause
+                        raise RetriableException(
+                            f"messages that are already stored will be delivered again: {cause}"
+                        ) from cause
 
 
 def _validate(*, url: str, queue: str, **_: Any) -> None:
@@ -82,9 +85,9 @@ class QueueSink:
     """Sends records to a queue of any messaging system, at least once. Bytes go unchanged, other data as JSON.
 
     Args:
-        url: the system, such as `kafka://host`.
-        queue: the queue or topic.
-        attributes: attributes of the access point, such as `ACCOUNT_KEY` and `TLS`.
+        url: The URL of the messaging system, such as `kafka://host`.
+        queue: The queue or topic to send to.
+        attributes: The attributes of the access point, such as `ACCOUNT_KEY` and `TLS`.
     """
 
     keeps_notes = True

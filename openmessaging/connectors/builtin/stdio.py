@@ -23,11 +23,11 @@ _WAIT = 0.25
 def read_stdin(
     _context: Context, *, format: Literal["jsonl", "text"] = "jsonl", encoding: str | None = None
 ) -> Iterator[list[Record | BadRecord]]:
-    """Read lines from standard input until it ends. A pipe cannot be read twice, so there are no offsets.
+    """Reads lines from standard input until it ends. A pipe cannot be read twice, so there are no offsets.
 
     Args:
-        format: whether a line is JSON or text.
-        encoding: for text that is neither UTF-8 nor UTF-16, such as `cp1252`.
+        format: Whether each line is JSON or plain text.
+        encoding: The encoding of input that is neither UTF-8 nor UTF-16, such as `cp1252`.
     """
     batches: queue.Queue[list[Record | BadRecord] | Exception | None] = queue.Queue(2)
     batch: list[Record | BadRecord] = []
@@ -78,11 +78,11 @@ def read_stdin(
 
 
 def write_stdout(records: list[Record], *, format: Literal["jsonl", "text", "record"] = "jsonl") -> None:
-    """Write a line for each record to standard output.
+    """Writes a line for each record to standard output.
 
     Args:
-        format: `jsonl` writes the data as JSON, `text` leaves text and bytes as they are, and `record` writes JSON
-            with the key, offset and other metadata beside the data.
+        format: What a line holds. `jsonl` writes the data as JSON. `text` writes strings and bytes unchanged. `record`
+            writes a JSON object with the data, the key, the offset and other metadata.
     """
     values = [_record_as_dict(record) if format == "record" else record.data for record in records]
     content = encode_lines(values, as_json=format != "text")
@@ -101,4 +101,4 @@ def _record_as_dict(record: Record) -> dict[str, Any]:
 
 
 async def discard(_records: list[Record]) -> None:
-    """Acknowledge records without writing them anywhere."""
+    """Acknowledges records without writing them anywhere."""

@@ -44,16 +44,16 @@ async def listen(
     """Receives POST requests, and answers each with 204 once its records are stored.
 
     Args:
-        port: the port to listen on.
-        host: the address to listen on. One that other machines can reach needs `token` or `secret`.
-        path: the path that takes requests.
-        format: `json` gives a record for the body, or for each item if it is an array; `lines` reads JSON Lines;
-            `text` and `bytes` take the body as it is.
-        token: the bearer token that requests must have.
-        secret: the key with which requests must be signed, by HMAC-SHA256 of the body.
-        signature_header: the header with the signature, in hexadecimal or Base64, with or without `sha256=`.
-        keep_headers: request headers to keep as extensions, under their names in lower case.
-        max_bytes: the largest body.
+        port: The port to listen on.
+        host: The address to listen on. An address that other machines can reach needs `token` or `secret`.
+        path: The URL path that accepts requests.
+        format: How a body becomes records. `json` gives one record for the body, or one for each item of an array.
+            `lines` reads JSON Lines. `text` and `bytes` take the body unchanged.
+        token: The bearer token that each request must carry.
+        secret: The key with which each request must be signed. The signature is the HMAC-SHA256 of the body.
+        signature_header: The header that carries the signature, in hexadecimal or Base64, with or without `sha256=`.
+        keep_headers: The request headers to keep as extensions. Their names are changed to lower case.
+        max_bytes: The largest body that is accepted, in bytes.
     """
     _validate(host=host, path=path, token=token, secret=secret)
     endpoint = _Endpoint(path, format, token, secret, signature_header, keep_headers, max_bytes)
@@ -124,7 +124,9 @@ class _Endpoint:
                 self._check_signature(request, body)
                 if await self._store(self._records(request, body)):
                     return web.Response(status=204)
-        raise web.HTTPServiceUnavailable(text="It cannot be stored now. Send it again\n", headers={"Retry-After": "1"})
+        raise web.HTTPServiceUnavailable(
+            text="The request cannot be stored now. Send it again\n", headers={"Retry-After": "1"}
+        )
 
     def answer(self, requests: list[asyncio.Future[bool]], *, stored: bool) -> None:
         for each in requests:
@@ -164,7 +166,7 @@ class _Endpoint:
                     if len(body) > self.max_bytes:
                         raise web.HTTPRequestEntityTooLarge(self.max_bytes, request.content_length or len(body))
         except (OSError, web.RequestPayloadError):
-            raise web.HTTPRequestTimeout(text="The body did not arrive whole\n") from None
+            raise web.HTTPRequestTimeout(text="The body did not arrive completely\n") from None
         return bytes(body)
 
     def _check_signature(self, request: web.BaseRequest, body: bytes) -> None:

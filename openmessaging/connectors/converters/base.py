@@ -46,24 +46,45 @@ class SchemaNeeded(Exception):
 
 
 class Converter(ABC):
-    """Converts between records and messages. A subclass says how the data becomes the body."""
+    """Converts between records and messages.
+
+    A subclass implements `write` and `read`, which convert between a record's data and a message's body. This class
+    maps the key, the timestamp, the operation and the extensions.
+    """
 
     @abstractmethod
     def write(self, record: Record, queue: str, properties: dict[str, str], /) -> bytes:
-        """Return the body for a record, and add to `properties` what `read` needs."""
+        """Return the message body for a record.
+
+        Args:
+            record: The record to write.
+            queue: The queue that the message goes to.
+            properties: The message's properties. Add anything that `read` will need.
+        """
 
     @abstractmethod
     def read(self, body: bytes, queue: str, properties: Mapping[str, Any], /) -> Record:
-        """Return a record with the data of a body, and its schema if that is known."""
+        """Return a record with the data of a message body, and with its schema if that is known.
+
+        Args:
+            body: The message's body.
+            queue: The queue that the message came from.
+            properties: The message's properties, including those that `write` added.
+        """
 
     def read_key(self, record: Record) -> None:  # noqa: B027
-        """Interpret a record's key that arrived as text. By default it stays text."""
+        """Convert a record's key that arrived as a string, in place. By default, the key stays a string."""
 
     async def close(self) -> None:  # noqa: B027
         """Release the converter's connections."""
 
     def encode(self, record: Record, queue: str) -> tuple[bytes, str | None, dict[str, str] | None]:
-        """The body, key and properties of a record's message. Raises ValueError or SchemaNeeded."""
+        """Return the body, the key and the properties of the message for a record.
+
+        Raises:
+            ValueError: The record cannot be written in this format.
+            SchemaNeeded: The registry has to be asked first. Await the exception's `fetch()`, then repeat the call.
+        """
         properties: dict[str, str] = {}
         if record.extensions:
             for name, value in record.extensions.items():

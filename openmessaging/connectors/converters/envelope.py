@@ -142,6 +142,10 @@ def _write(schema: Schema, values: list[Any]) -> tuple[dict[str, Any], list[Any]
 
 
 def _write_present(schema: Schema, values: list[Any]) -> tuple[dict[str, Any], list[Any]]:
+    """The details of a schema's description, and the converted values, of which none is null.
+
+    This is a flat dispatch on the type, which runs for each field of each record.
+    """
     kind = schema.field_type
     if kind == "struct":
         fields = []
@@ -156,14 +160,18 @@ def _write_present(schema: Schema, values: list[Any]) -> tuple[dict[str, Any], l
                 if field.name in value:
                     row[field.name] = item
         return {"fields": fields}, rows
+
     if kind == "array":
         described, items = _write_groups(schema.value_schema, values)
         return {"items": described}, items
+
     if kind == "map":
         of_keys, keys = _write_groups(schema.key_schema, values)
         of_values, items = _write_groups(schema.value_schema, [value.values() for value in values])
         pairs: Any = map(zip, keys, items)
-        return {"keys": of_keys, "values": of_values}, list(map(dict if of_keys["type"] == "string" else list, pairs))
+        container = dict if of_keys["type"] == "string" else list  # JSON objects have only strings as keys
+        return {"keys": of_keys, "values": of_values}, list(map(container, pairs))
+
     if kind == "decimal":
         places = [-int(value.as_tuple().exponent) for value in map(Decimal, values) if value.is_finite()]
         scale = int(schema.parameters.get("scale", max([0, *places])))
@@ -172,10 +180,13 @@ def _write_present(schema: Schema, values: list[Any]) -> tuple[dict[str, Any], l
             parameters[_PRECISION] = schema.parameters["precision"]
         details = {"type": "bytes", "name": _DECIMAL, "version": 1, "parameters": parameters}
         return details, [logical.decimal_to_bytes(value, scale) for value in values]
+
+    # Dates and times take the first logical type that holds all values exactly, and otherwise become strings.
     for name, (ours, stored, unit) in _COUNTED.items():
         if ours == kind:
             with suppress(ValueError):
                 return {"type": stored, "name": name, "version": 1}, [logical.to_count(value, unit) for value in values]
+
     for name, (ours, _) in _TEXTS.items():
         if ours == kind:
             texts = [dumps(value)[0].decode() for value in values] if kind == "json" else values

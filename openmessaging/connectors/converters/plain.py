@@ -19,7 +19,8 @@ class JsonConverter(Converter):
     """Writes the data as plain JSON. Its schema, and the types that JSON lacks, travel in the properties.
 
     Args:
-        envelope: write and expect `{"schema": ..., "payload": ...}`, as Kafka Connect does with `schemas.enable=true`.
+        envelope: Whether to write and expect `{"schema": ..., "payload": ...}`, as Kafka Connect does with
+            `schemas.enable=true`.
     """
 
     def __init__(self, *, envelope: bool = False) -> None:
@@ -60,7 +61,7 @@ class JsonConverter(Converter):
 
 
 class BytesConverter(Converter):
-    """Passes bodies, keys and properties through unchanged. Text is written as UTF-8, and null as an empty body."""
+    """Passes bodies, keys and properties through unchanged. A string is written as UTF-8, and null as no bytes."""
 
     def write(self, record: Record, _queue: str, _properties: dict[str, str]) -> bytes:
         """See `Converter.write`."""
@@ -69,7 +70,7 @@ class BytesConverter(Converter):
             return bytes(data or b"")
         if isinstance(data, str):
             return data.encode()
-        raise ValueError(f"the data is a {type(data).__name__}, not bytes or text. Set `converter` to json")
+        raise ValueError(f"the data is a {type(data).__name__}, not bytes or a string. Set `converter` to json")
 
     def read(self, body: bytes, _queue: str, _properties: Mapping[str, Any]) -> Record:
         """See `Converter.read`."""
@@ -86,7 +87,7 @@ class BytesConverter(Converter):
 
 
 class StringConverter(Converter):
-    """Reads bodies as UTF-8 text. Data that is not text is written as JSON, and null as an empty body."""
+    """Reads bodies as UTF-8 strings. Data that is not a string is written as JSON, and null as an empty body."""
 
     def write(self, record: Record, _queue: str, _properties: dict[str, str]) -> bytes:
         """See `Converter.write`."""

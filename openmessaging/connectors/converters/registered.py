@@ -26,13 +26,15 @@ from openmessaging.schemas.framing import ID_PROPERTIES
 _ARGS = """
 
     Args:
-        registry: the HTTP URL of `oms serve` or of a registry with Confluent's API, or the URL of a store.
-        subject: the subject, in which `{queue}` stands for the queue.
-        schema: the definition to write with, or `latest` for that of the subject. Reading needs neither.
-        register: whether to register a definition that the subject does not have yet.
-        framing: `property` writes the schema's id in a property, and `confluent` before the data. Both are read.
-        message: for Protobuf, the name of the message if it is not the first of the definition.
-        attributes: attributes of the connection, such as `ACCOUNT_KEY`.
+        registry: The URL of the schema registry. Use the HTTP URL of `oms serve` or of a registry with Confluent's API,
+            or the URL of a store.
+        subject: The subject under which the schema is registered. `{queue}` stands for the queue's name.
+        schema: The schema definition to write with, or `latest` for the subject's latest one. Reading does not need it.
+        register: Whether to register a schema that the subject does not have yet.
+        framing: Where a message carries its schema's id. `property` puts it in a property, and `confluent` before the
+            data. Both forms can be read.
+        message: For Protobuf, the name of the message type, if it is not the first one in the definition.
+        attributes: The attributes of the connection to the registry, such as `ACCOUNT_KEY`.
     """
 
 
@@ -58,7 +60,7 @@ class _Registered(Converter):
         if message is not None and self.format != "PROTOBUF":
             raise ValueError("`message` is only for protobuf. Remove it")
         if isinstance(schema, str) and schema.endswith((".avsc", ".json", ".proto")):
-            raise ValueError(f"`schema` is the definition itself. Write ${{file:{schema}}}")
+            raise ValueError(f"`schema` must be the definition itself, not a file name. Write ${{file:{schema}}}")
         with _registry_errors(of_record=False):
             self._registry = schemas.connect(registry, attributes)
         self._subject = subject
@@ -182,19 +184,19 @@ class _Registered(Converter):
 
 
 class AvroConverter(_Registered):
-    """Avro. By default, the definition is derived from the records."""
+    """Writes Avro, with its schema in a registry. By default, the schema is derived from the records."""
 
     format = "AVRO"
 
 
 class JsonSchemaConverter(_Registered):
-    """JSON that is validated by a JSON Schema. By default, the definition is derived from the records."""
+    """Writes JSON that a JSON Schema in a registry validates. By default, the schema is derived from the records."""
 
     format = "JSON"
 
 
 class ProtobufConverter(_Registered):
-    """Protobuf. By default, the definition is the subject's latest."""
+    """Writes Protobuf, with its schema in a registry. By default, the subject's latest schema is used."""
 
     format = "PROTOBUF"
 

@@ -44,7 +44,7 @@ def test_numbered_without_a_schema():
         ({"type": "text"}, "not a JSON Schema"),
         ({"properties": {"a": {"minimum": 2, "maximum": 1}}}, r"no value for \$.a"),
         ({"$ref": "other.json"}, "other.json"),
-        ({"$ref": "#"}, "without end"),
+        ({"$ref": "#"}, "endless recursion"),
     ],
 )
 def test_schemas_that_cannot_be_met(schema, message):

@@ -273,7 +273,7 @@ async def test_envelopes_that_are_taken_for_records_do_not_go_on_for_ever(caplog
     async with api(lambda request, _: {"page": request.query["page"], "items": []}) as url:
         assert len(await polled(pages=60, url=url, records="[@]", pagination={"type": "page"})) == 60
         assert "Set `records`" not in caplog.text
-        with pytest.raises(ConnectException, match="Set `records` to their list, such as items"):
+        with pytest.raises(ConnectException, match="Set `records` to the list of records, such as items"):
             await polled(url=url, pagination={"type": "page"})
 
 

@@ -24,14 +24,16 @@ async def generate(
     schema: dict[str, Any] | None = None,
     seed: int = 0,
 ) -> AsyncIterator[list[Record]]:
-    """Make up records. Each depends only on the schema, the seed and its number, so a restart continues the series.
+    """Generates test records.
+
+    A record depends only on the schema, the seed and its number, so a restart continues the same series.
 
     Args:
-        count: the number of records; by default there is no end.
-        rate: records a second; by default as many as the queue takes.
-        schema: a JSON Schema that every record satisfies. Without one, the records are `{"id": 0}`, `{"id": 1}` and
-            so on.
-        seed: selects the series.
+        count: The number of records. Without this setting, the source never ends.
+        rate: The records per second. By default, the source is as fast as the queue allows.
+        schema: A JSON Schema that every record satisfies. Without one, the records are `{"id": 0}`, `{"id": 1}` and so
+            on.
+        seed: The seed of the random values. The same seed gives the same records.
     """
     make = _maker(schema=schema, seed=seed)
     context.total, context.done = count, context.offsets.get(_PARTITION, 0)

@@ -49,7 +49,7 @@ _FORMATS: dict[str, Callable[[Random], str]] = {
 
 def _refuse(_uri: str) -> NoReturn:
     """Stands in for the validator's download of a schema that is referred to."""
-    raise ValueError("nothing is fetched. Add it to `$defs`")
+    raise ValueError("external references are not fetched. Add it to `$defs`")
 
 
 def _path(keys: list[str | int]) -> str:
@@ -80,7 +80,7 @@ class Values:
         except Unresolvable as error:
             raise ConnectException(f"`schema` refers to {error.ref}, which is not in it. Add it to `$defs`") from None
         except RecursionError:
-            raise ConnectException("`schema` requires itself without end. Make the recursion optional") from None
+            raise ConnectException("`schema` has an endless recursion. Make the recursion optional") from None
         assert fault is not None
         raise ConnectException(
             f"Found no value for {_path(fault.instance_path)}: {fault.message[:200]}. "

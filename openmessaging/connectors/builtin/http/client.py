@@ -92,12 +92,14 @@ class Client:
             async with self._session.request(method, url, data=body, headers=headers, allow_redirects=False) as answer:
                 content = await self._read(answer)
         except aiohttp.ClientSSLError as cause:
-            step = "Check `url`; SSL_CERT_FILE names a private certificate authority"
+            step = "Check `url`. For a private certificate authority, set SSL_CERT_FILE"
             raise ConnectException(f"TLS with {self.origin} failed: {cause.__cause__}. {step}") from None
         except TimeoutError:
             raise RetriableException(f"{self.origin} did not answer within {self._timeout:g} s") from None
         except aiohttp.ClientPayloadError:
-            raise RetriableException(f"the answer of {self.origin} broke off, or cannot be unpacked") from None
+            raise RetriableException(
+                f"the response from {self.origin} is incomplete, or cannot be decompressed"
+            ) from None
         except (aiohttp.ClientError, OSError) as cause:
             reason = cause.strerror if isinstance(cause, aiohttp.ClientConnectorError) else type(cause).__name__
             raise RetriableException(f"{self.origin} cannot be reached: {reason}") from None
@@ -133,7 +135,9 @@ class Client:
         if status < 400:
             return ConnectException(f"{reason}, and redirects are not followed. Set `url` to the final address")
         if is_busy(answer):
-            return RetriableException(f"{reason}, its rate limit" if is_rate_limit(status, answer.headers) else reason)
+            return RetriableException(
+                f"{reason}: its rate limit is reached" if is_rate_limit(status, answer.headers) else reason
+            )
         if status in _WRONG_SETTINGS:
             return ConnectException(f"{reason}. {_WRONG_SETTINGS[status]}")
         return ValueError(f"{reason}: {redact(content[:_ERROR_BYTES].decode(errors='replace'))[:200]!r}")

@@ -38,7 +38,7 @@ class Incremental(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         for item in items:
             value = jmespath.search(self.field, item)
             if not isinstance(value, str | int | float):
-                raise ConnectException(f"a record has no number or text at {self.field}. Check `incremental.field`")
+                raise ConnectException(f"a record has no number or string at {self.field}. Check `incremental.field`")
             digest = sha256(msgspec.json.encode(item, order="sorted", enc_hook=float)).hexdigest()[:16]
             if value != since.value or digest not in since.digests:
                 found.append(item)

@@ -51,7 +51,7 @@ def _with_value(body: Any, keys: list[str], value: Any) -> Any:
     if not keys:
         return value
     if not isinstance(body, dict | None):
-        raise ValueError(f"`body` has no object that could take {keys[0]}")
+        raise ValueError(f"`body` has no object in which {keys[0]} could be set")
     return {**(body or {}), keys[0]: _with_value((body or {}).get(keys[0]), keys[1:], value)}
 
 
@@ -79,7 +79,10 @@ class Pagination(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     def __post_init__(self) -> None:
         if bool(self.path) != (self.type in ("url", "cursor")):
-            raise ValueError("the types url and cursor, and no others, need `path`: its place in the response")
+            raise ValueError(
+                "the types url and cursor need `path`, which says where the response has that value. Other types take "
+                "no `path`"
+            )
         if self.into == "body" and self.type not in ("cursor", "page", "offset"):
             raise ValueError("only the types cursor, page and offset can be sent `into: body`")
         for path in (self.path, self.more, self.items):
@@ -113,7 +116,7 @@ class Pagination(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             raise ConnectException(f"there is no URL at {self.path}. Check `pagination.path`, or set `type: cursor`")
         url, start = self.request(first, page).url.join(as_written(found)), first.url
         if (url.scheme, url.host, url.port) != (start.scheme, start.host, start.port):
-            reason = f"the next page is not at {start.origin()}, and credentials are sent nowhere else"
+            reason = f"the next page is not at {start.origin()}, and credentials are not sent to other hosts"
             raise ConnectException(f"{reason}. Check `url` and `pagination`")
         # Offsets are stored and shown, so they leave out what repeats the settings, such as an API key.
         page = {
@@ -196,47 +199,77 @@ class Pager:
         return self.rules.request(first, self._page)
 
     def turn(self, first: Request, document: Any, records: list[Any], link: str | None) -> bool:
-        """Take a page, and move on. Returns whether its records are new. Raises ConnectException."""
+        """Take a page, and move to the next one or end the poll. Returns whether the page's records are new.
+
+        They are not new if the same items came before in this poll, or if the poll has to start again because it was
+        resumed with a scroll cursor. Raises ConnectException if the answers do not fit `pagination`.
+        """
         rules, position = self.rules, self.position
         items = self._items(document, records)
         count = len(items) if rules.items else max(len(items), len(records))
         following = rules.following(first, self._page, document, count, link)
         is_echo = not rules.counts and following is not None and following == position.page
-        was_resumed, self._is_resumed, self.has_ended = self._is_resumed, False, False
+
+        was_resumed = self._is_resumed
+        self._is_resumed = False
+        self.has_ended = False
         if was_resumed and is_echo and position.scroll:
+            # The server keeps the place of such a cursor, and may have moved past pages that were never stored.
             self._start_again()
             return False
+
         more = self._more(document, bool(count)) if rules.more else None
         self._is_promised = bool(more)
         if rules.counts and more is None and isinstance(document, dict) and len(records) == 1:
             self._check_envelope(document, records[0])
+
         digest = sha256(msgspec.json.encode(items, enc_hook=float)).hexdigest()[:16] if count else None
         if digest in self._seen:
             self._repeat(following, more, is_echo=is_echo, has_records=bool(records))
             return False
+
         self._beyond = None
         self._count_down(document, count)
         if digest is not None:
-            self._skip("repeated pages", self._repeats)
-            self._repeats = self._empty = 0
-            if len(self._seen) >= _REMEMBERED_PAGES:
-                self._seen.clear()
-            self._seen.add(digest)
-            position.works = self._param if position.digest else position.works
-            position.digest = digest
+            self._remember(digest)
             self._note_unselected(bool(records))
-        if following is None and more:
-            reason = f"{self._origin} says at {rules.more} that a page follows, but names none"
-            raise ConnectException(f"{reason}. Check `pagination`")
-        if following is None and more is None and count and position.page is None:
-            self._check_lone_page(document)
-        if following is None or more is False or (not count and self._ends_when_empty(more, is_echo=is_echo)):
-            self._end()
-        else:
-            if not rules.counts:
-                position.scroll = "yes" if is_echo else "maybe" if position.page is None else None
-            position.page = following
+        self._advance(document, following, more, is_empty=not count, is_echo=is_echo)
         return True
+
+    def _remember(self, digest: str) -> None:
+        """Record a new page that has items."""
+        self._skip("repeated pages", self._repeats)
+        self._repeats = self._empty = 0
+        if len(self._seen) >= _REMEMBERED_PAGES:
+            self._seen.clear()
+        self._seen.add(digest)
+
+        if self.position.digest:
+            self.position.works = self._param  # a second, different page shows that the API heeds the parameter
+        self.position.digest = digest
+
+    def _advance(self, document: Any, following: Any, more: bool | None, *, is_empty: bool, is_echo: bool) -> None:
+        """Move to the page `following`, or end the poll if this page was the last."""
+        position = self.position
+        if following is None:
+            if more:
+                reason = f"{self._origin} says at {self.rules.more} that another page follows, but does not say which"
+                raise ConnectException(f"{reason}. Check `pagination`")
+            if more is None and not is_empty and position.page is None:
+                self._check_lone_page(document)
+            self._end()
+            return
+
+        if more is False or (is_empty and self._ends_when_empty(more, is_echo=is_echo)):
+            self._end()
+            return
+
+        if not self.rules.counts:
+            if is_echo:
+                position.scroll = "yes"
+            else:
+                position.scroll = "maybe" if position.page is None else None
+        position.page = following
 
     def ends_with(self, status: int, *, has_worked: bool) -> bool:
         """Whether an error status is how the API says that there is no more. If so, the poll ends.
@@ -273,7 +306,9 @@ class Pager:
 
     def _end(self) -> None:
         if self._missing is not None and self._missing > 0:
-            reason = f"the poll of {self._origin} has brought {self._missing:,} items fewer than its first page counts"
+            reason = (
+                f"the poll of {self._origin} returned {self._missing:,} items fewer than the total on its first page"
+            )
             self._warn(
                 "start", f"{reason}. If pages are numbered from 0, set `pagination.start: 0`; if not, set it to 1"
             )
@@ -282,8 +317,8 @@ class Pager:
 
     def _start_again(self) -> None:
         _log.warning(
-            "%s keeps the position of a poll itself, and may have sent a page that was not stored. The interrupted "
-            "poll starts again, so its first records come twice",
+            "%s keeps the position of a poll on the server, and may have sent a page that was not stored. The "
+            "interrupted poll starts again, so its first records come twice",
             self._origin,
         )
         self._begin(Position(works=self.position.works))
@@ -302,7 +337,7 @@ class Pager:
         if found is None and has_items and self.position.page is None:
             self._check_absent("more", self.rules.more, document)
         if found is None and not has_items and self._is_promised:
-            reason = f"{self._origin} has promised a page that has neither items nor {self.rules.more}"
+            reason = f"{self._origin} announced another page, but that page has neither items nor {self.rules.more}"
             self._warn("promise", f"{reason}, so the poll ends there. It may have been an error")
         return bool(found) and str(found).lower() != "false"
 
@@ -315,11 +350,11 @@ class Pager:
             raise ConnectException(f"{reason}. Check `pagination.more`, or set `pagination.end: [empty]`")
         self._empty += 1
         if self._empty % MAX_EMPTY_PAGES == 0:
-            reason = f"{self._origin} has sent {self._empty} empty pages in a row, each of which names another"
+            reason = f"{self._origin} has sent {self._empty} empty pages in a row, each of which points to another page"
             step = "If its first empty page is its last, set `pagination.end: [empty]`"
             if not more:
-                raise ConnectException(f"{reason}. {step}; to go on, set `pagination.more`")
-            _log.warning("%s. Going on at a page a second. %s", reason, step)
+                raise ConnectException(f"{reason}. {step}; to continue, set `pagination.more`")
+            _log.warning("%s. Continuing at one page per second. %s", reason, step)
         return False
 
     def _repeat(self, following: Any, more: bool | None, *, is_echo: bool, has_records: bool) -> None:
@@ -334,11 +369,11 @@ class Pager:
             self._end()
         elif more or position.works != self._param or not (rules.counts or is_echo or following is None):
             raise ConnectException(
-                f"{self._origin} returned the same page twice. Check `pagination`, above all its `param`. "
+                f"{self._origin} returned the same page twice. Check `pagination`, especially its `param`. "
                 "If the API repeats its last page, set `pagination.end: [repeat]`"
             )
         else:
-            step = "If that is how it ends, `pagination.end: [repeat]` says so"
+            step = "If the API always repeats its last page, set `pagination.end: [repeat]`"
             self._warn("repeat", f"{self._origin} repeats a page, so the poll ends there. {step}")
             self._end()
 
@@ -356,8 +391,12 @@ class Pager:
             return
         name = max(lists, key=lambda each: len(lists[each]))
         path = name if self._records == "@" else f"{self._records}.{name}"
-        reason = f"each page of {self._origin} is taken for one record, so none is empty and ends the poll"
-        step = f'Set `records` to their list, such as {path}, or to "[{self._records}]" if a page is one record'
+        reason = (
+            f"each page of {self._origin} is read as one record, so the poll would never reach an empty page and end"
+        )
+        step = (
+            f'Set `records` to the list of records, such as {path}, or to "[{self._records}]" if a page is one record'
+        )
         self._hollow = 0 if lists[name] else self._hollow + 1
         if self._hollow >= MAX_EMPTY_PAGES:
             raise ConnectException(f"{reason}. {step}")
@@ -366,8 +405,8 @@ class Pager:
     def _note_unselected(self, has_records: bool) -> None:
         self._unselected = 0 if has_records else self._unselected + 1
         if self._unselected and self._unselected % (10 * MAX_EMPTY_PAGES) == 0:
-            reason = f"`records` selects nothing of {self._unselected} pages in a row of {self._origin}"
-            _log.warning("%s. If they are empty, set `pagination.items` to the list that shows it", reason)
+            reason = f"`records` selects nothing in {self._unselected} pages in a row from {self._origin}"
+            _log.warning("%s. If these pages are empty, set `pagination.items` to the list of a page's items", reason)
 
     def _check_lone_page(self, document: Any) -> None:
         """Look for a mistake in the settings when a poll's first page names no second."""
@@ -377,7 +416,7 @@ class Pager:
             for keys, value in leaves(document):
                 if _LIKE_NEXT.search(keys[-1]) and value and not isinstance(value, dict | list):
                     reason = f"{self._origin} sends no Link header, so the poll ends after one page"
-                    self._warn("link", f"{reason}, though that has {'.'.join(keys)}. Set `pagination`")
+                    self._warn("link", f"{reason}, although that page has {'.'.join(keys)}. Set `pagination`")
 
     def _check_absent(self, setting: str, path: str, document: Any) -> None:
         """Refuse a path that is nearly one of the response. Else warn, as many APIs leave it out of their last page."""

@@ -16,15 +16,15 @@ class HttpSink:
     """Sends the data of records to an HTTP endpoint, in order and at least once.
 
     Args:
-        url: the endpoint.
-        method: the method of the requests.
-        format: `array` sends a batch as a JSON array, and `lines` as JSON Lines. `single` sends a request for each
-            record: bytes and text as they are, other data as JSON.
-        headers: further request headers.
-        token: a bearer token.
-        username: the user, for basic authentication.
-        password: that user's password.
-        timeout: seconds that a request may take.
+        url: The URL of the endpoint.
+        method: The HTTP method of the requests.
+        format: How records are sent. `array` sends a batch as a JSON array, and `lines` as JSON Lines. `single` sends
+            one request for each record, with bytes and strings unchanged and other data as JSON.
+        headers: Further request headers.
+        token: A bearer token.
+        username: The user name for basic authentication.
+        password: The password for basic authentication.
+        timeout: The seconds that one request may take.
     """
 
     def __init__(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import copy
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Mapping
 from hashlib import sha256
 from typing import Annotated, Any
 
@@ -60,64 +60,83 @@ async def poll(
     """Reads a JSON API page by page, and resumes at the first page that was not stored.
 
     Args:
-        url: the first page.
-        params: further query parameters. A list repeats its name.
-        body: a JSON body, for an API that is queried with POST.
-        records: where the records are in a response, in JMESPath. A list gives a record for each item.
-        pagination: how to find the next page. Its `type` is `link` (the Link header; the default), `url` or `cursor`
-            (at the JMESPath `path`), `page` or `offset` (counted from `start`), or `none`. `param` names the query
-            parameter if that differs from the type, or with `into: body` a key of the body such as `variables.after`.
-            `more` is a JMESPath that says whether a page follows. `end` lists what the API does after its last page:
-            `empty`, `repeat`, `error` (one in the body) or a status. `items` is the JMESPath of all that a page holds,
-            if `records` does not tell.
-        incremental: asks only for what is new, by sending the highest `field` so far as `param`, in the query or with
-            `into: body`; the first time `start`, if that is given.
-        interval: seconds between polls. Without it, the source ends after one.
-        headers: further request headers.
-        token: a bearer token.
-        username: the user, for basic authentication.
-        password: that user's password.
-        timeout: seconds that a request may take.
+        url: The URL of the first page.
+        params: Further query parameters. A list repeats the parameter for each of its values.
+        body: A JSON body, for an API that is queried with POST.
+        records: A JMESPath that selects the records in a response. If it selects a list, each item becomes a record.
+        pagination: How to find the next page. Its `type` is `link` (the Link header, and the default), `url` or
+            `cursor` (found at the JMESPath `path`), `page` or `offset` (counted from `start`), or `none`. `param` names
+            the query parameter, if its name differs from the type. With `into: body`, `param` is a key of the body,
+            such as `variables.after`. `more` is a JMESPath that says whether another page follows. `end` lists what the
+            API sends after its last page: `empty`, `repeat`, `error` (an error in the body) or a status code. `items`
+            is the JMESPath of all items on a page, for when `records` selects only some.
+        incremental: Asks only for new records. The source sends the highest value of `field` so far as the query
+            parameter `param`, or in the body with `into: body`. The first poll sends `start`, if that is set.
+        interval: The seconds between two polls. Without this setting, the source ends after one poll.
+        headers: Further request headers.
+        token: A bearer token.
+        username: The user name for basic authentication.
+        password: The password for basic authentication.
+        timeout: The seconds that one request may take.
     """
     client = Client(url, {"accept": "application/json", **(headers or {})}, token, username, password, timeout)
-    address = client.url
-    for name, value in (params or {}).items():
-        address = with_parameter(address, name, list(map(as_text, value if isinstance(value, list) else [value])))
-    base = Request(address, body)
-    partition = f"{address.host}/{sha256(URL(url).raw_path.encode()).hexdigest()[:8]}"
+    base = Request(_with_params(client.url, params or {}), body)
+    partition = f"{base.url.host}/{sha256(URL(url).raw_path.encode()).hexdigest()[:8]}"
     try:
         offset = msgspec.convert(context.offsets.get(partition, {}), _Offset)
         pager = Pager(pagination, records, offset, str(client.origin), context.skip)
         since, highest = offset.since, offset.highest
         while True:
             first = base if incremental is None else incremental.request(base, since)
-            answer, content = await _fetch(client, pager.request(first), in_place=pager.position.scroll is not None)
-            if answer.status < 300:
-                document = _document(client, answer, content)
-                link = next_link(answer.headers.getall("link", ())) if pager.rules.type == "link" else None
-                if _ends_with_error(client, pager, document, records):
-                    items = []
-                else:
-                    items = _items(document, records)
-                    items = items if pager.turn(first, document, items, link) else []
-            elif pager.ends_with(answer.status, has_worked=since.value is not None):
-                items = []
-            else:
-                raise pager.explained(answer.status, client.failure(answer, content))
+            items = await _next_page(client, pager, first, records, has_worked=since.value is not None)
+
+            # `since` stays the same for all pages of a poll, and moves up to `highest` after the last one.
             highest = copy.copy(highest or since)
             if incremental is not None:
                 items = incremental.new(items, since, highest)
             if pager.has_ended:
-                since, highest = highest, None
+                since = highest
+                highest = None
+
             offset = _Offset(**msgspec.structs.asdict(pager.position), since=since, highest=highest)
             yield [*map(Record, items), Checkpoint(partition, msgspec.to_builtins(offset, enc_hook=float))]
-            if pager.has_ended and (interval is None or context.dry_run):
+
+            if not pager.has_ended:
+                await asyncio.sleep(pager.pause)
+            elif interval is None or context.dry_run:
                 return
-            await asyncio.sleep((interval or 0) if pager.has_ended else pager.pause)
+            else:
+                await asyncio.sleep(interval)
     except (ValueError, msgspec.ValidationError) as cause:  # not of one record, so it cannot be tolerated
         raise ConnectException(f"{cause}. Check the settings and the offsets of the source") from None
     finally:
         await client.close()
+
+
+def _with_params(address: URL, params: Mapping[str, Any]) -> URL:
+    """An address with further query parameters. A list repeats its name."""
+    for name, value in params.items():
+        values = value if isinstance(value, list) else [value]
+        address = with_parameter(address, name, list(map(as_text, values)))
+    return address
+
+
+async def _next_page(client: Client, pager: Pager, first: Request, records: str, *, has_worked: bool) -> list[Any]:
+    """Fetch the next page, and return its new items. An error that marks the end of the pages gives none."""
+    answer, content = await _fetch(client, pager.request(first), in_place=pager.position.scroll is not None)
+    if answer.status >= 300:
+        if pager.ends_with(answer.status, has_worked=has_worked):
+            return []
+        raise pager.explained(answer.status, client.failure(answer, content))
+
+    document = _document(client, answer, content)
+    link = next_link(answer.headers.getall("link", ())) if pager.rules.type == "link" else None
+    if _ends_with_error(client, pager, document, records):
+        return []
+
+    items = _items(document, records)
+    is_new = pager.turn(first, document, items, link)
+    return items if is_new else []
 
 
 def _validate(*, url: str, records: str = "@", **settings: Any) -> None:
@@ -125,7 +144,7 @@ def _validate(*, url: str, records: str = "@", **settings: Any) -> None:
     check_path(records)
     for name in ("pagination", "incremental"):
         if settings.get(name) and settings[name].into == "body" and settings.get("body") is None:
-            raise ValueError(f"`{name}.into: body` needs a `body`. Set one, if only {{}}")
+            raise ValueError(f"`{name}.into: body` needs a `body`. Set one, even if it is only {{}}")
 
 
 poll.validate = _validate  # type: ignore[attr-defined]
@@ -173,7 +192,7 @@ def _ends_with_error(client: Client, pager: Pager, document: Any, path: str) -> 
         return False
     if pager.ends_with_error():
         return True
-    step = "The next run asks for this page again. If the API ends so, set `pagination.end: [error]`"
+    step = "The next run asks for this page again. If the API marks its end in this way, set `pagination.end: [error]`"
     raise ConnectException(f"{client.origin} answered with an error in place of a page: {said!r}. {step}")
 
 

@@ -21,8 +21,8 @@ class Map(PartTransform):
     """Replaces the data or the key by the result of an expression.
 
     Args:
-        expression: JMESPath, such as `{id: data.id, city: data.address.city}`.
-        part: `data` or `key`.
+        expression: A JMESPath that returns the new value, such as `{id: data.id, city: data.address.city}`.
+        part: Whether the transform applies to the record's `data` or to its `key`.
     """
 
     infers = True
@@ -54,9 +54,9 @@ class InsertField(PartTransform):
     """Sets fields to constants or to the results of expressions.
 
     Args:
-        values: a constant for each field.
-        expressions: JMESPath for each field, such as `queue`, `offset` or `upper(data.name)`.
-        part: `data` or `key`.
+        values: A mapping from fields to constants.
+        expressions: A mapping from fields to JMESPath expressions, such as `queue`, `offset` or `upper(data.name)`.
+        part: Whether the transform applies to the record's `data` or to its `key`.
     """
 
     def __init__(

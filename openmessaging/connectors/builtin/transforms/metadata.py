@@ -19,7 +19,7 @@ class InsertHeader(Transform):
     """Sets extensions to constants.
 
     Args:
-        values: the value of each extension, which becomes text.
+        values: A mapping from extensions to their values. Each value becomes a string.
     """
 
     _effect = Effect.ROUTES
@@ -36,7 +36,7 @@ class DropHeaders(Transform):
     """Removes extensions.
 
     Args:
-        headers: their names.
+        headers: The names of the extensions to remove.
     """
 
     _effect = Effect.ROUTES
@@ -51,12 +51,12 @@ class DropHeaders(Transform):
 
 
 class HeaderFrom(Transform):
-    """Copies fields into extensions, as text. A null or missing field sets none.
+    """Copies fields into extensions, as strings. A null or missing field sets no extension.
 
     Args:
-        fields: the name of the extension for each field.
-        move: also remove the fields.
-        part: `data` or `key`.
+        fields: A mapping from fields to the names of their extensions.
+        move: Whether to remove the fields after copying them.
+        part: Whether the transform applies to the record's `data` or to its `key`.
     """
 
     _effect = Effect.ROUTES
@@ -85,12 +85,12 @@ class HeaderFrom(Transform):
 
 
 class SetSchemaMetadata(Transform):
-    """Sets the name and version of the schema. A record without one gets the schema of its values.
+    """Sets the name and version of the schema. For a record without a schema, one is inferred from its values.
 
     Args:
-        name: the name, which Avro uses for its record.
-        version: the version.
-        part: `data` or `key`.
+        name: The schema's name. Avro uses it as the name of the record.
+        version: The schema's version.
+        part: Whether the transform applies to the record's `data` or to its `key`.
     """
 
     def __init__(self, *, name: str | None = None, version: int | None = None, part: Part = "data") -> None:
@@ -113,8 +113,8 @@ class SetMaximumPrecision(PartTransform):
     """Limits the precision that the schema gives to top-level decimals. A value with more digits is an error.
 
     Args:
-        precision: the most digits that the target's columns can have.
-        part: `data` or `key`.
+        precision: The largest number of digits that the target's columns can hold.
+        part: Whether the transform applies to the record's `data` or to its `key`.
     """
 
     def __init__(self, *, precision: int, part: Part = "data") -> None:

@@ -15,11 +15,11 @@ from openmessaging.records.record import Record
 
 
 class Filter(Transform):
-    """Drops records by a condition. A table's row that stops passing it is deleted from the copy.
+    """Drops records by a condition. If a table's row stops passing the filter, it is deleted from the copy.
 
     Args:
-        keep: JMESPath that is true for the records to keep.
-        drop: JMESPath that is true for the records to drop, instead of `keep`.
+        keep: A JMESPath that is true for the records to keep.
+        drop: A JMESPath that is true for the records to drop. Use it instead of `keep`.
     """
 
     _effect = Effect.SELECTS
@@ -49,8 +49,9 @@ class Route(Transform):
     """Sets the record's queue.
 
     Args:
-        queue: its name, usually with `when`.
-        expression: JMESPath that gives the name, instead of `queue`. Null leaves the queue as it is.
+        queue: The name of the queue. It is usually combined with `when`.
+        expression: A JMESPath that returns the queue's name. Use it instead of `queue`. Null leaves the queue
+            unchanged.
     """
 
     _effect = Effect.ROUTES
@@ -67,7 +68,7 @@ class Route(Transform):
         if queue is None:
             return record
         if not isinstance(queue, str) or not queue:
-            raise ValueError("the expression gave no name of a queue. It must give null, or text that is not empty")
+            raise ValueError("the expression did not return a queue name. It must return null or a non-empty string")
         return replace(record, queue=queue)
 
 
@@ -75,8 +76,8 @@ class RegexRouter(Transform):
     r"""Renames the record's queue if a regular expression matches its whole name.
 
     Args:
-        pattern: the regular expression.
-        replacement: the new name, with `\1` for the first group.
+        pattern: The regular expression.
+        replacement: The new name. `\1` stands for the first group.
     """
 
     _effect = Effect.ROUTES
@@ -94,7 +95,7 @@ class TimestampRouter(Transform):
     """Puts the record's timestamp, in UTC, into the name of its queue.
 
     Args:
-        format: the new name, with `{queue}` and the directives of `strftime`.
+        format: The new name. It may contain `{queue}` and the directives of `strftime`.
     """
 
     _effect = Effect.ROUTES

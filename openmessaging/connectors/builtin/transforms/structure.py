@@ -34,10 +34,10 @@ class ReplaceField(_Rearrange):
     """Keeps, removes and renames fields, in that order.
 
     Args:
-        include: the only fields to keep.
-        exclude: the fields to remove.
-        rename: the new name of each field. A nested field stays in its struct.
-        part: `data` or `key`.
+        include: The fields to keep. All others are removed.
+        exclude: The fields to remove.
+        rename: A mapping from old names to new names. A nested field stays in its struct.
+        part: Whether the transform applies to the record's `data` or to its `key`.
     """
 
     def __init__(
@@ -84,9 +84,9 @@ class PatternRename(_Rearrange):
     r"""Renames the top-level fields by a regular expression.
 
     Args:
-        pattern: what to replace, wherever it occurs in a name.
-        replacement: the new text, with `\1` for the first group.
-        part: `data` or `key`.
+        pattern: The regular expression to replace, wherever it occurs in a name.
+        replacement: The new text. `\1` stands for the first group.
+        part: Whether the transform applies to the record's `data` or to its `key`.
     """
 
     def __init__(self, *, pattern: str, replacement: str, part: Part = "data") -> None:
@@ -101,8 +101,9 @@ class ChangeCase(_Rearrange):
     """Changes the naming style of the top-level fields.
 
     Args:
-        to: `snake` (order_id), `upper_snake` (ORDER_ID), `kebab` (order-id), `camel` (orderId) or `pascal` (OrderId).
-        part: `data` or `key`.
+        to: The new style, which is `snake` (order_id), `upper_snake` (ORDER_ID), `kebab` (order-id), `camel` (orderId)
+            or `pascal` (OrderId).
+        part: Whether the transform applies to the record's `data` or to its `key`.
     """
 
     def __init__(self, *, to: Literal["snake", "upper_snake", "kebab", "camel", "pascal"], part: Part = "data") -> None:
@@ -129,8 +130,8 @@ class Flatten(PartTransform):
     """Moves the fields of nested structs to the top level. Arrays stay as they are.
 
     Args:
-        delimiter: what joins the names.
-        part: `data` or `key`.
+        delimiter: The string that joins the name of a struct and the name of its field.
+        part: Whether the transform applies to the record's `data` or to its `key`.
     """
 
     def __init__(self, *, delimiter: str = ".", part: Part = "data") -> None:
@@ -172,9 +173,9 @@ class ExtractField(PartTransform):
     """Replaces the value by one of its fields, or copies a field to another place.
 
     Args:
-        field: the field, which must exist.
-        into: the field to copy it to, keeping the rest of the value.
-        part: `data` or `key`.
+        field: The field to extract. It must exist.
+        into: The field to copy it to. With this setting, the rest of the value is kept.
+        part: Whether the transform applies to the record's `data` or to its `key`.
     """
 
     def __init__(self, *, field: str, into: str | None = None, part: Part = "data") -> None:
@@ -199,8 +200,8 @@ class HoistField(PartTransform):
     """Wraps the value in a struct with one field.
 
     Args:
-        field: the name of that field.
-        part: `data` or `key`.
+        field: The name of the new field.
+        part: Whether the transform applies to the record's `data` or to its `key`.
     """
 
     def __init__(self, *, field: str, part: Part = "data") -> None:
@@ -217,10 +218,10 @@ class HoistField(PartTransform):
 
 
 class ValueToKey(Transform):
-    """Makes a struct of some of the data's fields the key.
+    """Sets the key to a struct of some of the data's fields.
 
     Args:
-        fields: the fields, which must exist.
+        fields: The fields of the new key. They must exist.
     """
 
     _effect = Effect.KEYS
@@ -243,10 +244,11 @@ class ValueToKey(Transform):
 
 
 class Split(Transform):
-    """Makes a record of each item of an array, with the same key. An empty array gives none.
+    """Makes a record from each item of an array. All get the same key, and an empty array gives no record.
 
     Args:
-        field: the array. Each record keeps the other fields and has one item here. By default the data is the array.
+        field: The field that holds the array. Each new record keeps the other fields, and has one item in this field.
+            By default, the data itself is the array.
     """
 
     _effect = Effect.SELECTS

@@ -17,15 +17,15 @@ from openmessaging.records.record import FieldType, Schema
 
 
 class TimestampConverter(FieldTransform):
-    """Converts between timestamps, texts and Unix times. What is finer than the target is cut off.
+    """Converts between timestamps, strings and Unix times. Precision that the new type cannot hold is cut off.
 
     Args:
-        to: `timestamp`, `datetime` (without a time zone), `date`, `time`, `string` or `unix`.
-        fields: the fields; by default the whole value.
-        format: the form of texts, as for `strftime` (`%d.%m.%Y %H:%M`); by default ISO 8601.
-        unit: what Unix times count.
-        timezone: the zone of results, and of values that have none, such as `Europe/Berlin`.
-        part: `data` or `key`.
+        to: The new type, which is `timestamp`, `datetime` (without a time zone), `date`, `time`, `string` or `unix`.
+        fields: The fields to convert. By default, the whole value is converted.
+        format: The `strftime` format of strings, such as `%d.%m.%Y %H:%M`. By default, strings are in ISO 8601.
+        unit: The unit of Unix times.
+        timezone: The time zone of the results, such as `Europe/Berlin`. Values without a time zone are read in it too.
+        part: Whether the transform applies to the record's `data` or to its `key`.
     """
 
     def __init__(
@@ -79,7 +79,7 @@ class TimestampConverter(FieldTransform):
                 return datetime.strptime(value, self._format) if self._format else parse_iso(value)[0]
             except ValueError:
                 raise ValueError(
-                    f"the text is not a time in the form {self._format or 'ISO 8601'}. Set `format`"
+                    f"the string is not a time in the format {self._format or 'ISO 8601'}. Set `format`"
                 ) from None
         if isinstance(value, date):
             return value if isinstance(value, datetime) else datetime.combine(value, time())
@@ -100,5 +100,5 @@ def checked_format(format: str) -> str:
         raise ValueError(f"the format {format!r} has no % directive. For yyyy-MM-dd, write %Y-%m-%d")
     for directive in re.findall("%-?.?", format):
         if not re.fullmatch("%-?[aAbBcCdDefFgGhHIjklmMnpPrRStTuUVwWxXyYzZ%]", directive):
-            raise ValueError(f"{directive} in the format is no portable directive of strftime. For a % sign, write %%")
+            raise ValueError(f"{directive} in the format is not a portable strftime directive. For a % sign, write %%")
     return format

@@ -35,12 +35,12 @@ class Cast(FieldTransform):
     """Converts fields to other types. A value that the new type cannot hold is an error.
 
     Args:
-        fields: the new type of each field: `int8` to `int64`, `float32`, `float64`, `decimal`, `decimal(10,2)`,
-            `boolean`, `string`, `bytes` (from Base64), `uuid`, or from ISO 8601 `date`, `time`, `datetime` (without a
-            time zone) and `timestamp` (with one).
-        to: the new type of the whole value, instead of `fields`.
-        truncate: allow the loss of decimal places and of parts of a time. A number out of range is still an error.
-        part: `data` or `key`.
+        fields: A mapping from fields to their new types. The types are `int8` to `int64`, `float32`, `float64`,
+            `decimal`, `decimal(10,2)`, `boolean`, `string`, `bytes` (from Base64) and `uuid`. Strings in ISO 8601 can
+            become `date`, `time`, `datetime` (without a time zone) or `timestamp` (with one).
+        to: The new type of the whole value. Use it instead of `fields`.
+        truncate: Whether decimal places and parts of a time may be lost. A number out of range is still an error.
+        part: Whether the transform applies to the record's `data` or to its `key`.
     """
 
     def __init__(
@@ -70,9 +70,9 @@ class MaskField(FieldTransform):
     """Replaces fields by the empty value of their type, such as 0 or "".
 
     Args:
-        fields: the fields.
-        replacement: the value to use instead, cast to the type of each field.
-        part: `data` or `key`.
+        fields: The fields to mask.
+        replacement: The value to use instead of the empty one. It is cast to the type of each field.
+        part: Whether the transform applies to the record's `data` or to its `key`.
     """
 
     def __init__(self, *, fields: list[str], replacement: str | int | float | None = None, part: Part = "data") -> None:
@@ -105,11 +105,11 @@ class MaskField(FieldTransform):
 
 
 class ParseJson(FieldTransform):
-    """Parses JSON in text or bytes.
+    """Parses strings or bytes as JSON.
 
     Args:
-        fields: the fields; by default the whole value.
-        part: `data` or `key`.
+        fields: The fields to parse. By default, the whole value is parsed.
+        part: Whether the transform applies to the record's `data` or to its `key`.
     """
 
     infers = True
@@ -120,7 +120,7 @@ class ParseJson(FieldTransform):
     def convert(self, value: Any, _: str) -> Any:
         """See `FieldTransform.convert`."""
         if not isinstance(value, str | bytes):
-            raise ValueError(f"a {type(value).__name__} is not text. Set `fields` to those that hold JSON")
+            raise ValueError(f"a {type(value).__name__} is not a string. Set `fields` to the fields that hold JSON")
         return loads(value.encode() if isinstance(value, str) else value)
 
     def converted(self, _: Schema, path: str) -> Schema:
@@ -129,11 +129,11 @@ class ParseJson(FieldTransform):
 
 
 class FormatJson(FieldTransform):
-    """Writes values as JSON text.
+    """Converts values to JSON strings.
 
     Args:
-        fields: the fields; by default the whole value.
-        part: `data` or `key`.
+        fields: The fields to convert. By default, the whole value is converted.
+        part: Whether the transform applies to the record's `data` or to its `key`.
     """
 
     def __init__(self, *, fields: list[str] | None = None, part: Part = "data") -> None:
@@ -152,7 +152,7 @@ class SetNull(Transform):
     """Removes the key or the data, and its schema.
 
     Args:
-        part: `data` or `key`.
+        part: Whether the transform applies to the record's `data` or to its `key`.
     """
 
     def __init__(self, *, part: Part) -> None:
