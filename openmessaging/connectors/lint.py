@@ -22,12 +22,24 @@ Definition = Pipeline | Mapping[str, Any] | str | os.PathLike[str]
 
 
 def lint(definition: Definition, *, resolve: bool = False, stored: bool = False) -> list[Fault]:
-    """All faults of a pipeline, a dict or a file; those of a file with their lines.
+    """Check a pipeline without connecting to anything.
+
+    This imports the modules that the pipeline names, so only check pipelines that you trust.
+
+    ```python
+    for fault in lint("orders.yaml"):
+        print(fault)
+    ```
 
     Args:
-        definition: what to check.
-        resolve: whether references must have values here, because the pipeline will run in this process.
-        stored: whether the pipeline will be stored for workers, so that it must have no secret written out.
+        definition: A `Pipeline`, a dict with the content of a pipeline file, or the path of such a file.
+        resolve: Whether references such as `${NAME}` must have values in this process. Set it if the pipeline will run
+            here. Default: False.
+        stored: Whether a secret in plain text is a fault. Set it if the pipeline will be stored for workers. Default:
+            False.
+
+    Returns:
+        All faults, or an empty list. The faults of a file have their line numbers.
     """
     try:
         pipeline = checked(definition, resolve=resolve, stored=stored)

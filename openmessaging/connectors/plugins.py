@@ -226,7 +226,9 @@ def load(target: str, directory: str | None = None) -> Any:
         found = _import(module, directory)
     except (Exception, SystemExit) as cause:
         if isinstance(cause, ModuleNotFoundError) and f"{module}.".startswith(f"{cause.name}."):
-            raise ValueError(f"there is no module {module}. Put it beside the pipeline file, or install it") from None
+            raise ValueError(
+                f"there is no module {module}. Put it in the directory of the pipeline file, or install it"
+            ) from None
         raise ValueError(f"cannot import {module}: {explain(cause)}") from None
     for part in attribute.split("."):
         if not hasattr(found, part):

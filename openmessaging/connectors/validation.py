@@ -26,12 +26,16 @@ _WORDS = {
 
 
 class Fault(msgspec.Struct):
-    """One mistake in a pipeline's definition. `path` holds the keys and list indexes that lead to it."""
+    """One mistake in a pipeline's definition. `str(fault)` gives its place and its message on one line."""
 
     path: Keys
+    """The keys and list indexes that lead to the mistake, such as `("transforms", 0, "type")`."""
     message: str
+    """What is wrong. Secrets are removed from it."""
     file: str | None = None
+    """The pipeline file, if the definition came from one."""
     line: int | None = None
+    """The line in that file, if it is known."""
 
     def __post_init__(self) -> None:
         self.message = redact(self.message)

@@ -119,7 +119,7 @@ def test_files_as_editors_save_them(encoding, dump):
     ("content", "message"),
     [
         ("# nothing", "the file is empty"),
-        ("a,b\n1,2", "a pipeline is a mapping"),
+        ("a,b\n1,2", "a pipeline must be a mapping"),
         ("name: a", "needs a `source`, a `sink` or both"),
         ("sink:", "it is empty"),
         ("sink:\n  type:\n", "it is empty"),

@@ -84,7 +84,7 @@ def test_builtin_connectors_pass(tmp_path):
 
 @pytest.mark.parametrize(
     ("mistake", "message"),
-    [("buffers", "write and flush"), ("truncates", "restart lost"), ("header", "dry run"), ("", "2 duplicates")],
+    [("buffers", "flush before returning"), ("truncates", "restart lost"), ("header", "dry run"), ("", "2 duplicates")],
 )
 def test_the_kit_finds_a_sink_that_loses_or_repeats(mistake, message):
     target = []

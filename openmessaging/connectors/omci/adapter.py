@@ -31,9 +31,19 @@ _BASES: dict[str, tuple[type[Any], ...]] = {
 
 
 def adapt(kind: str, cls: type[Any]) -> Any:
-    """The function or class that runs an OMCI class as a `source`, `transform`, `sink` or `converter`.
+    """Wrap an OMCI class as an ordinary source, transform, sink or converter.
 
-    It takes any settings. A pipeline calls this by itself. Raises ValueError for a class of another kind.
+    A pipeline does this by itself for the classes that it names.
+
+    Args:
+        kind: `source`, `transform`, `sink` or `converter`.
+        cls: The OMCI class.
+
+    Returns:
+        A function or class that accepts any settings.
+
+    Raises:
+        ValueError: The class is of another kind, or it has abstract methods.
     """
     if not issubclass(cls, _BASES[kind]):
         raise ValueError(f"{cls.__name__} is not a {kind}. Name a subclass of {_BASES[kind][0].__name__}")

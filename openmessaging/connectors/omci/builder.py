@@ -11,9 +11,14 @@ from openmessaging.records.record import FieldType
 
 
 class SchemaBuilder:
-    """Builds a schema: `SchemaBuilder.struct().field("id", SchemaBuilder.int64().required().build()).build()`.
+    """Builds a `Schema`. Start with the class method for a type, set details, and end with `build`.
 
-    A second, different value for a detail raises SchemaBuilderException, and so does a repeated field name.
+    ```python
+    identifier = SchemaBuilder.int64().required().build()
+    schema = SchemaBuilder.struct().field("id", identifier).build()
+    ```
+
+    Setting a detail again to a different value raises `SchemaBuilderException`.
     """
 
     def __init__(self, field_type: FieldType) -> None:
@@ -26,82 +31,82 @@ class SchemaBuilder:
 
     @classmethod
     def int8(cls) -> Self:
-        """An integer of 8 bits."""
+        """Start a schema for 8-bit integers."""
         return cls(FieldType.INT8)
 
     @classmethod
     def int16(cls) -> Self:
-        """An integer of 16 bits."""
+        """Start a schema for 16-bit integers."""
         return cls(FieldType.INT16)
 
     @classmethod
     def int32(cls) -> Self:
-        """An integer of 32 bits."""
+        """Start a schema for 32-bit integers."""
         return cls(FieldType.INT32)
 
     @classmethod
     def int64(cls) -> Self:
-        """An integer of 64 bits."""
+        """Start a schema for 64-bit integers."""
         return cls(FieldType.INT64)
 
     @classmethod
     def float32(cls) -> Self:
-        """A float of 32 bits."""
+        """Start a schema for 32-bit floats."""
         return cls(FieldType.FLOAT32)
 
     @classmethod
     def float64(cls) -> Self:
-        """A float of 64 bits."""
+        """Start a schema for 64-bit floats."""
         return cls(FieldType.FLOAT64)
 
     @classmethod
     def bool(cls) -> Self:
-        """True or false."""
+        """Start a schema for booleans."""
         return cls(FieldType.BOOLEAN)
 
     @classmethod
     def string(cls) -> Self:
-        """Text."""
+        """Start a schema for strings."""
         return cls(FieldType.STRING)
 
     @classmethod
     def bytes(cls) -> Self:
-        """Binary data."""
+        """Start a schema for binary data."""
         return cls(FieldType.BYTES)
 
     @classmethod
     def struct(cls) -> Self:
-        """A `Struct`."""
+        """Start a schema for `Struct` values. Add its fields with `field`."""
         return cls(FieldType.STRUCT)
 
     @classmethod
     def date(cls) -> Self:
-        """A `datetime.date`."""
+        """Start a schema for `datetime.date` values."""
         return cls(FieldType.DATE)
 
     @classmethod
     def time(cls) -> Self:
-        """A `datetime.time`."""
+        """Start a schema for `datetime.time` values."""
         return cls(FieldType.TIME)
 
     @classmethod
     def timestamp(cls) -> Self:
-        """A `datetime.datetime` with a time zone."""
+        """Start a schema for `datetime.datetime` values with a time zone."""
         return cls(FieldType.TIMESTAMP)
 
     @classmethod
     def decimal(cls, scale: int) -> Self:
-        """A `decimal.Decimal` with that many places."""
+        """Start a schema for `decimal.Decimal` values with `scale` decimal places."""
         return cls(FieldType.DECIMAL).parameter("scale", str(scale))
 
     @classmethod
     def array(cls, value_schema: Schema) -> Self:
-        """A list."""
+        """Start a schema for lists whose items have `value_schema`."""
         return cls(FieldType.ARRAY)._set("value_schema", _require_schema(value_schema))
 
     @classmethod
     def map(cls, key_schema: Schema, value_schema: Schema) -> Self:
-        """A dict."""
+        """Start a schema for dicts whose keys have `key_schema` and whose values have `value_schema`."""
         keys, values = _require_schema(key_schema), _require_schema(value_schema)
         return cls(FieldType.MAP)._set("key_schema", keys)._set("value_schema", values)
 
@@ -126,7 +131,7 @@ class SchemaBuilder:
         return self._set("optional", False)
 
     def default_value(self, value: Any) -> Self:
-        """Set the value of a field that is not set."""
+        """Set the default, which a field of this schema has when no value is set."""
         return self._set("default_value", value)
 
     def parameter(self, name: str, value: str) -> Self:
@@ -139,7 +144,12 @@ class SchemaBuilder:
         return self
 
     def field(self, name: str, schema: Schema) -> Self:
-        """Add a field to a struct."""
+        """Add a field to a struct.
+
+        Raises:
+            SchemaBuilderException: The schema is not a struct, the name is empty or taken, or `schema` is not a
+                `Schema`.
+        """
         if self._type is not FieldType.STRUCT:
             raise SchemaBuilderException(f"{self._type} has no fields. Start with SchemaBuilder.struct()")
         if not name or name in self._fields:
@@ -148,7 +158,11 @@ class SchemaBuilder:
         return self
 
     def build(self) -> Schema:
-        """The schema. Raises SchemaBuilderException if its default does not fit it."""
+        """Return the schema.
+
+        Raises:
+            SchemaBuilderException: The default value does not fit the schema.
+        """
         schema = Schema(self._type, tuple(self._fields.values()), parameters=dict(self._parameters), **self._details)
         if "default_value" in self._details:
             try:

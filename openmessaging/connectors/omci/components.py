@@ -18,54 +18,68 @@ T = TypeVar("T")
 
 
 class Component(ABC):
-    """Something with a lifecycle: `init` if it has one, `validate`, `start`, its work, `stop`."""
+    """The base class of everything that has a lifecycle.
+
+    The worker calls `init` if the class has it, then `validate` and `start`, then the methods that do the work, and
+    finally `stop`.
+    """
 
     def validate(self, config: KeyValue) -> None:
-        """Raise an exception if the configuration cannot work. `oms connect lint` calls it too, so do no I/O."""
+        """Raise an exception if the configuration cannot work. `oms connect lint` also calls this, so do no I/O."""
 
     def start(self, config: KeyValue) -> None:
-        """Get ready for work."""
+        """Prepare for work, for example by opening connections."""
 
     def stop(self) -> None:
-        """Release everything. It is also called when `start` has failed."""
+        """Release all resources. This is also called if `start` has failed."""
 
 
 class Connector(Component):
-    """Divides work among tasks. Every task has its own instance, so all instances must divide it alike."""
+    """Divides work among tasks.
+
+    Each task has its own instance of the connector, so all instances must divide the work in the same way.
+    """
 
     context: ConnectorContext
 
     def init(self, context: ConnectorContext) -> None:
-        """Keep the context."""
+        """Store the context in `self.context`."""
         self.context = context
 
     @abstractmethod
     def task_class(self) -> type[Task[Any]]:
-        """The class of the tasks."""
+        """Return the class of the connector's tasks."""
 
     @abstractmethod
     def task_configs(self, max_tasks: int) -> Sequence[Mapping[str, Any]]:
-        """The configuration of each task, at most `max_tasks`."""
+        """Return one configuration for each task.
+
+        Args:
+            max_tasks: The largest number of configurations to return.
+        """
 
 
 class SourceConnector(Connector):
-    """A connector of `SourceTask`s."""
+    """A connector whose tasks are instances of `SourceTask`."""
 
     finite = False
-    """Whether the input ends, which the standard does not foresee. A task without work then ends instead of waiting."""
+    """Whether the input has an end. A task without work then ends instead of waiting. The standard has no such flag."""
 
 
 class SinkConnector(Connector):
-    """A connector of `SinkTask`s. It must give as many configurations as the pipeline has `tasks`."""
+    """A connector whose tasks are instances of `SinkTask`.
+
+    Its `task_configs` must return as many configurations as the pipeline has `tasks`.
+    """
 
 
 class Task(Component, Generic[T]):
-    """A part of a connector's work. All its methods are called in one thread."""
+    """Does one part of a connector's work. All of its methods are called in the same thread."""
 
     context: T
 
     def init(self, context: T) -> None:
-        """Keep the context."""
+        """Store the context in `self.context`."""
         self.context = context
 
 
@@ -74,21 +88,32 @@ class SourceMetrics:
     """How far a source is behind its input."""
 
     delay_time: int | None = None
-    """Milliseconds."""
+    """The source's lag in milliseconds."""
     diff_offset: int | None = None
     """The source's lag in records, which the worker shows as progress."""
     others: dict[str, Any] = field(default_factory=dict)
+    """Any further metrics, by name."""
 
 
 class SourceTask(Task[SourceTaskContext]):
-    """Reads records. The worker stores their positions."""
+    """Reads records from another system. The worker stores their positions."""
 
     @abstractmethod
     def poll(self) -> Sequence[ConnectRecord] | None:
-        """The next records, after waiting a second at most. StopIteration ends a `finite` connector's task."""
+        """Return the next records, or None if there are none yet. Wait for a second at most.
+
+        The task of a `finite` connector raises StopIteration when its input has ended.
+        """
 
     def commit_records(self, records: Sequence[ConnectRecord], metadata: Mapping[str, str]) -> None:
-        """Called when the records of a `poll` are stored, dropped or dead letters. `metadata` is empty."""
+        """Called once every record of a `poll` is stored, dropped or a dead letter.
+
+        By default, this calls `commit_record` for each record.
+
+        Args:
+            records: The records that `poll` returned.
+            metadata: Always empty.
+        """
         for record in records:
             self.commit_record(record, metadata)
 
@@ -96,27 +121,37 @@ class SourceTask(Task[SourceTaskContext]):
         """Called for each record by `commit_records`."""
 
     def commit(self) -> None:
-        """Called when everything polled so far is stored, for a source that keeps its own position."""
+        """Called when everything that was polled so far is stored. Use it if the source keeps its own position."""
 
     def get_metrics(self) -> SourceMetrics | None:
-        """How far the source is behind, if it knows."""
+        """Return how far the source is behind, or None if that is not known."""
         return None
 
 
 class SinkTask(Task[SinkTaskContext]):
-    """Writes records. Every `put` is followed by `pre_commit`."""
+    """Writes records to another system. Every call of `put` is followed by a call of `pre_commit`."""
 
     @abstractmethod
     def put(self, records: Sequence[ConnectRecord]) -> None:
-        """Write or buffer records."""
+        """Write a batch of records, or buffer it until `flush`."""
 
     def flush(self, offsets: Offsets) -> None:
-        """Write what is buffered. `offsets` has the offset of the last record of each partition."""
+        """Write the buffered records.
+
+        Args:
+            offsets: The offset of the last record of each partition.
+        """
 
     def pre_commit(self, offsets: Offsets) -> Offsets:
-        """Flush, and return the offsets that are safe. The batch waits until all are.
+        """Flush, and say which offsets may be committed.
 
-        An empty map means that the task has stored the records and its offsets elsewhere; the batch is acknowledged.
+        Args:
+            offsets: The offset of the last record of each partition.
+
+        Returns:
+            The offsets that are safe to commit. The batch is acknowledged only when all of them are. An empty mapping
+                means that the task has stored the records and its own offsets elsewhere, and also acknowledges the
+                batch.
         """
         self.flush(offsets)
         return offsets
@@ -127,31 +162,44 @@ class Transform(Component):
 
     @abstractmethod
     def do_transform(self, record: ConnectRecord) -> ConnectRecord | None:
-        """The changed record, or None to drop it."""
+        """Return the changed record, or None to drop it."""
 
 
 class Converter(ABC, Generic[T]):
-    """Converts between data without a schema and bodies."""
+    """Converts between message bodies and values that have no schema."""
 
     @abstractmethod
     def object_to_byte(self, value: T) -> bytes:
-        """The body for a value."""
+        """Return the message body for a value."""
 
     @abstractmethod
     def byte_to_object(self, body: bytes) -> T:
-        """The value in a body."""
+        """Return the value in a message body."""
 
 
 class RecordConverter(ABC):
-    """Converts between data with a schema and bodies."""
+    """Converts between message bodies and values that have a schema."""
 
     def configure(self, config: KeyValue) -> None:
-        """Take the settings."""
+        """Receive the converter's settings from the pipeline."""
 
     @abstractmethod
     def from_connect_data(self, topic: str, extensions: dict[str, str], schema: Schema | None, value: Any) -> bytes:
-        """The body for a value. What is added to `extensions` travels with the message."""
+        """Return the message body for a value.
+
+        Args:
+            topic: The queue that the message goes to.
+            extensions: The message's properties. Entries that you add travel with the message.
+            schema: The value's schema, or None if it has none.
+            value: The value to write.
+        """
 
     @abstractmethod
     def to_connect_data(self, topic: str, extensions: Mapping[str, str], body: bytes) -> SchemaAndValue:
-        """The schema and value in a body."""
+        """Return the schema and the value in a message body.
+
+        Args:
+            topic: The queue that the message came from.
+            extensions: The message's properties.
+            body: The message's body.
+        """

@@ -37,7 +37,9 @@ def _checked(partition: RecordPartition) -> RecordPartition:
     """A partition of a queue. One in another form would never match a record's."""
     given = partition.partition
     if given != {"topic": str(given.get("topic")), "brokerName": "", "queueId": str(given.get("queueId"))}:
-        raise ConnectException(f"{given} is no partition of a queue. Give topic, queueId as text, and brokerName ''")
+        raise ConnectException(
+            f"{given} is not a partition of a queue. Give topic, queueId as a string, and brokerName ''"
+        )
     return partition
 
 
@@ -53,7 +55,7 @@ def _check_reset(partition: RecordPartition, wanted: int, continues: object) -> 
 
 
 class ConnectorContext:
-    """A connector's requests to the worker. They take effect when the current `poll` or `put` has returned."""
+    """Lets a connector make requests to the worker. They take effect after the current `poll` or `put`."""
 
     def __init__(self) -> None:
         self.reconfiguration_requested = False
@@ -64,7 +66,7 @@ class ConnectorContext:
         self.reconfiguration_requested = True
 
     def raise_error(self, error: Exception) -> None:
-        """Fail the task, whatever the error tolerance."""
+        """Fail the task with an error, even if the pipeline tolerates errors."""
         self.error = error
 
 
@@ -75,12 +77,12 @@ class OffsetStorageReader:
         self._context = context
 
     def read_offset(self, partition: RecordPartition) -> RecordOffset | None:
-        """A partition's offset; None if it has none yet."""
+        """Return the committed offset of a partition, or None if it has none yet."""
         stored = self._context.offsets.get(_name(partition))
         return None if stored is None else RecordOffset(stored)
 
     def read_offsets(self, partitions: Iterable[RecordPartition]) -> dict[RecordPartition, RecordOffset]:
-        """The offsets of those partitions that have one."""
+        """Return the committed offsets of several partitions. Partitions without an offset are left out."""
         return {partition: offset for partition in partitions if (offset := self.read_offset(partition))}
 
 
@@ -91,16 +93,24 @@ class OffsetStorageWriter:
         self.written: deque[Checkpoint] = deque()
 
     def write_offset(self, partition: RecordPartition | Offsets, offset: RecordOffset | None = None) -> None:
-        """Commit one offset, or a map of them, after the records of the current `poll`."""
+        """Commit offsets after the records of the current `poll`.
+
+        Args:
+            partition: One partition, or a mapping from partitions to offsets.
+            offset: The offset, if one partition is given.
+
+        Raises:
+            ConnectException: One partition is given without an offset.
+        """
         self.written.extend([checkpoint(*position) for position in _as_map(partition, offset).items()])
 
 
 @dataclass(frozen=True)
 class ErrorRecordReporter:
-    """Makes dead letters of single records."""
+    """Turns single records into dead letters."""
 
     report: Callable[[ConnectRecord, Exception], None]
-    """Call it during `put`, with a record of that batch and the error."""
+    """Call this during `put`, with a record of the current batch and its error."""
 
 
 class TaskContext:
@@ -110,15 +120,15 @@ class TaskContext:
         self._context, self._config = context, config
 
     def get_connector_name(self) -> str:
-        """The name of the pipeline."""
+        """Return the name of the pipeline."""
         return self._context.pipeline
 
     def get_task_name(self) -> str:
-        """The name of the pipeline and the number of the task."""
+        """Return the name of the pipeline and the number of the task, such as `orders-0`."""
         return f"{self._context.pipeline}-{self._context.task}"
 
     def configs(self) -> KeyValue:
-        """The task's configuration."""
+        """Return the task's configuration."""
         return self._config
 
 
@@ -130,11 +140,11 @@ class SourceTaskContext(TaskContext):
         self._writer = OffsetStorageWriter()
 
     def offset_storage_reader(self) -> OffsetStorageReader:
-        """The reader of the offsets to resume from."""
+        """Return the reader for the offsets from which the task resumes."""
         return OffsetStorageReader(self._context)
 
     def offset_storage_writer(self) -> OffsetStorageWriter:
-        """The writer of offsets that no record carries."""
+        """Return the writer for offsets that no record carries."""
         return self._writer
 
 
@@ -149,9 +159,15 @@ class SinkTaskContext(TaskContext):
         self._received: dict[RecordPartition, object] = {}
 
     def reset_offset(self, partition: RecordPartition | Offsets, offset: RecordOffset | None = None) -> None:
-        """Skip the records before an offset, or a map of them.
+        """Skip the records before an offset.
 
-        Going back raises ConnectException: at once, or with the first record of a partition that has had none yet.
+        Args:
+            partition: One partition, or a mapping from partitions to offsets.
+            offset: The first offset to receive, if one partition is given.
+
+        Raises:
+            ConnectException: The partition or the offset is invalid, or the offset lies behind the current position. If
+                the partition has not delivered a record yet, going back fails the task at its first record.
         """
         for each, wanted in _as_map(partition, offset).items():
             first, last = str(wanted.offset.get("queueOffset")), self._received.get(each)
@@ -170,17 +186,17 @@ class SinkTaskContext(TaskContext):
         return first is None or not isinstance(offset, int) or offset >= first
 
     def pause(self, partitions: Iterable[RecordPartition]) -> None:
-        """Hold back batches with these partitions. Meanwhile, `put` is called without records."""
+        """Hold back the batches that have records of these partitions. Meanwhile, `put` is called without records."""
         self.paused.update(map(_checked, partitions))
 
     def resume(self, partitions: Iterable[RecordPartition]) -> None:
-        """End a pause."""
+        """Resume partitions that were paused."""
         self.paused.difference_update(partitions)
 
     def assignment(self) -> set[RecordPartition]:
-        """The partitions from which this task has received records."""
+        """Return the partitions from which this task has received records."""
         return set(self._received)
 
     def error_record_reporter(self) -> ErrorRecordReporter | None:
-        """The reporter of bad records; None unless the pipeline tolerates errors."""
+        """Return the reporter for bad records, or None unless the pipeline tolerates errors."""
         return self._reporter

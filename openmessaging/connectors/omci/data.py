@@ -25,7 +25,7 @@ LOGICAL_NAMES = {
 
 @dataclass(frozen=True)
 class Field:
-    """A field of a struct, with its place among the others."""
+    """A field of a struct schema. `index` is its position among the fields, counted from 0."""
 
     index: int
     name: str
@@ -48,11 +48,20 @@ class Schema:
     parameters: dict[str, str] = dataclasses.field(default_factory=dict)
 
     def get_field(self, name: str) -> Field | None:
-        """The field with that name."""
+        """Return the field with this name, or None if there is none."""
         return self._by_name.get(name)
 
     def validate_value(self, value: Any, name: str = "value") -> None:
-        """Raise ConnectException (`INVALID_DATA`) for a null, class or range that does not fit, at any depth."""
+        """Check a value against the schema, including all nested values.
+
+        Args:
+            value: The value to check.
+            name: What the error message calls the value. Default: "value".
+
+        Raises:
+            ConnectException: A value is null although it is required, has the wrong class, or is out of range
+                (`ErrorCode.INVALID_DATA`).
+        """
         if problem := mismatch(self._plain, to_plain_value(value), name):
             raise invalid_data(problem)
 
@@ -79,7 +88,18 @@ class Schema:
 
 
 class Struct:
-    """The value of a struct schema. An unknown field or a wrong type raises ConnectException (`INVALID_DATA`)."""
+    """A value of a struct schema.
+
+    ```python
+    order = Struct(schema).put("id", 1)
+    assert order.get_int64("id") == 1
+    ```
+
+    Its methods raise `ConnectException` with `ErrorCode.INVALID_DATA` for an unknown field or a wrong type.
+
+    Args:
+        schema: The struct's schema.
+    """
 
     def __init__(self, schema: Schema) -> None:
         if schema.field_type is not FieldType.STRUCT:
@@ -96,19 +116,19 @@ class Struct:
         return f"Struct({self._row()!r})"
 
     def put(self, field: str | Field, value: Any) -> Self:
-        """Validate and set a field."""
+        """Check a value and set a field to it. Returns the struct, so that calls can be chained."""
         found = self._field(field)
         found.schema.validate_value(value, found.name)
         self._values[found.name] = value
         return self
 
     def get(self, field: str | Field) -> Any:
-        """A field's value, or its schema's default if it is null."""
+        """Return a field's value, or the default of its schema if the value is null."""
         value = self.get_without_default(field)
         return self._field(field).schema.default_value if value is None else value
 
     def get_without_default(self, field: str | Field) -> Any:
-        """A field's own value."""
+        """Return a field's value, or None if it is not set."""
         return self._values.get(self._field(field).name)
 
     def validate(self) -> None:
@@ -194,7 +214,10 @@ class SchemaAndValue(NamedTuple):
 
 @dataclass(frozen=True)
 class RecordPartition:
-    """A part of a source's input, as JSON values. In a sink it has `topic`, `brokerName` (empty) and `queueId`."""
+    """A part of a source's input, described by a mapping of JSON values.
+
+    In a sink, the mapping has the keys `topic`, `brokerName` (always empty) and `queueId`.
+    """
 
     partition: Mapping[str, Any]
 
@@ -204,13 +227,16 @@ class RecordPartition:
 
 @dataclass(frozen=True)
 class RecordOffset:
-    """A place in a partition, as JSON values. In a sink it has `queueOffset`."""
+    """A position in a partition, described by a mapping of JSON values.
+
+    In a sink, the mapping has the key `queueOffset`.
+    """
 
     offset: Mapping[str, Any]
 
 
 class RecordPosition(NamedTuple):
-    """Where a record comes from."""
+    """The partition and the offset that a record comes from."""
 
     partition: RecordPartition
     offset: RecordOffset
@@ -218,25 +244,34 @@ class RecordPosition(NamedTuple):
 
 @dataclass(kw_only=True)
 class ConnectRecord:
-    """A record. A source sends it to the queue in the extension `topic`, or else to the pipeline's."""
+    """A record, as OMCI's connectors and transforms see it.
+
+    A source's record goes to the queue that its extension `topic` names, or otherwise to the pipeline's queue.
+    """
 
     data: Any = None
+    """The record's value."""
     schema: Schema | None = None
+    """The schema of `data`, if it has one."""
     key: Any = None
+    """The record's key, if it has one."""
     key_schema: Schema | None = None
+    """The schema of `key`, if it has one."""
     position: RecordPosition | None = None
+    """Where the record comes from. The worker stores the position of a source's record as its offset."""
     timestamp: int | None = None
-    """Milliseconds since the epoch."""
+    """The record's time, in milliseconds since the Unix epoch."""
     extensions: KeyValue = dataclasses.field(default_factory=KeyValue)
+    """Metadata that travels with the record as properties of its message."""
     operation: Literal["create", "update", "delete", "truncate"] | None = None
-    """The change, in change data capture. The standard has had no field for it since `EntryType`."""
+    """The kind of change, for change data capture. The standard has had no field for this since `EntryType`."""
 
     def add_extension(self, name: str, value: str) -> None:
         """Set an extension."""
         self.extensions[name] = value
 
     def get_extension(self, name: str) -> str | None:
-        """An extension's value."""
+        """Return the value of an extension as a string, or None if it is not set."""
         return str(self.extensions[name]) if name in self.extensions else None
 
 

@@ -19,7 +19,13 @@ class ErrorCode(StrEnum):
 
 
 class ConnectException(interface.ConnectException):
-    """An error that fails the task. With `INVALID_DATA` or `NOT_JSON_ELEMENT`, it is the fault of one record."""
+    """An error that fails the task.
+
+    Args:
+        reason: What went wrong.
+        code: The kind of error. With `INVALID_DATA` or `NOT_JSON_ELEMENT`, the error concerns only one record, and the
+            pipeline may tolerate it. Default: `INTERNAL_ERROR`.
+    """
 
     def __init__(self, reason: str, *, code: ErrorCode = ErrorCode.INTERNAL_ERROR) -> None:
         super().__init__(reason)
@@ -27,7 +33,10 @@ class ConnectException(interface.ConnectException):
 
 
 class RetriableException(interface.RetriableException, ConnectException):
-    """The other system is down. The task starts again later; `put_index` records of its batch were written."""
+    """The other system is down, so the task starts again later.
+
+    A sink sets `put_index` to the number of records at the start of the batch that it has written.
+    """
 
 
 class FlowControlException(RetriableException):
@@ -39,7 +48,7 @@ class TimeOutException(RetriableException):
 
 
 class SchemaBuilderException(ConnectException):
-    """A schema contradicts itself."""
+    """A schema cannot be built, because its details are invalid or contradict each other."""
 
 
 def invalid_data(reason: str) -> ConnectException:

@@ -15,29 +15,29 @@ from openmessaging.records.record import FieldType
 
 
 class Decimal:
-    """A `decimal.Decimal`, stored as bytes."""
+    """The logical type for `decimal.Decimal` values, which are stored as bytes."""
 
     LOGICAL_NAME = LOGICAL_NAMES[FieldType.DECIMAL]
     builder = SchemaBuilder.decimal
 
     @staticmethod
     def schema(scale: int) -> Schema:
-        """The schema of decimals with that many places."""
+        """Return the schema for decimals with `scale` decimal places."""
         return SchemaBuilder.decimal(scale).build()
 
     @staticmethod
     def from_logical(schema: Schema, value: decimal.Decimal) -> bytes:
-        """The unscaled value in two's complement, big-endian."""
+        """Return the unscaled value as big-endian bytes in two's complement."""
         return logical.decimal_to_bytes(value, _scale(schema))
 
     @staticmethod
     def to_logical(schema: Schema, value: bytes) -> decimal.Decimal:
-        """The decimal."""
+        """Return the decimal for the bytes of an unscaled value."""
         return logical.decimal_from_bytes(value, _scale(schema))
 
 
 class Date:
-    """A `datetime.date`, stored as int32."""
+    """The logical type for `datetime.date` values, which are stored as int32."""
 
     LOGICAL_NAME = LOGICAL_NAMES[FieldType.DATE]
     SCHEMA = SchemaBuilder.date().build()
@@ -45,19 +45,19 @@ class Date:
 
     @staticmethod
     def from_logical(schema: Schema, value: datetime.date) -> int:
-        """The days since the epoch."""
+        """Return a date as the number of days since the Unix epoch."""
         _expect(schema, FieldType.DATE)
         return logical.to_count(value, "days")
 
     @staticmethod
     def to_logical(schema: Schema, value: int) -> datetime.date:
-        """The date."""
+        """Return the date for a number of days since the Unix epoch."""
         _expect(schema, FieldType.DATE)
         return logical.timestamp_from_count(value, "days").date()
 
 
 class Time:
-    """A `datetime.time`, stored as int32."""
+    """The logical type for `datetime.time` values, which are stored as int32."""
 
     LOGICAL_NAME = LOGICAL_NAMES[FieldType.TIME]
     SCHEMA = SchemaBuilder.time().build()
@@ -65,19 +65,19 @@ class Time:
 
     @staticmethod
     def from_logical(schema: Schema, value: datetime.time) -> int:
-        """The milliseconds since midnight."""
+        """Return a time as the number of milliseconds since midnight."""
         _expect(schema, FieldType.TIME)
         return logical.to_count(value, "milliseconds")
 
     @staticmethod
     def to_logical(schema: Schema, value: int) -> datetime.time:
-        """The time."""
+        """Return the time for a number of milliseconds since midnight."""
         _expect(schema, FieldType.TIME)
         return logical.time_from_count(value, "milliseconds")
 
 
 class Timestamp:
-    """A `datetime.datetime`, stored as int64."""
+    """The logical type for `datetime.datetime` values, which are stored as int64."""
 
     LOGICAL_NAME = LOGICAL_NAMES[FieldType.TIMESTAMP]
     SCHEMA = SchemaBuilder.timestamp().build()
@@ -85,13 +85,13 @@ class Timestamp:
 
     @staticmethod
     def from_logical(schema: Schema, value: datetime.datetime) -> int:
-        """The milliseconds since the epoch."""
+        """Return a timestamp as the number of milliseconds since the Unix epoch."""
         _expect(schema, FieldType.TIMESTAMP)
         return logical.to_count(value, "milliseconds")
 
     @staticmethod
     def to_logical(schema: Schema, value: int) -> datetime.datetime:
-        """The timestamp."""
+        """Return the timestamp for a number of milliseconds since the Unix epoch."""
         _expect(schema, FieldType.TIMESTAMP)
         return logical.timestamp_from_count(value, "milliseconds")
 

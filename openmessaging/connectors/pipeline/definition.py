@@ -95,25 +95,50 @@ class Errors(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fie
 
 
 class Pipeline(msgspec.Struct, frozen=True, kw_only=True):
-    """A source, transforms, a queue and sinks. Make one with `load` or `from_dict`."""
+    """The definition of a pipeline: a source, transforms, a queue and sinks.
+
+    Create one with `load` or `from_dict`.
+
+    ```python
+    pipeline = Pipeline.from_dict(
+        {"name": "orders", "source": {"type": "file", "path": "orders.csv"}, "sink": "stdout"}
+    )
+    ```
+    """
 
     name: str
+    """The pipeline's name, under which its offsets are stored."""
     source: Step | None = None
+    """The source. Without one, the sinks read what other programs send to the queues."""
     transforms: tuple[Step, ...] = ()
-    """They run before the queue if there is a source, and otherwise after it."""
+    """The transforms, in order. They run before the queue if there is a source, and otherwise after it."""
     queues: tuple[str, ...]
-    """The sinks read all of them. A source writes to the first, unless a record names another."""
+    """The queues. The sinks read all of them. A source writes to the first, unless a record names another."""
     converter: Step = Step("json")
+    """The converter between records and messages."""
     sinks: dict[str, Sink] = {}
+    """The sinks, by name. Each is a consumer group of its own."""
     errors: Errors = Errors()
+    """What happens to a record that fails."""
     tasks: int = 1
+    """The number of tasks of each sink, and of a source that can split its input. From 1 to 1,024."""
     tests: tuple[dict[str, Any], ...] = ()
+    """The test cases, as they are written in the file."""
     directory: str | None = None
-    """Where the modules of `module:attribute` types are looked for first; by default the directory of the file."""
+    """Where the modules of `module:attribute` types are looked for first. `load` uses the file's directory."""
 
     @staticmethod
     def load(file: str | os.PathLike[str]) -> Pipeline:
-        """Read a YAML or JSON file. Raises InvalidPipeline with all faults of its shape."""
+        """Read a pipeline from a YAML or JSON file.
+
+        Only the structure is checked. `lint` also checks the types and settings of the connectors.
+
+        Args:
+            file: The path of the file.
+
+        Raises:
+            InvalidPipeline: The file cannot be read, or its structure is wrong. The exception lists all faults.
+        """
         document = Document(file)
         pipeline, faults = parse(document)
         if faults:
@@ -122,14 +147,23 @@ class Pipeline(msgspec.Struct, frozen=True, kw_only=True):
 
     @staticmethod
     def from_dict(definition: Mapping[str, Any]) -> Pipeline:
-        """Make a pipeline from the content of a pipeline file. Raises InvalidPipeline with all faults of its shape."""
+        """Create a pipeline from a dict.
+
+        Only the structure is checked. `lint` also checks the types and settings of the connectors.
+
+        Args:
+            definition: The same keys and values as in a pipeline file. `name` is required.
+
+        Raises:
+            InvalidPipeline: The structure is wrong. The exception lists all faults.
+        """
         pipeline, faults = parse(definition)
         if faults:
             raise InvalidPipeline(faults)
         return pipeline
 
     def to_dict(self) -> dict[str, Any]:
-        """The pipeline as in a file, without defaults and with references unresolved."""
+        """Return the content of the pipeline's file. Defaults are left out, and references are not resolved."""
         sinks = {name: sink.to_dict() for name, sink in self.sinks.items()}
         return _given(
             name=self.name,
@@ -150,7 +184,7 @@ class Pipeline(msgspec.Struct, frozen=True, kw_only=True):
         return self.queues[0]
 
     def steps(self) -> Iterator[tuple[Keys, Kind, Step]]:
-        """Every source, transform, converter and sink, with its place in `to_dict()` and its kind."""
+        """Yield the path in `to_dict()`, the kind and the step of each source, transform, converter and sink."""
         if self.source:
             yield ("source",), "source", self.source
         for index, step in enumerate(self.transforms):
@@ -205,7 +239,7 @@ class _Parser:
 
     def pipeline(self, definition: Any) -> Pipeline:
         if not isinstance(definition, Mapping):
-            return self.other("a pipeline is a mapping with `source` or `sink`. `oms connect create` writes one")
+            return self.other("a pipeline must be a mapping with `source` or `sink`. `oms connect create` writes one")
         if _is_deeper(definition, MAX_DEPTH):
             return self.other(f"it is nested more than {MAX_DEPTH} levels deep")
         if "connector.class" in str(definition.get("config", list(definition))):
@@ -284,7 +318,9 @@ class _Parser:
         if SINK not in top:
             named = self.mapping(top.get("sinks"), ("sinks",))
             if "source" in named:
-                self.faults.append(Fault(("sinks", "source"), "the tasks of the source have this name. Choose another"))
+                self.faults.append(
+                    Fault(("sinks", "source"), "this name is reserved for the source's tasks. Choose another")
+                )
             return {self.name(name, ("sinks", name)): self.sink(each, ("sinks", name)) for name, each in named.items()}
         if "sinks" in top:
             self.faults.append(Fault(("sinks",), "there is also a `sink`. Move it here, under a name"))

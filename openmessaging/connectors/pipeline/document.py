@@ -59,7 +59,7 @@ class Document:
             with Path(self.file).open("rb") as stream:
                 content = stream.read(MAX_BYTES + 1)
             if len(content) > MAX_BYTES:
-                raise self._unreadable(f"a pipeline file has at most {MAX_BYTES >> 20} MiB. Is this a data file?")
+                raise self._unreadable(f"a pipeline file may have at most {MAX_BYTES >> 20} MiB. Is this a data file?")
             return decoded(content, "the file")
         except OSError as cause:
             raise self._unreadable(f"{cause.strerror}. Name a pipeline file; `oms connect create` writes one") from None
@@ -114,7 +114,7 @@ class Document:
         for key, item in node.value:
             line = key.start_mark.line + 1
             if key.id != "scalar":
-                self.faults.append(Fault(path, "a key must be text. Put text with braces in quotes", line=line))
+                self.faults.append(Fault(path, "a key must be a string. Put text with braces in quotes", line=line))
             elif key.value == "<<" and not key.style and item.id != "scalar":
                 for base in item.value if item.id == "sequence" else [item]:
                     if base.id != "mapping":

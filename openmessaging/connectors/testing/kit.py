@@ -33,16 +33,32 @@ RESTARTS = 10
 def check_source(
     source: Any, settings: Mapping[str, Any] | None = None, *, limit: int = 1000, timeout: float = 60
 ) -> list[Record]:
-    """Check a source whose input does not change meanwhile, and return its records.
+    """Check that a source keeps the rules that the worker relies on. Its input must not change meanwhile.
 
-    Its offsets must be JSON. Resumed from one, it must yield exactly the records after it. It must stop at any point
-    and leave no task or thread behind. With `parallel`, two tasks together must yield each record once.
+    - Its offsets are JSON values.
+    - When it resumes from an offset, it yields exactly the records after that offset.
+    - It can be stopped at any point, and leaves no task or thread behind.
+    - If it has `parallel = True`, two tasks together yield each record once.
+
+    ```python
+    def test_source():
+        records = check_source("generate", {"count": 10})
+        assert len(records) == 10
+    ```
 
     Args:
-        source: the source, or its type.
-        settings: as in a pipeline file.
-        limit: the number of records to read. For a source that never ends, give at most as many as it has.
-        timeout: seconds for each pass over the input.
+        source: The source function, or its type as in a pipeline file.
+        settings: The source's settings, as in a pipeline file. Default: none.
+        limit: The number of records to read. For a source that never ends, this must not exceed the records that it
+            has. Default: 1,000.
+        timeout: The seconds that each pass over the input may take. Default: 60.
+
+    Returns:
+        The records that the source yielded.
+
+    Raises:
+        AssertionError: The source breaks a rule.
+        InvalidPipeline: The type or the settings are invalid.
     """
 
     def read(context: Context, most: int) -> list[Item]:
@@ -64,12 +80,32 @@ def check_source(
     if ended and getattr(_bind("source", source, settings), "parallel", False):
         shares = [record for task in range(2) for record in _records(read(Context(task=task, tasks=2), limit))]
         one, two = (Counter(repr(record.data) for record in each) for each in (records, shares))
-        _require(one == two, "two tasks do not yield the records of one. Split the input by context.task and tasks")
+        _require(
+            one == two,
+            "two tasks together do not yield the same records as one task. Split the input by context.task and tasks",
+        )
     return records
 
 
 def check_transform(transform: Any, records: Iterable[Any], settings: Mapping[str, Any] | None = None) -> list[Record]:
-    """Apply a transform to records, or to their data, as a pipeline would, and return the results."""
+    """Apply a transform to records as a pipeline would.
+
+    ```python
+    [record] = check_transform("cast", [{"n": "1"}], {"fields": {"n": "int64"}})
+    assert record.data == {"n": 1}
+    ```
+
+    Args:
+        transform: The transform's function or class, or its type as in a pipeline file.
+        records: The records, or only their data. They are copied, so the transform cannot change them.
+        settings: The transform's settings, as in a pipeline file. Default: none.
+
+    Returns:
+        The records that the transform returned, in order.
+
+    Raises:
+        InvalidPipeline: The type or the settings are invalid.
+    """
     name = getattr(transform, "__name__", str(transform))
     with closing(Chain([Step(name, _bind("transform", transform, settings))], Copy())) as chain:
         return [made for record in _batch(records) for made in chain(record)]
@@ -84,19 +120,26 @@ def check_sink(
     idempotent: bool = False,
     timeout: float = 60,
 ) -> None:
-    """Check a sink in each order of calls that a worker can make.
+    """Check a sink with each sequence of calls that a worker can make.
 
-    These are start and stop in a dry run; start, stop, start, put, put and stop on one instance, as after an outage;
-    and start, the last put again and stop on a new one, as after a crash. Records must be written when `put` returns,
-    and no task or thread may be left.
+    - In a dry run, the sink is started and stopped. The target must not change.
+    - As after an outage, one instance is started, stopped and started again, gets two batches, and is stopped.
+    - As after a crash, a new instance gets the last batch again.
+
+    The records must be in the target when `put` returns, and no task or thread may be left after `stop`.
 
     Args:
-        sink: the sink, or its type.
-        records: at least two different records, or their data.
-        settings: as in a pipeline file.
-        count: returns the number of records in the target; 0 if that does not exist yet.
-        idempotent: whether a repeated batch must leave no duplicates.
-        timeout: seconds from each start to its stop.
+        sink: The sink's function or class, or its type as in a pipeline file.
+        records: At least two different records, or only their data.
+        settings: The sink's settings, as in a pipeline file. Default: none.
+        count: A function that returns the number of records in the target, or 0 if the target does not exist yet.
+        idempotent: Whether a repeated batch must leave no duplicates. Default: False.
+        timeout: The seconds that may pass between each start and its stop. Default: 60.
+
+    Raises:
+        AssertionError: The sink breaks a rule.
+        InvalidPipeline: The type or the settings are invalid.
+        ValueError: There are fewer than two records.
     """
     batch = _batch(records)
     if len(batch) < 2:
@@ -123,7 +166,7 @@ def check_sink(
 
     _require(run(dry_run=True) == [0], "a dry run changed the target. Look at context.dry_run in start()")
     for found, wanted in zip(run(first, second, outage=True), (len(first), len(batch), len(batch)), strict=True):
-        rule = "They are acknowledged when put() returns, so write and flush each once before that"
+        rule = "They are acknowledged when put() returns, so write each record once, and flush before returning"
         _require(found == wanted, f"{wanted} records were put, but the target has {found}. {rule}")
     extra = run(second)[-1] - len(batch)
     _require(extra >= 0, "a restart lost records that were written before it. Append, do not overwrite")

@@ -24,24 +24,30 @@ from openmessaging.records.record import Record
 
 @dataclass(frozen=True, repr=False)
 class PipelineTest:
-    """One case of a pipeline file. As text it is the case's name."""
+    """One test case of a pipeline file. Its `repr` is the name of the case."""
 
     pipeline: Pipeline
+    """The pipeline that is tested."""
     case: Case
+    """The case, with its input and its expectations."""
     place: str
-    """The file and line."""
+    """The file and the line of the case."""
 
     def __repr__(self) -> str:
         return self.case.name
 
     def run(self) -> None:
-        """Raise AssertionError, with every difference, unless the records arrive as expected."""
+        """Run the case.
+
+        Raises:
+            AssertionError: The records do not arrive as expected. The message lists every difference.
+        """
         __tracebackhide__ = True
         if differences := self.differences():
             raise AssertionError("\n  ".join([f"{self.place}: {self}", *differences]))
 
     def differences(self) -> list[str]:
-        """Run the case; what is not as expected."""
+        """Run the case, and return a line for each difference from its expectations. The list is empty if it passes."""
         case = self.case
         records: list[Record] = []
         errors = {}
@@ -60,7 +66,20 @@ class PipelineTest:
 
 
 def pipeline_tests(file: str | os.PathLike[str]) -> list[PipelineTest]:
-    """The cases of a pipeline file, for `pytest.mark.parametrize`. Raises InvalidPipeline."""
+    """Return the test cases of a pipeline file, to run them with pytest.
+
+    ```python
+    @pytest.mark.parametrize("case", pipeline_tests("orders.yaml"), ids=str)
+    def test_pipeline(case):
+        case.run()
+    ```
+
+    Args:
+        file: The path of the pipeline file.
+
+    Raises:
+        InvalidPipeline: The file or one of its cases is invalid.
+    """
     document = Document(file)
     pipeline, faults = parse(document)
     cases, more = parse_cases(pipeline)

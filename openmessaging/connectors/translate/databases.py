@@ -102,7 +102,7 @@ def postgres(config: Config) -> Settings:
 
 def mysql(config: Config) -> Settings:
     """Debezium's MySQL and MariaDB connectors."""
-    config.refuse("database.server.id", "the pipeline takes its own, so that it can run beside Debezium")
+    config.refuse("database.server.id", "the pipeline uses its own server id, so that it can run alongside Debezium")
     if config.raw("snapshot.mode").lower() == "never":
         config.refuse("snapshot.mode", "the binary log is read from its end, not from its start")
     database = _tables(config)[0].rpartition(".")[0]

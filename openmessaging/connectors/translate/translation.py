@@ -51,7 +51,10 @@ def translate(text: str, name: str) -> Translation:
         raise ValueError("there is no connector.class. Give the configuration of a connector, not that of a worker")
     short = java_class.rpartition(".")[2].removesuffix("Connector")
     if short not in CONNECTORS:
-        raise ValueError(f"{java_class} has no translation; {', '.join(CONNECTORS)} have. See `oms connect plugins`")
+        raise ValueError(
+            f"{java_class} has no translation. These connectors have one: {', '.join(CONNECTORS)}. See "
+            "`oms connect plugins`"
+        )
     parts = CONNECTORS[short](config)
     if "sink" in parts:
         parts["queue"] = config.items("topics", "connect.topicnames", "queueNames", "connect.topicname")
@@ -134,7 +137,7 @@ def _registry(config: Config) -> Settings:
 def _errors(config: Config) -> Settings:
     # Kafka Connect retries only retriable errors, as every pipeline does. `retries` would repeat bad records too.
     if config.positive("errors.retry.timeout"):
-        config.refuse("errors.retry.timeout", "a system that is down is waited for without a limit")
+        config.refuse("errors.retry.timeout", "the pipeline waits indefinitely for a system that is down")
     return given(
         tolerance=config.choice("errors.tolerance", {"none": None, "all": "all"}, None),
         dead_letter_queue=config.text("errors.deadletterqueue.topic.name"),

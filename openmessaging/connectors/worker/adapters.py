@@ -32,14 +32,17 @@ _SAMPLE = 8
 
 
 class Source:
-    """A running source, read ahead so that single records form batches.
+    """Runs a source function as the worker does. It reads ahead, so that single records form batches.
 
-        async with Source(function, context) as source:
-            async for items in source: ...
+    ```python
+    async with Source(function, Context()) as source:
+        async for items in source:
+            print(items)
+    ```
 
     Args:
-        function: the generator function, with its settings bound.
-        context: its argument.
+        function: The source's generator function, with its settings bound.
+        context: The context that the function gets.
     """
 
     def __init__(self, function: Callable[[Context], Any], context: Context) -> None:
@@ -68,7 +71,7 @@ class Source:
             self._reader.exception()  # of input that nobody asked for; asyncio would log it
 
     def interrupt(self) -> None:
-        """End the iteration after the items that were read ahead, which a source such as stdin cannot read again."""
+        """End the iteration after the items that were read ahead. A source such as stdin cannot read those again."""
         self._interrupted = True
         self._filled.set()
 
@@ -177,11 +180,16 @@ def _weight(value: Any, depth: int = 3) -> int:
 
 
 class Sink:
-    """A sink with asynchronous methods. As a context manager it starts and stops.
+    """Runs a sink as the worker does, behind async methods. As a context manager, it starts and stops the sink.
+
+    ```python
+    async with Sink(MySink(), Context()) as sink:
+        await sink.put([Record({"id": 1})])
+    ```
 
     Args:
-        sink: a function with its settings bound, or an instance with `put`.
-        context: the argument of its `start`.
+        sink: A sink function with its settings bound, or an object with a `put` method.
+        context: The context that the sink's `start` method gets.
     """
 
     def __init__(self, sink: Any, context: Context) -> None:
@@ -200,11 +208,15 @@ class Sink:
             raise
 
     async def put(self, records: list[Record]) -> None:
-        """Write records."""
+        """Pass a batch of records to the sink, and return when it has written them."""
         await self._call(getattr(self._sink, "put", self._sink), records)
 
     async def stop(self) -> None:
-        """Stop the sink and its thread. Raises TimeoutError if it does not respond."""
+        """Stop the sink and its thread.
+
+        Raises:
+            TimeoutError: The sink does not stop in time.
+        """
         try:
             if hasattr(self._sink, "stop"):
                 await asyncio.wait_for(self._call(self._sink.stop), STOP_TIMEOUT)

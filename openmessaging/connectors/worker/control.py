@@ -50,14 +50,23 @@ _FIRST_SOURCE = f"{queues.SOURCE}-0"
 
 
 class Connect:
-    """Manages pipelines. Workers notice a change within a second or two. Reading creates nothing.
+    """Manages the pipelines that workers run.
 
-    Methods raise OMSRuntimeException: 1404 for an unknown pipeline, task or sink, 1406 if the pipeline's state does not
-    allow the call, 1418 for a wrong argument.
+    It works through the stored state and never talks to a worker. Workers notice a change within a second or two.
+    Methods that only read create nothing.
+
+    ```python
+    connect = Connect(mq)
+    await connect.apply(Pipeline.load("orders.yaml"))
+    print(await connect.status("orders"))
+    ```
+
+    A method raises `OMSDestinationException` if a pipeline, task or sink is unknown (`ErrorKind.NOT_FOUND`), or if the
+    pipeline's state does not allow the call (`ErrorKind.ALREADY_EXISTS`).
 
     Args:
-        mq: the system that has the pipelines' queues.
-        state: the system that keeps pipelines, offsets and statuses; by default `mq`.
+        mq: The messaging system that has the pipelines' queues.
+        state: The messaging system that keeps pipelines, offsets and statuses. Default: `mq`.
     """
 
     def __init__(
@@ -69,9 +78,21 @@ class Connect:
         self._store = Store(state or mq)
 
     async def apply(self, pipeline: Pipeline) -> Pipeline | None:
-        """Store a pipeline, and return the one that it replaces. Only the tasks that it changes restart.
+        """Store a pipeline for the workers to run, or replace the stored pipeline of that name.
 
-        It is stored as it is: `lint.checked(pipeline, stored=True)` finds wrong settings and written-out secrets.
+        Only the tasks that the change affects are restarted. The connectors' settings are not checked here: call
+        `lint(pipeline, stored=True)` first to find wrong settings and secrets in plain text.
+
+        Args:
+            pipeline: The pipeline to store.
+
+        Returns:
+            The pipeline that was replaced, or None if there was none.
+
+        Raises:
+            OMSRuntimeException: The pipeline is invalid or cannot be stored (`ErrorKind.BAD_ARGUMENT`).
+            OMSUnsupportException: The pipeline has a source and a sink, but the messaging system does not keep messages
+                for a sink that is not ready.
         """
         await self._refresh(self._store)
         try:
@@ -82,7 +103,9 @@ class Connect:
         except (ConnectException, InvalidPipeline) as fault:
             raise bad_argument(str(fault)) from None
         if pipeline.source and pipeline.sinks and Capability.KEEP not in self._mq.capabilities:
-            step = "It drops the messages that a sink is not ready for. Use `oms connect run`, or another system"
+            step = (
+                "This system drops the messages that a sink is not ready for. Use `oms connect run`, or another system"
+            )
             raise unsupported("applying a pipeline with a source and a sink", next_step=step)
         config = Config(pipeline.to_dict(), _revised(queues.task_ids(self._mq, pipeline)))
         old, before = self._store.pipelines().get(pipeline.name), None
@@ -97,22 +120,39 @@ class Connect:
         return before
 
     async def get(self, name: str) -> Pipeline:
-        """An applied pipeline, with its references unresolved. Of one that `run` runs now, only the outline."""
+        """Return a pipeline that is applied or running. Its references are not resolved.
+
+        A pipeline that was started with `run` is returned without its settings, which are not stored.
+
+        Raises:
+            OMSDestinationException: No pipeline of that name is applied or running (`ErrorKind.NOT_FOUND`).
+        """
         await self._refresh(self._store)
         return Pipeline.from_dict(_find(self._listed(), name).definition)
 
     async def applied(self, name: str) -> Pipeline:
-        """An applied pipeline, with its references unresolved. Raises 1406 for one that only `run` has run."""
+        """Return an applied pipeline. Its references are not resolved.
+
+        Raises:
+            OMSDestinationException: The pipeline is unknown (`ErrorKind.NOT_FOUND`), or it was only started with `run`
+                (`ErrorKind.ALREADY_EXISTS`).
+        """
         return Pipeline.from_dict((await self._applied(name)).definition)
 
     async def pipelines(self) -> list[PipelineStatus]:
-        """The status of every pipeline that is applied or running, by name."""
+        """Return the status of every pipeline that is applied or running, sorted by name."""
         await self._refresh(self._store)
         owners = self._owners(self._store)
         return [await self._status(config, owners) for _, config in sorted(self._listed().items())]
 
     async def status(self, name: str) -> PipelineStatus:
-        """The status of a pipeline, also of one that `run` has run. Its counters are up to a second old."""
+        """Return the status of a pipeline. Its counters are up to a second old.
+
+        This also works for a pipeline that was started with `run`.
+
+        Raises:
+            OMSDestinationException: The pipeline is unknown (`ErrorKind.NOT_FOUND`).
+        """
         await self._refresh(self._store)
         config = _find(self._store.pipelines(), name)
         status = await self._status(config, self._owners(self._store))
@@ -120,9 +160,15 @@ class Connect:
         return status
 
     async def backlog(self, pipeline: str | Pipeline) -> Backlog | None:
-        """Ask the database of a pipeline's source for its backlog, from this process and so without a worker.
+        """Ask the database of a pipeline's source how far behind the pipeline is.
 
-        Returns None if the source has no way to tell. Raises what the source raises.
+        The query runs in this process, so it needs no worker. Exceptions of the source are passed on.
+
+        Args:
+            pipeline: The pipeline, or the name of an applied one.
+
+        Returns:
+            The backlog, or None if the source cannot measure it.
         """
         if isinstance(pipeline, str):
             pipeline = await self.applied(pipeline)
@@ -131,7 +177,7 @@ class Connect:
             return await measure(pipeline, store.source_offsets(pipeline.name))
 
     async def workers(self) -> list[WorkerStatus]:
-        """The running workers, by id."""
+        """Return the running workers, sorted by id."""
         await self._refresh(self._store)
         return [
             WorkerStatus(name, each.seen_ms, sorted(each.claims), each.problems, each.background_failures)
@@ -140,15 +186,38 @@ class Connect:
         ]
 
     async def pause(self, name: str) -> None:
-        """Stop a pipeline's tasks after their current batches."""
+        """Pause an applied pipeline. Its tasks stop after their current batches, and this call does not wait for them.
+
+        Raises:
+            OMSDestinationException: The pipeline is unknown (`ErrorKind.NOT_FOUND`) or not applied
+                (`ErrorKind.ALREADY_EXISTS`).
+        """
         await self._save(name, replace(await self._applied(name), paused=True))
 
     async def resume(self, name: str) -> None:
-        """Start a paused pipeline from its offsets."""
+        """Resume a paused pipeline from its offsets.
+
+        Raises:
+            OMSDestinationException: The pipeline is unknown (`ErrorKind.NOT_FOUND`) or not applied
+                (`ErrorKind.ALREADY_EXISTS`).
+        """
         await self._save(name, replace(await self._applied(name), paused=False))
 
     async def restart(self, name: str, task: str | None = None, *, only_failed: bool = False) -> list[str]:
-        """Restart all tasks or one from their offsets, also finished ones, and return their ids."""
+        """Restart tasks from their offsets, including tasks that have finished.
+
+        Args:
+            name: The name of an applied pipeline.
+            task: The id of one task, such as `source-0`. Default: all tasks.
+            only_failed: Whether to restart only tasks that have failed. Default: False.
+
+        Returns:
+            The ids of the tasks that restart.
+
+        Raises:
+            OMSDestinationException: The pipeline or the task is unknown (`ErrorKind.NOT_FOUND`), or the pipeline is not
+                applied (`ErrorKind.ALREADY_EXISTS`).
+        """
         config = await self._applied(name)
         tasks = {each.id: each for each in (await self.status(name)).tasks}
         if task is not None and task not in tasks:
@@ -159,7 +228,12 @@ class Connect:
         return chosen
 
     async def delete(self, name: str) -> None:
-        """Stop and remove a pipeline. Its queues, consumer groups and offsets stay."""
+        """Stop and remove an applied pipeline. Its queues, consumer groups and offsets are kept.
+
+        Raises:
+            OMSDestinationException: The pipeline is unknown (`ErrorKind.NOT_FOUND`) or not applied
+                (`ErrorKind.ALREADY_EXISTS`).
+        """
         pipeline = await self.applied(name)
         await self._store.configs.put({name: b""})
         if reports := [key for key in self._store.statuses.values if key.startswith(f"task/{name}/")]:
@@ -174,13 +248,33 @@ class Connect:
             await notices.prune(manifests, self._store)
 
     async def offsets(self, pipeline: str | Pipeline) -> Offsets:
-        """Where a pipeline resumes. Sinks have no offsets on systems that cannot seek."""
+        """Return the offsets from which a pipeline resumes.
+
+        On a messaging system that cannot seek, the sinks have no offsets.
+
+        Args:
+            pipeline: The pipeline or its name.
+
+        Raises:
+            OMSDestinationException: The name is unknown (`ErrorKind.NOT_FOUND`).
+        """
         async with self._open(pipeline, create=False) as (store, found):
             await store.offsets.refresh()
             return Offsets(store.source_offsets(found.name), await self._sink_offsets(found))
 
     async def set_offsets(self, pipeline: str | Pipeline, offsets: Offsets) -> None:
-        """Change the given offsets of a pipeline that is paused or not running. None removes a source offset."""
+        """Change offsets of a pipeline that is paused or not running.
+
+        Args:
+            pipeline: The pipeline or its name.
+            offsets: The offsets to change. All others stay as they are. A source offset of None is removed.
+
+        Raises:
+            OMSDestinationException: The pipeline, its source or a sink is unknown (`ErrorKind.NOT_FOUND`), or the
+                pipeline is neither paused nor stopped (`ErrorKind.ALREADY_EXISTS`).
+            OMSRuntimeException: An offset, queue or partition is invalid (`ErrorKind.BAD_ARGUMENT`).
+            OMSUnsupportException: A sink's offset is given, but the messaging system cannot seek.
+        """
         async with self._open(pipeline, create=True) as (store, found):
             _check_parts(found, [*offsets.sinks, *([queues.SOURCE] if offsets.source else [])])
             try:
@@ -201,10 +295,19 @@ class Connect:
                 await self._move_source(store, found.name, offsets.source)
 
     async def reset_offsets(self, pipeline: str | Pipeline, only: str | None = None) -> None:
-        """Let a pipeline that is paused or not running start from the beginning.
+        """Make a pipeline that is paused or not running start from the beginning.
 
-        Its source reads everything again, so its sinks skip what is in the queue now. Without a source, the sinks
-        return to the oldest message that the queue has kept. `only` resets just `source`, or the sink of that name.
+        The source reads everything again, so the sinks skip what is in the queue now. If there is no source, or only a
+        sink is reset, that sink returns to the oldest message that the queue has kept.
+
+        Args:
+            pipeline: The pipeline or its name.
+            only: `source` or the name of a sink, to reset only that part. Default: the whole pipeline.
+
+        Raises:
+            OMSDestinationException: The pipeline or the part is unknown (`ErrorKind.NOT_FOUND`), or the pipeline is
+                neither paused nor stopped (`ErrorKind.ALREADY_EXISTS`).
+            OMSUnsupportException: A sink would have to go back, but the messaging system cannot seek.
         """
         async with self._open(pipeline, create=False) as (store, found):
             _check_parts(found, [] if only is None else [only])
@@ -221,10 +324,24 @@ class Connect:
                     await self._mq.resource_manager().seek_group(queue, queues.group_of(found, sink), to)
 
     async def recopy(self, pipeline: str | Pipeline, tables: Sequence[str] | None = None) -> list[str]:
-        """Have a database source empty the copies of some tables and copy them again, and return their full names.
+        """Make a database source empty the copies of some tables, and copy those tables again.
 
-        None stands for all tables, and also gives up the position in the database's log. An applied pipeline is paused
-        for a moment. One that `run` runs must be stopped.
+        An applied pipeline is paused for a moment. A pipeline that was started with `run` must be stopped first.
+
+        Args:
+            pipeline: The pipeline or its name.
+            tables: The tables to copy again. Default: all tables, which also gives up the position in the database's
+                log.
+
+        Returns:
+            The full names of the tables that will be copied.
+
+        Raises:
+            OMSDestinationException: The pipeline or a table is unknown (`ErrorKind.NOT_FOUND`). Or the pipeline is
+                still running, has not copied a table yet, or is given by name although its settings are needed
+                (`ErrorKind.ALREADY_EXISTS`).
+            OMSRuntimeException: The source does not read a database, or the copies cannot be emptied safely
+                (`ErrorKind.BAD_ARGUMENT`).
         """
         async with self._open(pipeline, create=False) as (store, found):
             config = store.pipelines().get(found.name)
@@ -249,10 +366,20 @@ class Connect:
         return chosen
 
     async def replay(self, pipeline: str | Pipeline, *, force: bool = False) -> Replayed:
-        """Process a pipeline's dead letters again, and return how many went through and how many stay.
+        """Process a pipeline's dead letters again. Its transforms and sinks run in this process.
 
-        A change of a row that has changed again is dropped. One of which that is not known stays, unless `force`.
-        This runs the pipeline's transforms and sinks in this process. Raises ConnectException if a target is down.
+        The dead letter of a row that has changed again is dropped, so that it cannot undo the later change.
+
+        Args:
+            pipeline: The pipeline, or the name of an applied one.
+            force: Whether to replay a change even if it is not known whether its row has changed again. Default: False,
+                which keeps such a dead letter.
+
+        Returns:
+            How many dead letters went through, and how many remain.
+
+        Raises:
+            ConnectException: The target of a sink is down.
         """
         if isinstance(pipeline, str):
             pipeline = await self.applied(pipeline)
@@ -286,7 +413,7 @@ class Connect:
         await self._refresh(self._store)
         config = _find(self._store.pipelines(), name)
         if config.standalone:
-            step = "Name its file, or hand it to the workers with `oms connect apply`"
+            step = "Pass the pipeline's file instead of its name, or hand it to the workers with `oms connect apply`"
             reason = f"{name} was started by `oms connect run`, and is not applied"
             raise error(Code.DESTINATION_ALREADY_EXISTS, reason, next_step=step)
         return config
@@ -346,7 +473,10 @@ class Connect:
             yield store, pipeline
 
     async def _require_stopped(self, store: Store, name: str) -> None:
-        """Wait until the tasks of a paused pipeline have ended. Raises 1406 for one that is not paused."""
+        """Wait until the tasks of a paused pipeline have ended.
+
+        Raises `Code.DESTINATION_ALREADY_EXISTS` if the pipeline is not paused, or keeps running.
+        """
         config, attempts = store.pipelines().get(name), Attempts(2 * GRACE, longest=self._intervals.heartbeat / 10)
         if config is not None and not config.standalone and not config.paused:
             step = f"First run `oms connect pause {name}`"

@@ -22,12 +22,19 @@ from openmessaging.runtime.aio.access_point import AccessPoint
 
 
 class Worker:
-    """Runs applied pipelines. The workers of one system and namespace share the tasks.
+    """Runs the pipelines that were stored with `Connect.apply`.
+
+    All workers on the same messaging system and namespace share the tasks between them.
+
+    ```python
+    stop = asyncio.Event()
+    await Worker(mq).run(stop)
+    ```
 
     Args:
-        mq: the system that has the pipelines' queues.
-        name: the start of the worker's id; by default its host and process id.
-        state: the system that keeps pipelines, offsets and statuses; by default `mq`.
+        mq: The messaging system that has the pipelines' queues.
+        name: The start of the worker's id. Default: the host name and the process id.
+        state: The messaging system that keeps pipelines, offsets and statuses. Default: `mq`.
     """
 
     def __init__(
@@ -44,9 +51,16 @@ class Worker:
         self.id = self._member.id
 
     async def run(self, stop: asyncio.Event | None = None) -> None:
-        """Work until `stop` is set and the tasks have finished their batches, or the call is cancelled.
+        """Run tasks until the worker is stopped or the call is cancelled.
 
-        Raises OMSUnsupportException if the system cannot keep the state. A task's failure shows only in its status.
+        A task that fails does not end this call. Its error appears in its status.
+
+        Args:
+            stop: An event that stops the worker. When it is set, the tasks finish their batches and the call returns.
+                Default: none.
+
+        Raises:
+            OMSUnsupportException: The messaging system cannot keep pipelines and offsets. Pass another one as `state`.
         """
         member, stop = self._member, stop or asyncio.Event()
         await member.mq.startup()

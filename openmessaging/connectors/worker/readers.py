@@ -121,7 +121,7 @@ class GroupReader:
             return
         skipped = await self._consumer.receive_from(*place, due, max_messages=1) if first > due else []
         if first < due or any((each.offset or 0) < first and not each.get_header("expireTime") for each in skipped):
-            raise RetriableException(f"{messages[0].queue} delivered offset {first} when {due} was due")
+            raise RetriableException(f"{messages[0].queue} delivered offset {first}, but {due} was expected")
         self._next[place] = (messages[-1].offset or 0) + 1
 
     async def _renew(self) -> None:

@@ -42,14 +42,14 @@ _PATIENCE = 30.0
 
 
 class Replayed(tuple[int, int]):
-    """The number of letters that went through, and of those that stay."""
+    """The number of dead letters that went through, and the number that remain."""
 
     outdated = 0
-    """Letters that were dropped, because their row has changed again."""
+    """The number of dead letters that were dropped because their row has changed again."""
     unknown = 0
-    """The number of letters that stay because they might undo a later change."""
+    """The number of dead letters that remain because they might undo a later change."""
     unreadable = 0
-    """The number of letters that stay because the source could not read their input, or they were cut."""
+    """The number of dead letters that remain because the source could not read their input, or they were cut short."""
 
 
 class Replay:

@@ -68,7 +68,7 @@ class SinkTask(Task):
             return
 
         if await self.writer.transforms.edited_rules():
-            cure = f"Unless you just did, run `oms connect recopy {self.pipeline.name} TABLE`"
+            cure = f"Unless you have just done so, run `oms connect recopy {self.pipeline.name} TABLE`"
             logger.warning("The tables of the sink %s may have the wrong rows: %s. %s", self.name, EDITED, cure)
         await self.writer.transforms.save_rules()
 
@@ -81,43 +81,69 @@ class SinkTask(Task):
         )
 
     async def _read(self, reader: Reader) -> None:
+        """Receive messages, and write them in batches.
+
+        Returns once the source in this process has ended and all of its messages are written. If the task is stopped
+        before that, it writes what it holds and raises Stopped.
+        """
+        production = self.production
+        batcher = self.batcher()
+        keeps = Capability.KEEP in self.mq.capabilities
+        # Kafka moves partitions between running tasks, and with them the rows that have dead letters.
+        shares_rows = queues.assigns_partitions(self.mq) and self.context.tasks > 1
+
         async def acknowledge(messages: Sequence[Message], letters: dict[int, Message]) -> None:
             await reader.acknowledge(messages, list(letters.values()))
             if production is not None:
                 production.acknowledged[self.name] += len(messages)
 
-        production, batcher, intervals = self.production, self.batcher(), self.member.intervals
-        keeps = Capability.KEEP in self.mq.capabilities
-        # Kafka moves partitions between running tasks, and with them the rows that have dead letters.
-        shares_rows = queues.assigns_partitions(self.mq) and self.context.tasks > 1
         try:
             await reader.open()
             self.errors.recovered()
             if production is not None:
                 production.acknowledged.setdefault(self.name, 0)
-            active_at, complete = monotonic(), False
+
+            active_at = monotonic()
+            complete = False
             while not self.stopping.is_set() and not complete:
-                ended = production is not None and production.ended
-                poll = _MQTT_POLL if batcher and not keeps else intervals.poll if production is None else _SHORT_POLL
-                messages = await reader.receive(min(batcher.room, _FETCH), min(batcher.due_in(monotonic()), poll))
+                source_has_ended = production is not None and production.ended
+                messages = await reader.receive(min(batcher.room, _FETCH), self._receive_timeout(batcher, keeps))
                 batcher.add(messages, monotonic())
-                if messages and shares_rows and self.dead_rows is not None:
-                    await self.dead_rows.load()
-                if not messages and (ended or (not keeps and self._expected(len(batcher)) > 0)):
-                    complete = await self._has_all(reader, len(batcher), monotonic() - active_at) and ended
-                else:
+
+                stalled = False
+                if messages:
+                    if shares_rows and self.dead_rows is not None:
+                        await self.dead_rows.load()
                     active_at = monotonic()
-                # A broker may send no more until some are acknowledged. With MQTT that is the rule.
-                stalled = not messages and (not keeps or monotonic() - active_at > intervals.quiet)
+                else:
+                    if source_has_ended or (not keeps and self._expected(len(batcher)) > 0):
+                        has_all = await self._has_all(reader, len(batcher), monotonic() - active_at)
+                        complete = has_all and source_has_ended
+                    else:
+                        active_at = monotonic()
+                    # A broker may send no more until some are acknowledged. With MQTT that is the rule.
+                    stalled = not keeps or monotonic() - active_at > self.member.intervals.quiet
+
                 while batcher and (stalled or batcher.due_in(monotonic()) == 0):
                     await self.writer.write(batcher.take(), acknowledge)
                     active_at = monotonic()
+
             while batcher:
                 await self.writer.write(batcher.take(), acknowledge)
             if not complete:
                 raise Stopped
         finally:
             await reader.close()
+
+    def _receive_timeout(self, batcher: Batcher, keeps: bool) -> float:
+        """The seconds to wait for messages. The wait ends at the latest when the batch is due."""
+        if batcher and not keeps:
+            poll = _MQTT_POLL
+        elif self.production is not None:
+            poll = _SHORT_POLL
+        else:
+            poll = self.member.intervals.poll
+        return min(batcher.due_in(monotonic()), poll)
 
     async def _has_all(self, reader: Reader, held: int, quiet: float) -> bool:
         """Whether no message is left to receive, after `quiet` seconds without one."""
@@ -127,7 +153,7 @@ class SinkTask(Task):
         missing = max((lag or 0) - held, 0 if exact else self._expected(held))
         if missing > 0 and quiet > _MISSING:
             step = "Check the broker's limits, and that no other program uses the sink's consumer group"
-            raise ConnectException(f"{missing:,} messages of the queue do not arrive. {step}")
+            raise ConnectException(f"{missing:,} messages of the queue have not arrived. {step}")
         if lag is None:
             return missing <= 0 and await queues.seem_empty(self.mq, self.pipeline.queues, quiet)
         return missing <= 0 and (exact or lag == 0)

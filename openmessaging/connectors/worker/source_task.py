@@ -339,7 +339,7 @@ class SourceTask(Task):
         if len(body) > self._max_body:
             too_large = body_too_large(len(body), self._max_body)
             too_large.next_step = (
-                "A record must fit one message. Drop its large field with a transform, or for bytes, which grow by a "
+                "A record must fit in one message. Drop its large field with a transform. For bytes, which grow by a "
                 "third in JSON, use `converter: avro`"
             )
             raise too_large
@@ -445,7 +445,7 @@ class SourceTask(Task):
                     break  # only the response was lost
                 if not self._committed.items() <= table.values.items():
                     text = "the stored offsets have gone back, as after a restore, and later records may be missing"
-                    raise ConnectException(f"{text}. Start the task again to go on from them") from failure
+                    raise ConnectException(f"{text}. Restart the task to continue from the stored offsets") from failure
         self._count(messages)
         await self._wait_for_sinks()
         if moves and not atomic:

@@ -32,16 +32,30 @@ async def run(
     state: AccessPoint | None = None,
     _intervals: Intervals = DEFAULT_INTERVALS,
 ) -> PipelineStatus:
-    """Run a pipeline from its stored offsets until its source has ended and its sinks have written everything.
+    """Run a pipeline in this process, until its source has ended and its sinks have written everything.
+
+    The pipeline resumes from its stored offsets. A pipeline without a source runs until it is stopped.
+
+    ```python
+    status = await run(mq, Pipeline.load("orders.yaml"))
+    print(status.state)
+    ```
 
     Args:
-        mq: the system that has the pipeline's queues.
-        pipeline: what to run. Without a source, it runs until it is stopped.
-        progress: called with the status a few times a second, and at the end.
-        stop: when it is set, the tasks finish their batches and the call returns.
-        state: the system that keeps the offsets. By default `mq`, or a local directory if that cannot.
+        mq: The messaging system that has the pipeline's queues.
+        pipeline: The pipeline to run.
+        progress: A function that gets the status a few times a second, and once at the end. Default: none.
+        stop: An event that stops the run. When it is set, the tasks finish their batches and the call returns. Default:
+            none.
+        state: The messaging system that keeps the offsets. Default: `mq`, or a local directory if `mq` cannot keep
+            them.
 
-    Raises ConnectException if the pipeline runs elsewhere or a task fails. The other sinks first write what is queued.
+    Returns:
+        The final status, with the counters of each task.
+
+    Raises:
+        ConnectException: The pipeline is already running elsewhere, or a task has failed. After a failure, the other
+            sinks first write what is in the queue.
     """
     await mq.startup()
     queues.check(mq, pipeline)

@@ -73,7 +73,10 @@ class Store:
     async def check(self) -> None:
         """Open the connection. Raises OMSUnsupportException if the system cannot hold the tables."""
         if not await can_hold_state(self.mq):
-            step = "It cannot read a message twice. Keep them in a directory or another system with `--state URL`"
+            step = (
+                "This system cannot read a message twice. Keep pipelines and offsets in a directory or another system "
+                "with `--state URL`"
+            )
             raise unsupported("keeping pipelines and offsets in this system", next_step=step)
 
     async def identity(self) -> str:
@@ -116,7 +119,10 @@ async def standalone_store(mq: AccessPoint, state: AccessPoint | None, *, create
         return
     directory, exists = _directory(mq)
     if create and not exists:
-        logger.warning("this system cannot keep offsets, so they are kept in %s. `--state URL` changes that", directory)
+        logger.warning(
+            "this system cannot keep offsets, so they are kept in %s. Use `--state URL` to keep them elsewhere",
+            directory,
+        )
     async with connect(directory if create or exists else "memory://") as local:
         yield Store(local)
 
@@ -128,12 +134,12 @@ def _directory(mq: AccessPoint) -> tuple[Path, bool]:
 
 
 def encode_entry(entry: Config | Heartbeat | Report) -> bytes:
-    """The body of an entry. Raises OMSRuntimeException 1418 for one that could not be read back."""
+    """The body of an entry. Raises `Code.BAD_PARAMETER` for one that could not be read back."""
     try:
         body = msgspec.json.encode(entry)
         msgspec.json.decode(body, type=type(entry))
     except (TypeError, ValueError, RecursionError, msgspec.DecodeError) as cause:
-        step = "Make it with `Pipeline.load` or `Pipeline.from_dict`, of text, numbers, lists and dicts"
+        step = "Create it with `Pipeline.load` or `Pipeline.from_dict`, using only strings, numbers, lists and dicts"
         raise bad_argument(f"cannot store the pipeline: {cause}", next_step=step, field="pipeline") from None
     return body
 
@@ -149,9 +155,11 @@ def offset_entries(pipeline: str, offsets: Mapping[str, Any]) -> dict[str, bytes
             body = json.dumps([partition, offset]).encode()
             name, _ = json.loads(body)  # as a later run has it, with plain text for a member of an enum
         except (TypeError, ValueError, RecursionError) as cause:
-            raise ConnectException(f"cannot store an offset: {cause}. Use text, numbers, lists and dicts") from None
+            raise ConnectException(f"cannot store an offset: {cause}. Use strings, numbers, lists and dicts") from None
         if isinstance(name, list | dict):
-            raise ConnectException(f"cannot store an offset of the partition {partition!r:.80}. Name it with text")
+            raise ConnectException(
+                f"cannot store an offset of the partition {partition!r:.80}. A partition's name must be a string"
+            )
         # A partition may be any text, such as a long path; a message's key may not.
         entries[f"{pipeline}/{sha256(ascii(name).encode()).hexdigest()[:32]}"] = b"" if offset is None else body
     return entries

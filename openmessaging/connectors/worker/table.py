@@ -70,7 +70,7 @@ class Table:
         self._read_at = self._compacted_at = 0.0
 
     async def refresh(self) -> None:
-        """Read what was written since the last call. Raises OMSRuntimeException 1501 if retention deleted entries."""
+        """Read what was written since the last call. Raises `Code.STORAGE_SERVICE_ERROR` if entries have expired."""
         async with self._reading:
             try:
                 if time.time() - self._read_at > _RELOAD_SECONDS or not await self._read_on():

@@ -185,7 +185,10 @@ class Task(ABC):
             if text is not None:
                 self._log(logging.ERROR, f"has failed: {text}")
             elif self.fenced:
-                self._log(logging.WARNING, "was taken from this worker, which has missed its heartbeats or a restore")
+                self._log(
+                    logging.WARNING,
+                    "was taken from this worker, because the worker missed its heartbeats or the store was restored",
+                )
             else:
                 self._log(logging.INFO, "has finished" if state is State.FINISHED else "has stopped")
 

@@ -84,8 +84,8 @@ class Target:
         self._migrations.add(note)
         if names := {name for each in read_migrations(note) for name in each.names_with_values}:
             text = (
-                "Columns of %s were renamed, added or dropped (%s), which the rows that a sink has written before do "
-                "not show. If they should, copy the table again with `oms connect recopy`"
+                "Columns of %s were renamed, added or dropped (%s), but the rows that a sink wrote earlier do "
+                "not show that. If they should, copy the table again with `oms connect recopy`"
             )
             logger.warning(text, table_of(change.extensions), ", ".join(sorted(names)))
 
@@ -284,7 +284,9 @@ class Writer:
                         self._status.written -= 1
                         self._reject(RecordError("put", cause), [message])
             if reported and failure is None:
-                raise ConnectException("the sink has reported a record that is not in its batch. Report no copies")
+                raise ConnectException(
+                    "the sink has reported a record that is not in its batch. Report the record itself, not a copy"
+                )
         if failure is not None and is_fatal(failure):
             raise failure
         return failure

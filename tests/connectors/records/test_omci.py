@@ -280,7 +280,7 @@ def test_new_task_may_ask_for_the_offset_of_a_dead_letter(monkeypatch):
 
 
 def test_partition_that_no_record_can_have_is_refused():
-    with pytest.raises(omci.ConnectException, match="queueId as text"):
+    with pytest.raises(omci.ConnectException, match="queueId as a string"):
         reset(started()[1], 1, omci.RecordPartition({**QUEUE.partition, "queueId": 0}))
 
 
