@@ -73,9 +73,9 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
     columns: str | None = None
     """The schema of a row, as `write_schema` gives it."""
     text_types: str | None = None
-    """The note `TEXT_TYPES`."""
+    """The value of the extension `TEXT_TYPES`."""
     migrations: str | None = None
-    """The note `MIGRATIONS` of its last row."""
+    """The value of the extension `MIGRATIONS` in the table's last row."""
     migration_times: tuple[int, ...] = ()
     """The time in ms of each migration that the source has read, including those that no row has told yet."""
     starts: dict[int, Start] = {}
@@ -103,7 +103,7 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def problem(self) -> str:
-        """Why the table is incomplete, or an empty text."""
+        """Why the table is incomplete, or an empty string."""
         if self.state is CopyState.COPYING:
             return "its copy has not ended"
         if self.state is CopyState.NO_SNAPSHOT and not self.reason:
@@ -143,7 +143,7 @@ class CaughtUp(Checkpoint):
 
 
 class Notice(msgspec.Struct, frozen=True):
-    """An entry beside the manifests. It has a key of its own, so that commands can write it while the task runs."""
+    """A flag on a pipeline, in the manifests' queue. Its own key lets commands write it while the task runs."""
 
     notice: NoticeKind
     pipeline: str

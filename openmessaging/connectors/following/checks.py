@@ -1,4 +1,4 @@
-"""Finds the pipelines whose target tables cannot follow the changes of their source."""
+"""Finds the pipelines whose sinks could not keep their tables in step with the source's changes."""
 
 from __future__ import annotations
 
@@ -24,15 +24,16 @@ _SHARED_TABLE = (
     "stay. Use one sink with `when` on its transforms, or give each sink its own table"
 )
 _MERGED_QUEUES = (
-    "a route spreads a table over queues by a column, and this sink merges them in no order, so an older change could "
-    "undo a newer one. Put {queue} in its `table`, or remove the route"
+    "a route spreads a table over queues by a column, and this sink merges them in no particular order, so an older "
+    "change could undo a newer one. Put {queue} in its `table`, or remove the route"
 )
 
 
 def check_start(pipeline: Pipeline, *, has_run: bool) -> None:
-    """Raise InvalidPipeline if a target table cannot follow the source. This may ask the source's database.
+    """Raise InvalidPipeline if a sink's table cannot be kept in step with the source. This may query the source.
 
-    A pipeline that has run before only gets warnings, since its copy is right as long as those columns do not change.
+    A pipeline that has run before only gets warnings, since its copy is right as long as the columns that its
+    conditions read do not change.
     """
     faults = definition_faults(pipeline)
     if has_run:
@@ -62,7 +63,7 @@ def _merges_routes(pipeline: Pipeline, sink: Sink) -> bool:
 
 
 def _key_faults(pipeline: Pipeline) -> Iterator[Fault]:
-    """Yield a fault for each table whose key is made from a column of which a delete does not have the value."""
+    """Yield a fault for each table whose new key is made from a column that its deletes do not include."""
     if pipeline.source is None or pipeline.source.type not in copies.CDC:
         return
     shared = _built_in(pipeline.transforms)

@@ -12,7 +12,7 @@ log = get_logger(__name__)
 
 
 class Doubt(NamedTuple):
-    """A reason why a copy may have outdated rows, with the cure."""
+    """A reason why a copy may have outdated rows. The text also says how to fix it."""
 
     reason: str
     function: str | None = None
@@ -30,7 +30,7 @@ class Doubts:
 
     def __init__(self) -> None:
         self.untold: set[Doubt] = set()
-        """Those that a source task has yet to store for the readers of its queues."""
+        """The doubts that a source task has yet to store for the readers of its queues."""
         self._logged: set[str] = set()
 
     def add(self, doubt: Doubt, change: Record) -> None:
@@ -39,7 +39,7 @@ class Doubts:
         self.warn(f"A copy of {table_of(change.extensions) or 'the source'} may keep outdated rows: {doubt.reason}")
 
     def warn(self, text: str) -> None:
-        """Log a warning that readers do not get."""
+        """Log a warning once. Unlike a doubt, it is not stored for the readers of the queues."""
         if text not in self._logged:
             self._logged.add(text)
             log.warning("%s", text)

@@ -1,7 +1,8 @@
-"""Turns the change of a row into the changes of its copy: a delete where it leaves, and a create where it enters.
+"""Turns the change of a row into changes of its copy: a delete where the row leaves, and a create where it enters.
 
-The places of the old row are compared with those of the new one. Both pass the transforms under the same operation,
-so that a condition on the operation moves no row. Without the old row, a `Search` finds where it can have been.
+The old and the new row both pass through the transforms, and their places (queue, table and key) are compared. Both
+pass under the same operation, so that a condition on the operation moves no row. If the old row is not known, a
+`Search` finds every place where it may be.
 """
 
 from __future__ import annotations
@@ -24,7 +25,8 @@ from openmessaging.records.inference import UNKNOWN, fields_of
 from openmessaging.records.record import Record
 
 MOST_ROUTES_OF_AN_UPDATE = 32
-"""An update without its old row costs a delete for each destination of a route, so a wider route gets none."""
+"""An update without its old row costs one delete for each destination of a route. A route with more destinations than
+this gets no such deletes."""
 NEEDS_OLD_ROWS = (
     "Put the transform before the queue of a postgres_cdc or mysql_cdc source and before any function without "
     "places_rows = True, and on PostgreSQL run ALTER TABLE ... REPLICA IDENTITY FULL"
@@ -40,7 +42,7 @@ class _Found(NamedTuple):
 
 
 class Follower:
-    """Follows rows through steps that may be called any number of times for one change."""
+    """Applies steps to changes, and adds the inferred deletes. The steps may be called repeatedly for one change."""
 
     def __init__(self, steps: Sequence[Step], copy: Copy, memory: Memory, doubts: Doubts) -> None:
         self._steps, self._copy, self._memory = steps, copy, memory
@@ -49,7 +51,13 @@ class Follower:
         self._doubts = doubts
 
     def follow(self, change: Record, notes: Mapping[str, str], logged: Logged | None) -> list[Record]:
-        """Return the records of a change, which is given without its `notes`. `logged` tells its old row."""
+        """Return the records that a change becomes.
+
+        Args:
+            change: The change, without its internal extensions.
+            notes: Those internal extensions.
+            logged: The change as the database's log has it, if the log has the whole old row.
+        """
         if not (self._effects or self._functions):
             return apply_all(self._steps, change)
 
@@ -80,6 +88,7 @@ class Follower:
         return self._with_deletes(change, made, Inferred.UPDATE)
 
     def _compare(self, old: Record, new: Record, made: list[Record]) -> list[Record]:
+        """Add a delete for each place that a row leaves, and turn its update into a create where it enters."""
         before, after = self._places(self._run(old)), self._places(made)
         if before == after:
             return made
@@ -100,6 +109,7 @@ class Follower:
         return self._with_deletes(change, self._run(change), cause)
 
     def _with_deletes(self, change: Record, made: list[Record], cause: Inferred) -> list[Record]:
+        """Put a delete before the records in `made` for each other place in which the old row may be."""
         if made and self._functions and not self._may_move():
             found = _Found({}, is_unsure=True)  # spares the functions a call
         else:
@@ -112,7 +122,7 @@ class Follower:
         return deletes + [_unsure(each) if each.operation == "update" else each for each in made]
 
     def _delete(self, change: Record, is_inferred: bool) -> list[Record]:
-        """Return the records of a delete whose values, if it has any, need not be those that the copy has."""
+        """Return the records of a delete. Its values, if it has any, may differ from those in the copy."""
         if lacks_columns(change) or change.data == change.key:
             return self._everywhere(change, is_inferred=is_inferred)
 
@@ -124,7 +134,10 @@ class Follower:
         return made + [_unsure(each) for each in found.deletes.values() if found.is_unsure]
 
     def _vanish(self, change: Record) -> list[Record]:
-        """Return deletes for a row that was gone when the source read its large values. It cannot enter whole."""
+        """Return deletes for a row that was already gone when the source looked up its large values.
+
+        The row is incomplete, so it must not be created in a new place.
+        """
         found = self._find(change, (), MOST_ROUTES)
         return [_unsure(_inferred(each, Inferred.UPDATE)) for each in found.deletes.values() if found.is_unsure]
 
@@ -144,7 +157,8 @@ class Follower:
 
         if search.too_wide:
             self._doubts.warn(
-                f"{_table(change)} has {MOST_ROUTES} routes, and further ones miss its deletes and truncates"
+                f"{_table(change)} has {MOST_ROUTES} routes, which is the limit. Further routes do not get its deletes "
+                "and truncates"
             )
         if not search.is_unsure or change.operation == "truncate":
             return made
@@ -216,7 +230,7 @@ class Follower:
         return made
 
     def _call(self, step: Step, record: Record) -> list[Record]:
-        """Call a user's function, and remember if it has moved a row after a look at its columns."""
+        """Call a user's function, and remember if it read the row's columns and changed its queue, table or key."""
         place = self._copy.place(record)
         made, has_looked = step.watch(record)
         if made and (has_looked or step.reads_columns) and self._places(made) != {place}:
@@ -239,8 +253,8 @@ class Follower:
     def _warn_of_moves(self, transform: str, change: Record) -> None:
         if change.operation != "create":
             self._doubts.warn(
-                f"The transform {transform} places the rows of {_table(change)} by a column whose old value it does "
-                f"not get. If that column changes, the old row stays in the copy. {NEEDS_OLD_ROWS}"
+                f"The transform {transform} filters, routes or keys the rows of {_table(change)} by a column whose old "
+                f"value it does not get. If that column changes, the old row stays in the copy. {NEEDS_OLD_ROWS}"
             )
 
 

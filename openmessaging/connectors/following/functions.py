@@ -1,4 +1,4 @@
-"""Calls a user's function that may have state or side effects, and notices where it leaves a copy behind."""
+"""Calls a user's function that may have state or side effects, and detects when it may leave rows outdated."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ class OpaqueFunction:
         self.is_declared = step.places_rows is not None
 
     def call(self, change: Record, notes: Mapping[str, str]) -> list[Record]:
-        """Return the records of a change, which is given without its `notes`."""
+        """Return the records of a change. Its internal extensions are passed separately, in `notes`."""
         if INFERRED in notes:
             return self._pass_inferred(change)
 
@@ -63,7 +63,7 @@ class OpaqueFunction:
             return []
 
     def _check(self, given: Record, made: list[Record], *, may_replace: bool) -> None:
-        """Note a doubt if the function has kept a change from the place where its row may be."""
+        """Report a doubt if the function may have kept a change from reaching the place where its row is."""
         if given.key is None and given.operation != "truncate":
             return  # an update is then a delete and a create, each with the whole row
 

@@ -1,4 +1,4 @@
-"""Notices when a column that transforms mask or exclude gets a name under which they would let it pass."""
+"""Detects when a column that a transform masks or excludes is renamed, so that its values would be revealed."""
 
 from __future__ import annotations
 
@@ -17,18 +17,21 @@ log = get_logger(__name__)
 
 
 class HiddenColumns:
-    """Checks the rows of tables before they pass some steps."""
+    """Checks the rows of tables for renamed hidden columns, before the rows pass through the steps."""
 
     def __init__(self, steps: Sequence[Step]) -> None:
         self._steps = steps
         self._shapes: dict[str, tuple[Schema, str | None]] = {}
-        """The schema and the note of migrations of each table's last row."""
+        """The schema and the `MIGRATIONS` extension of each table's last row."""
         self._leaks: dict[str, list[tuple[Step, str, str]]] = {}
         """For that row, the steps that hide a column by a former name only, with that name and the present one."""
         self._warnings: set[str] = set()
 
     def check(self, table: str, row: Record, note: str | None) -> None:
-        """Raise ConnectException if a rename would reveal a column. Warn if it may, or if the rename is a guess."""
+        """Raise ConnectException if a rename would reveal a column. Only warn if that is uncertain.
+
+        `note` is the row's extension `MIGRATIONS`, which lists the renames that the source has seen.
+        """
         if row.schema is None or row.operation == "truncate":
             return
 
@@ -45,7 +48,7 @@ class HiddenColumns:
             if _may_apply(step, row):
                 raise ConnectException(
                     f"The column {old!r} of {table} was renamed to {new!r}, so the transform {step.name} would let "
-                    "its values pass. List the new name beside the old one in that transform"
+                    "its values pass. List both the old and the new name in that transform"
                 )
 
     def _find_leaks(self, schema: Schema, migrations: Sequence[Migration]) -> Iterator[tuple[Step, str, str]]:
@@ -55,7 +58,7 @@ class HiddenColumns:
                     yield step, old, column.name
 
     def _warn_of_readers(self, table: str, migrations: Sequence[Migration]) -> None:
-        """Warn of functions, filters and conditions, of which nobody can tell whether they hide something."""
+        """Warn of functions, filters and conditions that may read a renamed column, since they may hide something."""
         for new, old in (pair for each in migrations for pair in each.renamed.items()):
             for step in self._steps:
                 knows_both = not step.is_custom and {old, new} <= {*step.tested_fields, *step.hidden_fields}
@@ -66,14 +69,14 @@ class HiddenColumns:
                     )
 
     def _warn_of_replaced(self, table: str, before: Schema, after: Schema) -> None:
-        """Warn of what looks like a rename. PostgreSQL's log and polled tables tell none."""
+        """Warn of what looks like a rename. PostgreSQL's log and polled tables do not report renames."""
         gone = [each for each in before.fields if each.name not in fields_of(after)]
         come = [each for each in after.fields if each.name not in fields_of(before)]
         known = {new for _, _, new in self._leaks[table]}
         for old, new in product(gone, come):
             for step in () if new.name in known else self._bypassed(old, new):
                 self._warn(
-                    f"{table} has lost the column {old.name!r}, which the transform {step.name} hides, and has got "
+                    f"{table} has lost the column {old.name!r}, which the transform {step.name} hides, and has gained "
                     f"{new.name!r}, whose values pass. If it was renamed, list the new name in that transform"
                 )
 
@@ -107,7 +110,7 @@ class HiddenColumns:
 
 
 def _leaves(schema: Schema, prefix: str = "") -> Iterator[str]:
-    """Yield the paths of the fields that are no structs."""
+    """Yield the paths of the fields that are not structs."""
     for field in schema.fields:
         if field.schema.fields:
             yield from _leaves(field.schema, f"{prefix}{field.name}.")

@@ -1,4 +1,8 @@
-"""Remembers what the steps of a chain did with whole rows, since a truncate or a bare key cannot tell."""
+"""Remembers what the steps of a chain did with complete rows.
+
+A truncate, or a delete that has only a key, lacks the values that decided a row's route. It is sent along the
+remembered routes instead.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +28,7 @@ class Tested(msgspec.Struct, frozen=True, tag=True):
 
 
 class Moved(msgspec.Struct, frozen=True, tag=True):
-    """A user's function has moved a row after a look at its columns."""
+    """A user's function has read the columns of a row, and changed the row's queue, table or key."""
 
     step: str
 
@@ -55,13 +59,13 @@ Fact = Tested | Moved | Route
 
 
 class Memory:
-    """The facts of one chain."""
+    """What one chain has learned about the fields and routes of its tables."""
 
     def __init__(self) -> None:
         self._facts: set[Fact] = set()
         self._routes: dict[tuple[str, str], list[Route]] = {}
         self.unsaved: list[Fact] = []
-        """The new facts. A task stores them before it passes on the rows that have shown them."""
+        """The new facts. A task stores them before it passes on the rows from which they were learned."""
 
     def load(self, facts: Iterable[Fact]) -> None:
         """Add facts that are stored already."""
@@ -71,7 +75,7 @@ class Memory:
             self._facts.add(fact)
 
     def add(self, fact: Fact) -> None:
-        """Remember a fact, unless it is a route of a step and table that have `MOST_ROUTES`."""
+        """Remember a fact. A route is ignored if its step already has `MOST_ROUTES` routes for that table."""
         if fact in self._facts:
             return
         if isinstance(fact, Route) and len(self.routes(fact.step, fact.origin)) >= MOST_ROUTES:
@@ -84,7 +88,7 @@ class Memory:
         return self._routes.get((step, origin), [])
 
     def has_field(self, step: str, origin: str, field: str) -> bool | None:
-        """Return whether any row of a table had a field at a step; None if no row has come there."""
+        """Return whether any row of a table had a field at a step, or None if no row has reached that step."""
         if Tested(step, origin, field, exists=True) in self._facts:
             return True
         return False if Tested(step, origin, field, exists=False) in self._facts else None

@@ -1,4 +1,7 @@
-"""Finds the migrations that readers cannot repeat on a table's older rows, because those have passed transforms."""
+"""Marks the schema migrations that readers cannot apply to a table's older rows, because transforms changed those rows.
+
+`note` is the value of a change's extension `MIGRATIONS`, which lists the table's renamed, added and dropped columns.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,7 @@ _ANY_COLUMN = re.compile(r'\$\{|\bdata\b(?!\.[\w"])')
 
 
 def transformed_note(note: str, steps: Sequence[Step], before: object, after: object) -> str:
-    """Return the note `MIGRATIONS` of a change whose data the steps have turned from `before` into `after`."""
+    """Return the new `MIGRATIONS` extension of a change whose data the steps have turned from `before` into `after`."""
     changed = frozenset(name for name in _names(note) if _is_changed(name, before, after))
     return _marked(note, tuple(step.settings_text for step in steps), changed)
 

@@ -1,4 +1,4 @@
-"""The records and settings with which a chain follows the rows of a table."""
+"""The record types and helpers that a chain uses to track where the rows of a table end up."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ class Logged(Record, gc=False):
 
 
 class Watched(Record, gc=False):
-    """A record that notices whether a function with `places_rows = True` looks at its data."""
+    """A record that detects whether a function with `places_rows = True` reads its data."""
 
     looks: list[bool] = msgspec.field(default_factory=list)
     """It is a list so that the function's own copies of the record share it."""
@@ -46,7 +46,7 @@ class Watched(Record, gc=False):
 
 
 class Place(NamedTuple):
-    """Where a row is in a copy."""
+    """Where a row is in a copy: its queue, its table and its key."""
 
     queue: str | None
     table: str
@@ -57,9 +57,9 @@ class Copy(msgspec.Struct, frozen=True):
     """What a chain knows of the copy that its results go to."""
 
     has_queues: bool = True
-    """Whether the rows of different queues stay apart."""
+    """Whether the copy keeps the rows of different queues apart."""
     follows_polls: bool = True
-    """Whether it takes the delete of a polled row."""
+    """Whether the copy accepts inferred deletes for rows that a poll has read."""
     key_fields: frozenset[str] = frozenset()
     """The fields by which sinks find a row, besides those of its key."""
     column_headers: frozenset[str] = frozenset()
@@ -96,7 +96,7 @@ def unshared(record: Record, **changes: Any) -> Record:
 
 
 def with_notes(record: Record, notes: Mapping[str, str]) -> Record:
-    """Return a change with further notes. A record without an operation gets none."""
+    """Return a change with further internal extensions. A record without an operation is returned unchanged."""
     return replace(record, extensions={**(record.extensions or {}), **notes}) if record.operation else record
 
 

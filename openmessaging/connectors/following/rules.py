@@ -1,4 +1,8 @@
-"""Tells what the rows of a copy depend on: the rules that have placed them, and the columns that those read."""
+"""Finds the steps that decide which rows a copy has and where, and the columns that those steps read.
+
+Such a step is a *rule*: a filter, a route, a step that sets the key, or a step with `when`. If a rule is edited, the
+rows that were copied earlier may be wrong.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +19,7 @@ _HEADER_TRANSFORMS = ("insert_header", "drop_headers", "header_from")
 
 
 class Rule(NamedTuple):
-    """A step that selects, routes or keys rows or has a `when`, as it is stored between runs."""
+    """A step that filters or routes rows, sets their key or has a `when`, in the form that is stored between runs."""
 
     digest: str
     scope: str
@@ -54,13 +58,13 @@ def rules_of(steps: Iterable[Step]) -> list[Rule]:
 
 
 def edited(old: Sequence[Rule], new: Sequence[Rule]) -> list[Rule]:
-    """Return the rules that only one of two runs has."""
+    """Return the rules that were added, changed or removed between two runs."""
     unchanged = {rule.digest for rule in old} & {rule.digest for rule in new}
     return [rule for rule in (*old, *new) if rule.digest not in unchanged]
 
 
 def depends_on(steps: Sequence[Step], column: str) -> bool:
-    """Return whether a rule may read a column, itself or through an earlier step."""
+    """Return whether a filter, route, key or `when` may read a column, directly or through an earlier step."""
     is_read = False
     for step in steps:
         is_read = is_read or step.may_read_any or step.mentions(column)

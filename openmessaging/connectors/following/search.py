@@ -1,4 +1,4 @@
-"""Finds every place that a row can have reached, when its values are not known."""
+"""Finds every queue, table and key under which a row may be in the copy, when the row's values are not known."""
 
 from __future__ import annotations
 
@@ -24,14 +24,14 @@ class KeyUnknown(TransformError):
 
 
 class Search:
-    """Takes a record that lacks columns through some steps, along both ways of each condition that reads one.
+    """Passes a record that lacks columns through steps, and tries both outcomes of each condition that needs one.
 
     Args:
-        steps: the transforms.
-        copy: where the results go.
-        memory: what the steps did with whole rows.
-        most_routes: a route with more destinations is not searched.
-        hides_values: whether conditions and routes must ignore the columns that the record does have.
+        steps: The transforms.
+        copy: What is known about the copy that the results go to.
+        memory: What the steps did with complete rows.
+        most_routes: A route with more destinations than this is not searched.
+        hides_values: Whether conditions and routes must also ignore the columns that the record does have.
     """
 
     def __init__(
@@ -97,6 +97,7 @@ class Search:
         return [replace(made, operation=record.operation) for made in step.run(replace(record, operation="delete"))]
 
     def _spread(self, step: Step, record: Record) -> list[Record]:
+        """Return a record for each destination to which a route has ever sent a row of this table."""
         routes = self._memory.routes(step.label, table_of(record.extensions))
         if len(routes) > self._most_routes or len(routes) >= MOST_ROUTES:
             self.too_wide = step
@@ -130,7 +131,7 @@ class Search:
         has_field = self._memory.has_field(step.label, table_of(record.extensions), field)
         if has_field is not None:
             return has_field
-        # Only an earlier release can have passed on rows. Its `filter` let such a record through, and `when` did not.
+        # Any copied rows are from an earlier release, whose `filter` let such a record through while `when` did not.
         return step.name == "filter" or record.schema is None or field in fields_of(record.schema)
 
 
@@ -139,7 +140,7 @@ def _is_addressed_alike(one: Record, other: Record) -> bool:
 
 
 def _common(one: Record, other: Record) -> Record:
-    """Return a record without the fields that another changes, so that later conditions take them as unknown."""
+    """Return `one` without the fields in which `other` differs, so that later conditions treat those as unknown."""
     if not isinstance(one.data, dict) or not isinstance(other.data, dict):
         return one
     key = one.key if isinstance(one.key, dict) else {}

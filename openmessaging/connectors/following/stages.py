@@ -1,4 +1,7 @@
-"""Divides a chain at the functions that must not be called twice for a change, and follows rows between them."""
+"""Splits a chain into stages at the user's functions that must be called only once for each change.
+
+Each such function is an `OpaqueFunction`, and the steps between them form a `Follower`.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +32,7 @@ class Stages:
                 self._stages.append(Follower(list(run), copy, memory, doubts))
 
     def follow(self, given: Record, change: Record, notes: Mapping[str, str]) -> list[Record]:
-        """Return the records of a change. `change` is a plain copy of `given`, without its `notes`."""
+        """Return the records of a change. `change` is a copy of `given` without the internal extensions in `notes`."""
         records = [change]
         for stage in self._stages:
             if len(records) > 1:  # a function may change them in place
@@ -64,7 +67,7 @@ class Stages:
 
 
 def _noting_move(record: Record, records: list[Record]) -> Record:
-    """If a record is an inferred delete, note the queue in which its row goes on."""
+    """If a record is an inferred delete, add an extension that names the queue to which its row has moved."""
     if INFERRED not in (record.extensions or ()):
         return record
 

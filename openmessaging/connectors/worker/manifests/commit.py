@@ -1,4 +1,4 @@
-"""Takes the starts, columns and witnesses of tables from the messages of one commit."""
+"""Updates the manifests from the messages of one commit: each table's start offsets, columns and witnesses."""
 
 from __future__ import annotations
 
@@ -27,7 +27,10 @@ from openmessaging.runtime.aio.consuming.reader import Reader
 
 
 class Commit:
-    """The commit that is being made. `polled` has the polled tables of the task's earlier commits, and is added to."""
+    """Collects the messages of the commit that is being made, and updates the manifests before and after it is sent.
+
+    `polled` has the polled tables of the task's earlier commits. This commit adds its own to that set.
+    """
 
     def __init__(self, task: Task, drafts: Drafts, polled: set[Target]) -> None:
         self._task = task
@@ -39,22 +42,22 @@ class Commit:
         self._firsts: dict[tuple[Target, int], Message] = {}
         """For each partition of a table, its last truncate, or else its first message."""
         self._awaited: dict[int, tuple[Target, int]] = {}
-        """By their `id`, those of these messages that become a `Start`."""
+        """The messages in `_firsts` that become a `Start`, by their `id`."""
         self._offsets: dict[tuple[Target, int], int] = {}
-        """Where they were stored."""
+        """The offsets at which those messages were stored."""
 
         self._compacted: dict[Target, ChangedRows] = defaultdict(ChangedRows)
         self._candidates: dict[int, Target] = {}
-        """By their `id`, the messages that become witnesses."""
+        """The messages that become witnesses, by their `id`."""
         self._witnesses: dict[Target, list[Witness]] = defaultdict(list)
 
     @property
     def targets(self) -> set[Target]:
-        """The tables that it has changes of."""
+        """The keys of the manifests whose tables this commit changes."""
         return {target for target, _ in self._firsts}
 
     def note(self, source_table: str, queue: str, change: Record, message: Message, *, is_compacted: bool) -> None:
-        """Note a change that the commit sends to a queue, which is given by its full name."""
+        """Record a change that the commit sends. `queue` is the queue's full name."""
         target = Target(queue, table_of(change.extensions), source_table)
         place = target, message.partition or 0
         if change.operation == "truncate" or place not in self._firsts:
@@ -65,13 +68,16 @@ class Commit:
             self._compacted[target].add(message)
 
     def note_polled(self, queue: str, row: Record) -> None:
-        """Note a row that a poll has read. Its manifest only keeps a consumed queue from passing for an empty table."""
+        """Record a row that a poll has read.
+
+        A polled table has a manifest only so that readers do not mistake a consumed queue for an empty table.
+        """
         table = table_of(row.extensions)
         if table and row.key_schema is not None:
             self._rows[Target(queue, table, table)] = row
 
     def note_sent(self, sent: Sent) -> None:
-        """Note where messages were stored."""
+        """Record the offsets at which the broker has stored messages."""
         if not (self._awaited or self._candidates):
             return
         for message, result in sent:
@@ -83,7 +89,7 @@ class Commit:
                 self._witnesses[target].append(witness_of(message, result.offset))
 
     async def prepare(self, captured: set[str]) -> None:
-        """Change the manifests for the noted messages before those are sent. `captured` names the source's tables."""
+        """Update the manifests before the commit's messages are sent. `captured` names the source's tables."""
         for (target, partition), message in self._firsts.items():
             if target.source_table in captured:
                 await self._expect(target, partition, message)
@@ -96,12 +102,12 @@ class Commit:
             await self._replace_witnesses(target)
 
     async def confirm(self) -> None:
-        """Note in the manifests where the messages were stored."""
+        """Write the offsets of the stored messages into the manifests."""
         for (target, partition), offset in self._offsets.items():
             await self._pin_start(target, partition, offset)
         for target, witnesses in self._witnesses.items():
             self._drafts.update(target, witnesses=tuple(witnesses))
-        for target in self._newly_polled:  # only now does the queue have a history to be known by
+        for target in self._newly_polled:  # before its first message, a queue has no history that identifies it
             await self._drafts.pin_origin(target)
 
     async def _expect(self, target: Target, partition: int, message: Message) -> None:
@@ -145,6 +151,7 @@ class Commit:
             self._candidates.update({id(message): target for message in changed.candidates()})
 
     async def _pin_start(self, target: Target, partition: int, offset: int) -> None:
+        """Replace the estimated start of a table in a partition with the exact offset of its first message."""
         reader = Reader(await self._task.mq.get_driver(), target.queue, partition)
         stored_ms = 0
         with suppress(OMSSecurityException):  # a source may have only the right to send

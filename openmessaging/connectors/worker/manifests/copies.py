@@ -1,4 +1,4 @@
-"""Follows the copies of a capture's tables, from their beginning to their end."""
+"""Tracks the snapshot of each captured table in its manifests, from start to end."""
 
 from __future__ import annotations
 
@@ -26,11 +26,11 @@ from openmessaging.model.errors import (
 from openmessaging.records.record import Record
 
 _PROGRESS_EVERY = 2.0
-"""Seconds between the signs of life that a copy gives to the readers who wait for it."""
+"""The seconds between the progress updates that show waiting readers that a snapshot is still running."""
 
 
 class Copies:
-    """Gives captured tables their manifests, and keeps the state of the copy in them."""
+    """Creates the manifests of captured tables, and keeps the state of each snapshot in them."""
 
     def __init__(
         self, task: Task, drafts: Drafts, store: ManifestStore, forecast: Callable[[Record], list[Record]]
@@ -44,7 +44,7 @@ class Copies:
         """The names of the captured tables in their database."""
 
     async def prepare(self, offsets: Mapping[str, Any]) -> None:
-        """Note the copies that the source is about to take, and the tables that are new in some offsets."""
+        """Update the manifests for the snapshots that are about to start, and for new tables in `offsets`."""
         context = self._task.context
         if copies := context._copies:
             for name, truncate in copies.items():
@@ -54,7 +54,7 @@ class Copies:
         await self._add_tables(offsets)
 
     async def confirm(self, offsets: Mapping[str, Any]) -> None:
-        """Note the copies that have ended or made progress, now that some offsets are committed."""
+        """Update the manifests for the snapshots that have ended or advanced, once `offsets` are committed."""
         context = self._task.context
         snapshots = by_table(offsets, SNAPSHOT)
         for target in self._drafts.targets_of(*snapshots):
@@ -87,6 +87,7 @@ class Copies:
             self.source_tables.add(name)
 
     async def _begin_copy(self, name: str, truncate: Record) -> None:
+        """Mark a table's manifests as copying. Unless the snapshot resumes, forget where their messages started."""
         snapshot = self._task.context.offsets.get(SNAPSHOT + name) or {}
         keeps_rows = "after" in snapshot
         for target, outline in (await self._targets(name, truncate)).items():
@@ -104,6 +105,7 @@ class Copies:
         self.source_tables.add(name)
 
     async def _end_copy(self, target: Target, state: CopyState) -> None:
+        """Store the final state of a snapshot, and the offsets at which the queue's partitions end."""
         partitions = self._drafts.manifests[target].starts
         ends = {partition: await self._drafts.end_of(target.queue, partition) for partition in partitions}
         self._drafts.update(target, state=state, ends=ends, progress=0)
@@ -117,7 +119,7 @@ class Copies:
             self._drafts.update(copying[0], progress=self._drafts.manifests[copying[0]].progress + 1)
 
     async def _targets(self, name: str, truncate: Record) -> dict[Target, Record]:
-        """Return where a table's changes will go, each with the truncate as it would arrive there."""
+        """Return the manifest key for each queue that a table goes to, with its truncate as it would arrive there."""
         default_queue = self._task.pipeline.queues[0]
         await self._drafts.load(default_queue)
 
@@ -129,7 +131,7 @@ class Copies:
         return targets
 
     async def _provide(self, queue: str) -> None:
-        """Create a queue as a first send would, so that readers find a table that is empty or waits for its turn."""
+        """Create a queue as a first send would, so that readers find a table that is empty or not yet copied."""
         driver = await self._task.mq.get_driver()
         with suppress(OMSDestinationException, OMSSecurityException):
             count = driver.partition_count(queue)

@@ -28,7 +28,7 @@ from openmessaging.runtime.aio.consuming.reader import Reader
 
 
 class Target(NamedTuple):
-    """The names that identify a manifest."""
+    """The key of a manifest: the queue, the table's name in that queue, and its name in the source database."""
 
     queue: str
     table: str
@@ -46,7 +46,7 @@ class Drafts:
         self.manifests: dict[Target, Manifest] = {}
 
     async def load(self, queue: str) -> None:
-        """Read the stored manifests in a queue's namespace, unless that is done."""
+        """Read the stored manifests in a queue's namespace, unless they are loaded already."""
         namespace = manifest_queue(self._task.mq.full(queue))
         if namespace in self._namespaces:
             return
@@ -70,11 +70,11 @@ class Drafts:
             self._unsaved.clear()
 
     def targets_of(self, *source_tables: str) -> list[Target]:
-        """Return the targets of some source tables that have a manifest."""
+        """Return the keys of the manifests that belong to some source tables."""
         return [each for each in self.manifests if each.source_table in source_tables]
 
     def create(self, target: Target, state: CopyState, *, is_adopted: bool) -> None:
-        """Begin a manifest, in place of any earlier one."""
+        """Create a manifest, replacing any earlier one with the same key."""
         pipeline = self._task.pipeline.name
         self.manifests[target] = Manifest(**target._asdict(), pipeline=pipeline, state=state, is_adopted=is_adopted)
         self._unsaved.add(target)
@@ -96,7 +96,7 @@ class Drafts:
         self.update(target, migrations=note_of(change))
 
     async def pin_origin(self, target: Target) -> None:
-        """Note where a table's queue ends now, which tells it from a later queue of the same name."""
+        """Record where a table's queue ends now. That distinguishes it from a later queue of the same name."""
         reader = Reader(await self._task.mq.get_driver(), target.queue, 0)
         end = 0
         with suppress(OMSDestinationException, OMSSecurityException):
@@ -110,7 +110,7 @@ class Drafts:
         return ranges[partition][1] if partition < len(ranges) else 0
 
     async def ranges_of(self, queue: str) -> list[tuple[int, int]]:
-        """Return the offsets of a queue's partitions. A missing queue has none."""
+        """Return the first and the end offset of each partition of a queue. A missing queue has no partitions."""
         try:
             return (await self._task.mq.resource_manager().describe_queue(queue)).offsets
         except OMSDestinationException:

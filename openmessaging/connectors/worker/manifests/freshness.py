@@ -23,7 +23,7 @@ class Freshness:
         self._store = store
 
     async def note_start(self) -> None:
-        """Store that the task is catching up. The notice of a failure stays, since the task may meet it again."""
+        """Store that the task is catching up. A `FAILED` notice stays, since the task may fail again."""
         await self._replace(NoticeKind.STOPPED, by=NoticeKind.CATCHING_UP)
 
     async def note_caught_up(self) -> None:

@@ -1,4 +1,4 @@
-"""Tells readers of the tables that have rows whose last change is a dead letter."""
+"""Tells readers which tables have a row whose last change is a dead letter."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ class LetterNotices:
         self._noticed: set[str] | None = None
         """The source tables that may have a notice. None until the store is asked."""
         self.untold: set[str] = set()
-        """The source tables whose dead letters readers have yet to be told of."""
+        """The source tables that have dead letters, but no notice yet."""
 
     async def resume(self, source_tables: set[str]) -> None:
-        """Store the notices that the dead letters of earlier tasks lack."""
+        """Post any notices that are missing for the dead letters of earlier tasks."""
         rows = self._task.dead_rows
         self.untold = {name for name in source_tables if rows and rows.has_table(name)}
         await self.post()
@@ -38,7 +38,7 @@ class LetterNotices:
         self.untold.clear()
 
     async def settle(self) -> None:
-        """Withdraw the notices of the tables whose rows are all right again."""
+        """Withdraw the notices of the tables whose dead letters were all replayed or superseded."""
         if self._noticed is None:
             self._noticed = self._store.subjects(NoticeKind.DEAD_LETTERS)
 

@@ -29,7 +29,10 @@ async def announce(
     offsets: Mapping[str, Any],
     forecast: Callable[[Record], list[Record]] | None = None,
 ) -> None:
-    """Name the queues that a capture's new tables will go to, as far as its definition and `forecast` tell."""
+    """Post a `STARTING` notice for each queue that a capture's new tables will go to, so that readers wait for them.
+
+    The queues are taken from the pipeline's definition, and from `forecast`, which applies the transforms to a record.
+    """
     queues: set[str] = set()
     for truncate in _new_tables(pipeline, offsets):
         queues.update(pipeline.queues)
@@ -51,7 +54,7 @@ async def retire(store: ManifestStore) -> None:
 
 
 async def settle_dead_letters(store: ManifestStore, rows: DeadRows) -> None:
-    """Withdraw the notices of the tables that no longer have a row whose last change is a dead letter."""
+    """Withdraw the `DEAD_LETTERS` notice of each table in which no row's last change is a dead letter any more."""
     noticed = store.subjects(NoticeKind.DEAD_LETTERS)
     await store.withdraw(NoticeKind.DEAD_LETTERS, keep={name for name in noticed if rows.has_table(name)})
 
@@ -80,7 +83,7 @@ async def _prune_pipeline(store: ManifestStore) -> None:
 
 
 def _new_tables(pipeline: Pipeline, offsets: Mapping[str, Any]) -> list[Record]:
-    """Return a truncate for each table in a capture's settings that it has not begun."""
+    """Return a truncate record for each table that a capture lists but has not started to copy."""
     listed = pipeline.source.settings.get("tables") if pipeline.source and is_capture(pipeline) else None
     begun = {name.removeprefix(SNAPSHOT).lower() for name in map(str, offsets) if name.startswith(SNAPSHOT)}
     begun |= {name.partition(".")[2] for name in begun}

@@ -16,12 +16,15 @@ _UNLISTED = "it is no longer among the source's tables"
 
 
 def lost_change(source_table: str) -> tuple[str, Any]:
-    """Return the partition and offset that mark a table until its next copy, for a dead letter of an unknown row."""
+    """Return the partition and offset that mark a table as incomplete until it is copied again.
+
+    This is for a dead letter whose row is not known, so that no later change can clear the mark.
+    """
     return UNLOGGED + source_table, {"reason": HAS_DEAD_LETTERS}
 
 
 def by_table(offsets: Mapping[str, Any], prefix: str) -> dict[str, dict[str, Any]]:
-    """Return the offsets of the partitions that are named by a prefix and a table."""
+    """Return the offsets whose partition is a prefix followed by a table's name, keyed by that name."""
     return {
         partition.removeprefix(prefix): offset
         for partition, offset in offsets.items()
@@ -37,7 +40,7 @@ def copy_state(snapshot: Mapping[str, Any]) -> CopyState:
 
 
 def reason_of(table: str, offsets: Mapping[str, Any]) -> str:
-    """Return why, by a source's offsets, the changes of a table may not add up to its rows."""
+    """Return the reason in a source's offsets why a table's changes may be incomplete, or an empty string."""
     if offsets.get(SNAPSHOT + table) == {}:
         return _UNLISTED
     return str((offsets.get(UNLOGGED + table) or {}).get("reason", ""))

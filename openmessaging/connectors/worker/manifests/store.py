@@ -18,7 +18,8 @@ from openmessaging.runtime.aio.access_point import AccessPoint
 class ManifestStore:
     """Reads and writes the manifests and notices of one pipeline.
 
-    Methods raise OMSUnsupportException where the system cannot keep them, and OMSSecurityException without the right.
+    Its methods raise OMSUnsupportException if the system cannot keep manifests, and OMSSecurityException if the account
+    lacks the permission.
     """
 
     def __init__(self, mq: AccessPoint, pipeline: str) -> None:
@@ -33,7 +34,7 @@ class ManifestStore:
         return other
 
     async def open(self, *queues: str) -> None:
-        """Read the namespaces of some queues, unless they are open. The other methods work on the open ones."""
+        """Load the manifests in the namespaces of some queues. The other methods see only the loaded namespaces."""
         if not await can_hold_state(self.mq):
             raise unsupported("keeping manifests in this system", next_step="Use one that can read a message twice")
 
@@ -52,7 +53,7 @@ class ManifestStore:
         return [each for each in read_manifests(self._bodies()) if each.pipeline == self._pipeline]
 
     def subjects(self, kind: NoticeKind) -> set[str]:
-        """Return the subjects of the pipeline's notices of one kind."""
+        """Return the queues or tables that the pipeline's notices of one kind are about."""
         notices = read_notices(self._bodies())
         return {each.subject for each in notices if each.notice is kind and each.pipeline == self._pipeline}
 
@@ -77,7 +78,7 @@ class ManifestStore:
             await self._put(name, {key: body for key, body in entries.items() if key not in table.values})
 
     async def withdraw(self, kind: NoticeKind, *, keep: Iterable[str] = ()) -> None:
-        """Remove the pipeline's notices of one kind, except for some subjects."""
+        """Remove the pipeline's notices of one kind, except those about the queues or tables in `keep`."""
         await self.remove(Notice(kind, self._pipeline, subject) for subject in self.subjects(kind).difference(keep))
 
     async def remove(self, entries: Iterable[Manifest | Notice]) -> None:
@@ -105,7 +106,7 @@ class ManifestStore:
 
 
 def is_unavailable(failure: OMSRuntimeException) -> bool:
-    """Return whether a failure says that this system or account cannot keep manifests, unlike a full disk."""
+    """Return whether a failure means that this system or account can never keep manifests. A full disk does not."""
     is_passing = failure.retryable or failure.code == Code.STORAGE_SERVICE_ERROR
     return not is_passing and failure.kind is not ErrorKind.FENCED
 

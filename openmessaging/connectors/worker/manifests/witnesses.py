@@ -1,7 +1,8 @@
-"""Chooses the rows by which a purge of a compacted queue is told from compaction. Does no I/O.
+"""Chooses the messages that show whether a compacted queue was purged or only compacted. Does no I/O.
 
-Both move a partition's first offset, but compaction never moves it past the newest message of a row. So a manifest
-names a few such messages, and gives up each one before its row changes.
+Both a purge and compaction advance a partition's first offset, but compaction never removes the newest message of a
+row. So a manifest names a few such messages, its *witnesses*. If all of them are gone, the queue was purged. A witness
+is removed from the manifest before its row changes, since compaction may then delete it.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ class ChangedRows:
         self._has_truncate = False
 
     def add(self, message: Message) -> None:
-        """Note the commit's next message."""
+        """Add the commit's next message."""
         if is_truncate(message):
             self._newest.clear()
             self._has_truncate = True
@@ -36,13 +37,13 @@ class ChangedRows:
             self._newest[_hash(message)] = message
 
     def spared(self, witnesses: Iterable[Witness]) -> tuple[Witness, ...]:
-        """Return the witnesses whose rows the commit leaves alone."""
+        """Return the witnesses whose rows the commit does not change."""
         if self._has_truncate:
             return ()
         return tuple(each for each in witnesses if each.key_hash not in self._newest)
 
     def candidates(self) -> list[Message]:
-        """Return the messages that become witnesses if none is spared."""
+        """Return the messages that become the new witnesses if none of the old ones is left."""
         rows = [each for each in self._newest.values() if each.body]
         step = math.ceil(len(rows) / _WITNESSES) or 1
         return rows[::-step]

@@ -1,7 +1,8 @@
 """Keeps the manifests of a source's tables in step with what its task commits.
 
-What speaks against a table is stored before a commit, and what speaks for it afterwards. So a crash leaves a manifest
-too cautious at worst, and the next task corrects it from the committed offsets.
+Anything that marks a table as incomplete is stored before a commit, and anything that marks it as complete is stored
+afterwards. So a crash leaves a manifest too cautious at worst, and the next task corrects it from the committed
+offsets.
 """
 
 from __future__ import annotations
@@ -37,9 +38,10 @@ class ManifestWriter:
     """Writes the manifests of a source task. It does nothing unless the source reads tables.
 
     Args:
-        task: the task.
-        store: where the manifests of its pipeline are.
-        forecast: returns what the transforms would make of a table's truncate, which shows its queues and columns.
+        task: The source task.
+        store: The store of the pipeline's manifests.
+        forecast: A function that applies the transforms to a table's truncate. The result shows which queues the table
+            goes to, and with which columns.
     """
 
     def __init__(self, task: Task, store: ManifestStore, forecast: Callable[[Record], list[Record]]) -> None:
@@ -53,10 +55,10 @@ class ManifestWriter:
         self._letters = LetterNotices(task, store)
         self._polled: set[Target] = set()
         self.commit = Commit(task, self._drafts, self._polled)
-        """Takes the task's notes of the messages in its next commit."""
+        """Collects the messages of the task's next commit."""
 
     async def announce(self) -> None:
-        """Have readers wait for the new tables of a capture, before its queues exist or its database has answered."""
+        """Make readers wait for a capture's new tables, even before its queues exist or its database has answered."""
         if notices.is_capture(self._task.pipeline) and self._task.context.task == 0:
             await self._attempt(self._announce)
 
@@ -69,12 +71,15 @@ class ManifestWriter:
         await self.after_commit(offsets)
 
     def note_letter(self, source_table: str) -> None:
-        """Note that the next commit has a dead letter in place of a change, whose row `DeadRows` follows."""
+        """Record that the next commit has a dead letter in place of a change. `DeadRows` tracks its row."""
         if source_table:
             self._letters.untold.add(source_table)
 
     async def note_refused(self, message: Message) -> dict[str, Any]:
-        """Store that the broker has refused a noted change, and return the offsets to commit with its dead letter."""
+        """Mark a table as incomplete because the broker has refused one of its changes.
+
+        Returns the offsets to commit together with the change's dead letter.
+        """
         place = self._task.mq.full(message.destination), table_of(message.record.properties)
         tables = {target.source_table for target in self.commit.targets if (target.queue, target.table) == place}
         offsets = dict(map(lost_change, tables & self._copies.source_tables))
@@ -82,17 +87,17 @@ class ManifestWriter:
         return offsets
 
     async def before_commit(self, offsets: Mapping[str, Any]) -> None:
-        """Store what readers must know before they see the noted changes. `offsets` are committed with those."""
+        """Store what readers must know before they see the commit's changes. `offsets` are part of that commit."""
         await self._attempt(partial(self._prepare, offsets))
 
     async def after_commit(self, offsets: Mapping[str, Any]) -> None:
-        """Store what holds now that the noted changes and these offsets are committed."""
+        """Update the manifests once the changes and `offsets` are committed, and begin the next commit."""
         if self._drafts.manifests:
             await self._attempt(partial(self._confirm, offsets))
         self.commit = Commit(self._task, self._drafts, self._polled)
 
     async def _attempt(self, step: Callable[[], Awaitable[None]]) -> None:
-        """Repeat a step during an outage. Where manifests cannot be kept, the task goes on without them."""
+        """Run a step, and retry it during an outage. If manifests cannot be kept here, continue without them."""
         if not self._is_enabled:
             return
         try:
@@ -103,7 +108,7 @@ class ManifestWriter:
             if not is_unavailable(failure):
                 raise
             self._is_enabled = False
-            text = "%s cannot write to %s, so queries and windows may take a part of a table for the whole: %s"
+            text = "%s cannot write to %s, so queries and windows may treat a partly copied table as complete: %s"
             logger.warning(text, self._task.key, MANIFESTS, failure)
 
     async def _announce(self) -> None:
@@ -138,7 +143,7 @@ class ManifestWriter:
         await self._letters.settle()
 
     async def _note_findings(self, offsets: Mapping[str, Any]) -> None:
-        """Copy to the manifests what some offsets say of unlogged changes and migrations."""
+        """Copy the unlogged changes and the migrations that `offsets` report into the manifests."""
         if self._letters.untold or by_table(offsets, UNLOGGED):  # a poll may not have sent a row since its start
             await self._drafts.load(self._task.pipeline.queues[0])
 
