@@ -75,7 +75,7 @@ GUIDES = (
     # capture-changes.md, its first pipeline and examples/connect/postgres-cdc.yaml
     Plan("mariadb", "none", "directory", "default", "sink"),
     Plan("postgres", "none", "directory", "default", "sink"),
-    # capture-changes.md, "Query the rows"
+    # query-captured-tables.md
     Plan("mariadb", "none", "redis", "keep", "query"),
     Plan("postgres", "none", "postgresql", "compact", "query"),
     Plan("mariadb", "route_tables", "postgresql", "keep", "lookup"),
@@ -87,7 +87,7 @@ GUIDES = (
     Plan("postgres", "filter", "directory", "keep", "query"),
     Plan("mariadb", "filter", "directory", "default", "sink"),
     Plan("mariadb", "route_out", "directory", "keep", "query"),
-    # connect-databases.md, "Copy a table again"
+    # verify-a-copy.md, "Copy a table again"
     Plan("mariadb", "none", "redis", "default", "sink", events=("recopy",)),
 )
 """The combinations that the guides show. All their answers must be equal, without a warning."""
