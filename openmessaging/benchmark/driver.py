@@ -27,11 +27,11 @@ class Durability(msgspec.Struct, frozen=True, kw_only=True):
     sync: Literal["always", "later", "never", "unknown"] = "unknown"
     """When a message reaches the disk: before its acknowledgement, after it, or never."""
     copies: int | None = None
-    """The nodes that store a message; None: unknown."""
+    """The number of nodes that store a message, or None if it is unknown."""
     quorum: int | None = None
-    """The nodes that have it when it is acknowledged; 0: sends are not acknowledged."""
+    """The number of nodes that have a message when it is acknowledged. 0 means that sends are not acknowledged."""
     settings: dict[str, str] = {}
-    """The system's own settings from which this follows, such as `{"flush.messages": "1"}`."""
+    """The system's own settings that determine the guarantee, such as `{"flush.messages": "1"}`."""
 
     def __str__(self) -> str:
         if self.copies is None:
@@ -61,10 +61,13 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, rename="camel"):
 
 
 class Driver(ABC):
-    """A client of a messaging system, as the benchmark uses it. Each worker makes one for each run.
+    """A client of a messaging system, as the benchmark uses it. Subclass it to measure another system.
 
-    The constructor connects to nothing. It raises OMSRuntimeException 1418 for settings that it cannot use. All other
-    methods are called on one event loop, and must not block it.
+    Each worker creates one driver for each run. The constructor must not connect. All other methods are called on one
+    event loop, and must not block it.
+
+    Raises:
+        OMSRuntimeException: The driver cannot use the settings (`ErrorKind.BAD_ARGUMENT`).
     """
 
     settings_type: ClassVar[type[Settings]] = Settings
@@ -89,19 +92,28 @@ class Driver(ABC):
         return {}
 
     async def open(self) -> None:  # noqa: B027 - optional
-        """Connect."""
+        """Connect to the system."""
 
     @abstractmethod
     async def create_topic(self, topic: str, partitions: int) -> None:
-        """Create a topic. Only the first worker does."""
+        """Create a topic with this number of partitions. Only the first worker calls this method."""
 
     async def use_existing_topic(self, topic: str, from_start: bool) -> int:  # noqa: ARG002 - for subclasses
-        """Use a topic that others own instead of creating one, and return its partition count. Every worker calls it.
+        """Use a topic that other programs own, instead of creating one. Every worker calls this method.
 
-        The driver must not configure, trim or delete that topic, nor take messages from its other consumers. New
-        subscriptions begin at the oldest message if `from_start`, otherwise at the end. `close` deletes them.
+        The driver must not configure, trim or delete the topic, or take messages away from its other consumers. `close`
+        deletes the subscriptions that the driver created.
 
-        Raises OMSRuntimeException 1404 if the topic does not exist; 1418 if the driver cannot use it.
+        Args:
+            topic: The name of the topic.
+            from_start: Whether new subscriptions begin at the oldest message. Otherwise they begin at the end.
+
+        Returns:
+            The number of partitions of the topic.
+
+        Raises:
+            OMSDestinationException: The topic does not exist (`ErrorKind.NOT_FOUND`).
+            OMSRuntimeException: The driver cannot use the topic (`ErrorKind.BAD_ARGUMENT`).
         """
         reason = f"{type(self).__name__} cannot use an existing topic such as {topic}"
         raise bad_argument(reason, next_step="Let the run create its topics, or try --client api")
@@ -111,7 +123,10 @@ class Driver(ABC):
         """Create a producer for a topic."""
 
     async def check_consumers(self, subscriptions: Sequence[tuple[str, str]]) -> None:  # noqa: B027 - optional
-        """Raise if one process cannot have a consumer for each pair of topic and subscription, before any is made."""
+        """Raise an error if one process cannot run a consumer for each pair of topic and subscription.
+
+        It is called before any consumer is created.
+        """
 
     @abstractmethod
     async def create_consumer(self, topic: str, subscription: str) -> Deliveries:

@@ -56,7 +56,12 @@ class DriverFile(msgspec.Struct, frozen=True):
 
     @classmethod
     def read(cls, path: str | os.PathLike[str]) -> Self:
-        """Read a driver file. Raises OMSRuntimeException 1418, which names the file and the key."""
+        """Read a driver file.
+
+        Raises:
+            OMSRuntimeException: The file is unreadable or invalid (`ErrorKind.BAD_ARGUMENT`). The error names the file
+                and the key.
+        """
         document = files.read_file(Path(path))
         try:
             return cls.of(document, os.fspath(path))
@@ -65,7 +70,11 @@ class DriverFile(msgspec.Struct, frozen=True):
 
     @classmethod
     def of(cls, document: Mapping[str, Any], file: str = "") -> Self:
-        """The driver that the keys of a file name. Raises OMSRuntimeException 1418."""
+        """Create a `DriverFile` from the parsed keys of a file.
+
+        Raises:
+            OMSRuntimeException: A key is missing or invalid (`ErrorKind.BAD_ARGUMENT`).
+        """
         settings = dict(document)
         if not (driver_class := files.checked("driverClass", settings.pop("driverClass", ""), str)):
             raise bad_value("driverClass", "this key is missing", "Name a driver file")
@@ -73,18 +82,23 @@ class DriverFile(msgspec.Struct, frozen=True):
         return cls(name, driver_class, settings, file)
 
     def document(self) -> dict[str, Any]:
-        """The keys of its file."""
+        """Return the keys and values as a driver file has them."""
         kind = self.driver_class
         written = kind if isinstance(kind, str) else f"{kind.__module__}:{kind.__qualname__}"
         return {"name": self.name, "driverClass": written, **self.settings}
 
     def shown(self) -> dict[str, Any]:
-        """The keys for a result: without secrets, and without unknown keys, as those may be mistyped passwords."""
+        """Return the keys to store in a result. Secrets are left out, as are unknown keys, which may hold passwords."""
         settings = files.known(self.settings, _load(self.driver_class).settings_type)
         return masked(replace(self, settings=settings).document())
 
     def create(self) -> Driver:
-        """Make the driver, without connecting. Raises OMSRuntimeException 1418, which names the file and the key."""
+        """Create the driver, without connecting.
+
+        Raises:
+            OMSRuntimeException: The driver class or a setting is invalid (`ErrorKind.BAD_ARGUMENT`). The error names
+                the file and the key.
+        """
         warnings: list[str] = []
         try:
             kind = _load(self.driver_class)
@@ -100,7 +114,9 @@ class DriverFile(msgspec.Struct, frozen=True):
 
 
 def check_facts(driver: Driver) -> None:
-    """Raise OMSRuntimeException 1418 if a driver's durability, versions or warnings would spoil a result file."""
+    """Raise OMSRuntimeException (`Code.BAD_PARAMETER`) if a driver's durability, versions or warnings would spoil a
+    result file.
+    """
     if not isinstance(driver.durability, Durability):
         raise bad_value("durability", f"{driver.durability!r:.60} is no Durability", 'Write Durability(sync="always")')
     for field in msgspec.structs.fields(Durability):

@@ -22,12 +22,12 @@ NOTHING = (None, "", "~", "null")
 
 
 def bad_value(key: str, reason: str, next_step: str = "") -> OMSRuntimeException:
-    """The error (1418) for a key of a file. `located` adds the file's name."""
+    """The error (`Code.BAD_PARAMETER`) for a key of a file. `located` adds the file's name."""
     return bad_argument(f"{key}: {reason}", next_step=next_step, field=key)
 
 
 def read_file(path: Path) -> dict[str, Any]:
-    """Read a file as `parse` does. Raises OMSRuntimeException 1418, which names the file."""
+    """Read a file as `parse` does. Raises OMSRuntimeException (`Code.BAD_PARAMETER`), which names the file."""
     try:
         with path.open("rb") as file:
             return parse(file.read(MAX_BYTES + 1))
@@ -38,7 +38,7 @@ def read_file(path: Path) -> dict[str, Any]:
 
 
 def parse(content: bytes) -> dict[str, Any]:
-    """Parse YAML or JSON with keys at its top. Raises OMSRuntimeException 1418.
+    """Parse YAML or JSON with keys at its top. Raises OMSRuntimeException (`Code.BAD_PARAMETER`).
 
     YAML's scalars stay text until `convert` knows their type, so `no` and `0755` can be names and passwords.
     """
@@ -86,7 +86,7 @@ class _Loader(yaml.BaseLoader):  # type: ignore[misc]
 def convert(document: Mapping[str, Any], kind: type[Keys], warnings: list[str], above: str = "") -> Keys:
     """Convert keys into a structure, and add a warning for each unknown one. A key without a value has its default.
 
-    Raises OMSRuntimeException 1418, which names the key.
+    Raises OMSRuntimeException (`Code.BAD_PARAMETER`), which names the key.
     """
     fields = {field.encode_name: field for field in msgspec.structs.fields(kind)}
     values: dict[str, Any] = {}
@@ -119,7 +119,7 @@ def _has_keys(value: object, kind: object) -> bool:
 
 
 def checked(key: str, value: object, kind: Any, *, strict: bool = True) -> Any:
-    """A value as a type. Raises OMSRuntimeException 1418, which names the key."""
+    """A value as a type. Raises OMSRuntimeException (`Code.BAD_PARAMETER`), which names the key."""
     try:
         return msgspec.convert(value, kind, strict=strict)
     except msgspec.ValidationError as cause:

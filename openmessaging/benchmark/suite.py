@@ -41,19 +41,19 @@ QUIET_CHECKS = 8
 
 
 class Progress:
-    """The events of a benchmark while it runs. A subclass shows them."""
+    """A receiver of the events of a running benchmark. Subclass it to display them."""
 
     def note(self, text: str) -> None:
-        """Something happens outside a run, such as the start of a server."""
+        """Handle an event outside a run, such as the start of a server."""
 
     def begin(self, number: int, total: int, workload: Workload, system: str) -> None:
-        """A run begins."""
+        """Handle the start of a run."""
 
     def status(self, status: Status) -> None:
-        """A phase of the run has begun, or one of its periods has ended."""
+        """Handle the start of a phase of the run, or the end of one of its periods."""
 
     def end(self, result: Result, file: Path | None) -> None:
-        """The run has ended."""
+        """Handle the end of a run. `file` is the result's file, if one was written."""
 
 
 def run(
@@ -69,21 +69,37 @@ def run(
     folder: str | os.PathLike[str] | None = None,
     progress: Progress | None = None,
 ) -> list[Result]:
-    """Run each workload on each system, and return the results in the order of the runs; see `Result.failed`.
+    """Run each workload on each system.
+
+    ```python
+    for result in run("simple", on="embedded", time_scale=0.1):
+        print(result.driver, result.publish_rate, result.failed)
+    ```
 
     Args:
-        workloads: workloads, their files, or names of built-in ones.
-        on: names of systems to start (`embedded`, `oms`, `kafka`…), URLs, driver files or driver classes.
-        output: a directory that gets a file for each result as soon as it is there.
-        repeats: runs of each workload on each system. The systems take turns, and each round begins with another.
-        time_scale: a factor for all durations and backlogs.
-        client: drive a named system or a URL through its own Python client, through this library's API, or both.
-        sync: whether the systems that it starts sync before each acknowledgement, or later.
-        workers: the number of processes that make the load, or the URLs of `oms bench worker`s.
-        folder: the directory on whose disk the systems that it starts keep their data; None: the temporary one.
-        progress: is told what happens.
+        workloads: `Workload` objects, workload files, or names of built-in workloads. Default: `"simple"`.
+        on: The systems to measure: names of systems to start (such as `embedded`, `oms` or `kafka`), URLs, driver files
+            or driver classes. Default: `"embedded"`.
+        output: A directory in which each result is saved as soon as its run ends. By default, no files are written.
+        repeats: The number of runs of each workload on each system. The systems alternate, and each round starts with a
+            different system. Default: 1.
+        time_scale: A factor for all durations and backlogs. Default: 1.0.
+        client: Whether a named system or a URL is driven through its own Python client (`"native"`), through this
+            library's API (`"api"`), or through both. Default: `"native"`.
+        sync: Whether the systems that the benchmark starts sync to disk before each acknowledgement (`"always"`) or
+            afterwards (`"later"`). Default: `"always"`.
+        workers: The number of processes that generate the load, or the URLs of `oms bench worker` processes. Default:
+            1.
+        folder: The directory in which the systems that the benchmark starts keep their data. Default: the temporary
+            directory.
+        progress: A `Progress` object that receives the events of the benchmark.
 
-    Raises OMSRuntimeException 1418, before anything runs, for what cannot be run; 1503 if a server does not start.
+    Returns:
+        The results, in the order of the runs. Check `Result.failed` before you use the figures of a result.
+
+    Raises:
+        OMSRuntimeException: A workload or a system cannot be run (`ErrorKind.BAD_ARGUMENT`), which is checked before
+            anything runs. Or a server does not start (`ErrorKind.UNAVAILABLE`).
     """
     files.checked("repeats", repeats, Annotated[int, Meta(ge=1)])
     files.checked("client", client, Client)

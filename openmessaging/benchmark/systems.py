@@ -86,7 +86,8 @@ def systems_of(
 ) -> list[System]:
     """The systems that targets name, with checked drivers. Their servers are not started yet.
 
-    Raises OMSRuntimeException 1418 for a target that is unknown, not installed or given twice; 10001 for a bad URL.
+    Raises OMSRuntimeException (`Code.BAD_PARAMETER`) for a target that is unknown, not installed or given twice;
+    `Code.ACCESS_POINT_URL_ILLEGAL` for a bad URL.
     """
     systems: list[System] = []
     for target in targets:

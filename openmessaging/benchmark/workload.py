@@ -20,7 +20,7 @@ from openmessaging.benchmark.files import bad_value
 from openmessaging.model.errors import OMSRuntimeException, bad_argument
 
 FLAT_OUT = 10_000_000
-"""The `producer_rate` from which producers have no schedule, and send as fast as they are answered."""
+"""At this `producer_rate` or above, producers have no schedule and send as fast as the system answers."""
 BUILT_IN = Path(__file__).with_name("workloads")
 MAX_SET = 10_000
 SET_KEYS = (
@@ -46,9 +46,10 @@ _Share = Annotated[float, Meta(ge=0, le=1)]
 
 
 class Workload(msgspec.Struct, frozen=True, kw_only=True, rename="camel", omit_defaults=True):
-    """The topics, clients, messages and rate of a run. A file has the same keys in camel case.
+    """The topics, clients, messages and rate of a run. A workload file has the same keys in camel case.
 
-    Raises OMSRuntimeException 1418 for a value that is not valid.
+    Raises:
+        OMSRuntimeException: A value is invalid (`ErrorKind.BAD_ARGUMENT`).
     """
 
     name: str = "workload"
@@ -60,12 +61,14 @@ class Workload(msgspec.Struct, frozen=True, kw_only=True, rename="camel", omit_d
     """Topics to use instead of new ones. A run reads them in groups of its own, and never changes or deletes them; but
     the messages that it sends stay there, and reach their other consumers."""
     producers_per_topic: _Count = 1
-    """0: only consume `existing_topics`, from their oldest message on and without a warm-up."""
+    """The number of producers for each topic. With 0, the run only consumes `existing_topics`, from their oldest
+    message and without a warm-up.
+    """
     subscriptions_per_topic: _Count = 1
-    """Consumer groups of each topic, which all get every message. 0: nothing is consumed."""
+    """The number of consumer groups for each topic. Every group gets every message. With 0, nothing is consumed."""
     consumer_per_subscription: _Count = 1
     message_size: _Count = 1024
-    """Bytes of a body."""
+    """The size of a message body in bytes."""
     message_size_distribution: dict[str, _Amount] = {}
     """Weights of ranges of sizes, such as `{"100-200": 9, "1KB-4KB": 1}`, instead of `message_size`."""
     payload_file: str | None = None
@@ -79,20 +82,25 @@ class Workload(msgspec.Struct, frozen=True, kw_only=True, rename="camel", omit_d
     randomized_payload_pool_size: _Count = 0
     key_distributor: KeyDistributor = "NO_KEY"
     producer_rate: _Amount = 0
-    """Messages a second of all producers together. 0 searches for the highest rate that holds; also see `FLAT_OUT`."""
+    """The messages per second of all producers together. 0 searches for the highest sustainable rate. See also
+    `FLAT_OUT`.
+    """
     max_p99_ms: _Amount = 0
-    """A bound on the 99th percentile of delivery time, or of response time without consumers. 0: none."""
+    """A limit on the 99th percentile of delivery time, or of response time if there are no consumers. 0 means no limit.
+    """
     consumer_backlog_size_gb: _Amount = msgspec.field(default=0, name="consumerBacklogSizeGB")
     """GiB to send while consumers are stopped."""
     backlog_drain_ratio: _Share = 1.0
     drain_producer_rate: Annotated[float, Meta(ge=-1, le=1e10)] = -1
-    """Messages a second while the backlog drains; -1: `producer_rate`."""
+    """The messages per second that are sent while the backlog drains. -1 means the same as `producer_rate`."""
     batch_size: _Positive = 500
     """The most messages that a driver gets in one call."""
     max_in_flight: _Count = 0
-    """The most unacknowledged messages of all producers together. 0: 20,000 or 16 MiB for each worker."""
+    """The maximum number of unacknowledged messages of all producers together. 0 means 20,000 messages or 16 MiB for
+    each worker.
+    """
     test_duration_minutes: _Amount = 1
-    """0 runs until interrupted. With a backlog, the time after it has drained."""
+    """The measured time in minutes. 0 runs until interrupted. With a backlog, this time starts once it has drained."""
     warmup_duration_minutes: _Amount = 1
     file: str = ""
     """The file that it was read from."""
@@ -152,7 +160,12 @@ class Workload(msgspec.Struct, frozen=True, kw_only=True, rename="camel", omit_d
         return ranges
 
     def scaled(self, time_scale: float = 1.0, rate: float | None = None) -> Self:
-        """A copy with its durations multiplied, and perhaps another rate. Its backlog is scaled by both."""
+        """Return a copy with a different duration or rate. The size of the backlog is scaled by both.
+
+        Args:
+            time_scale: A factor for all durations, above 0. Default: 1.0.
+            rate: The new rate in messages per second. By default, the rate is unchanged.
+        """
         if not isinstance(time_scale, int | float) or not 0 < time_scale <= 1e6:
             raise bad_argument(
                 f"the time scale must be above 0, not {time_scale!r}", next_step="0.1 runs a tenth as long"
@@ -194,7 +207,12 @@ def built_in() -> list[str]:
 def read_workloads(source: str | os.PathLike[str]) -> list[Workload]:
     """Read a workload file, a workload set or a built-in workload.
 
-    Raises OMSRuntimeException 1418, which names the file and the key.
+    Args:
+        source: The path of a YAML file, or the name of a built-in workload.
+
+    Raises:
+        OMSRuntimeException: The workload is unknown or invalid (`ErrorKind.BAD_ARGUMENT`). The error names the file and
+            the key.
     """
     path = Path(source)
     if not path.is_file() and str(source) in built_in():

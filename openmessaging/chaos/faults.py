@@ -44,7 +44,7 @@ class Fault(msgspec.Struct, frozen=True):
 
 
 def check(name: str, nodes: Sequence[str], fixed: Sequence[str]) -> None:
-    """Check that a fault can be injected into these nodes. Raises OMSRuntimeException 1418."""
+    """Check that a fault can be injected into these nodes. Raises OMSRuntimeException (`Code.BAD_PARAMETER`)."""
     for endings, (reason, step) in REFUSED.items():
         if name.endswith(endings):
             raise bad_argument(f"{name} is not supported: {reason}", next_step=step, field="--fault")

@@ -19,7 +19,10 @@ from openmessaging.testing.servers.cluster import NODE_IDS, TIMEOUT, LocalCluste
 
 
 class Plan(msgspec.Struct, frozen=True, kw_only=True):
-    """The options of `oms chaos`. Raises OMSRuntimeException 1418 for a fault that cannot be injected."""
+    """The options of `oms chaos`.
+
+    Raises OMSRuntimeException (`Code.BAD_PARAMETER`) for a fault that cannot be injected.
+    """
 
     faults: Sequence[Sequence[str]]
     """The faults of each round; repeated if there are more rounds."""

@@ -359,7 +359,8 @@ def find(
 ) -> System:
     """The system for a name, URL or directory, not yet started; with `guest`, a cluster as `Guest`.
 
-    Raises OMSRuntimeException 1418 for an unknown name, 10001 for an invalid URL.
+    Raises OMSRuntimeException (`Code.BAD_PARAMETER`) for an unknown name, `Code.ACCESS_POINT_URL_ILLEGAL` for an
+    invalid URL.
     """
     if adapter is not None and name in SETUPS:
         step = f"Start it with `oms servers up {name}`, and give its URL"

@@ -32,7 +32,7 @@ PATIENCE = 90.0
 def run_on(url: str, data: str | None, watch: Callable[[Step], None]) -> Outcome:
     """Run the demo on the system behind a URL, in two new queues that are deleted at the end where that is possible.
 
-    Raises OMSRuntimeException: that of the system, or 1418 for a store in memory.
+    Raises OMSRuntimeException: that of the system, or `Code.BAD_PARAMETER` for a store in memory.
     """
     if resolve(url).driver == "memory":
         raise bad_argument("a store in memory belongs to one process", next_step="Give a directory or a server")

@@ -17,7 +17,10 @@ KILLS = 5
 
 
 def run_on_cluster(nodes: int, directory: str, data: str | None, watch: Callable[[Step], None]) -> Outcome:
-    """Run the demo on a new local cluster. Raises as `Job`, and 1418 unless the directory is empty or new."""
+    """Run the demo on a new local cluster.
+
+    Raises as `Job`, and `Code.BAD_PARAMETER` unless the directory is empty or new.
+    """
     total = len(read(data))
     folder = _empty_folder(directory)
 

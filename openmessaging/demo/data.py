@@ -58,8 +58,8 @@ def unpack(packed: bytes) -> list[Flight]:
 def read(path: str | None) -> list[Flight]:
     """The flights of a file, or, with None, those of the package.
 
-    Raises OMSRuntimeException 1418 for a file that cannot be read or a wrong field (named), OMSMessageFormatException
-    1400 for one that is not JSON (the line named).
+    Raises OMSRuntimeException (`Code.BAD_PARAMETER`) for a file that cannot be read or a wrong field (named),
+    OMSMessageFormatException (`Code.BAD_REQUEST`) for one that is not JSON (the line named).
     """
     if path is None:
         return unpack((files("openmessaging.demo") / PACKED).read_bytes())

@@ -106,7 +106,10 @@ class Job:
         self.outcome = Outcome(plan, FlightCounts.of(flights), FlightCounts())
 
     def run(self) -> Outcome:
-        """Run the demo. Raises OMSRuntimeException: the worker's error, or 1500 if it exited unexpectedly."""
+        """Run the demo.
+
+        Raises OMSRuntimeException: the worker's error, or `Code.SERVER_ERROR` if it exited unexpectedly.
+        """
         plan = self.outcome.plan
         self._watch(Begun(plan.total, plan.flights, plan.late, plan.store))
         if not plan.url:
@@ -184,8 +187,8 @@ class Job:
 def prepare(store: str) -> tuple[str, str]:
     """Create the two queues and return their names, with a numeric suffix if the names are taken.
 
-    Raises OMSRuntimeException 1418 for a directory that holds something else, 1501 for one that cannot be written,
-    1503 for a store in use.
+    Raises OMSRuntimeException (`Code.BAD_PARAMETER`) for a directory that holds something else,
+    `Code.STORAGE_SERVICE_ERROR` for one that cannot be written, `Code.SERVICE_NOT_AVAILABLE` for a store in use.
     """
     if os.path.isdir(store) and set(os.listdir(store)) - CLUTTER and not os.path.isdir(os.path.join(store, "log")):
         raise bad_argument(f"{store} is not empty and holds no store", next_step="Name an empty or a new directory")

@@ -71,7 +71,7 @@ class Condition:
 def compile_condition(*texts: str) -> Condition:
     """Compile a condition, or several that must all hold. Recent results are cached.
 
-    Raises OMSRuntimeException 1418 (field `filter`), marking the position of the error in the text.
+    Raises OMSRuntimeException (`Code.BAD_PARAMETER`, field `filter`), marking the position of the error in the text.
     """
     from openmessaging.filters.parse import parse  # loads the parser, which programs without filters need not wait for
 
@@ -172,7 +172,8 @@ class Expression:
 def compile_expression(text: str) -> Expression:
     """Compile a property, `header.<field>`, a constant, arithmetic, or a condition (true, false or NULL).
 
-    Recent results are cached. Raises OMSRuntimeException 1418 (field `filter`), marking the position of the error.
+    Recent results are cached. Raises OMSRuntimeException (`Code.BAD_PARAMETER`, field `filter`), marking the position
+    of the error.
     """
     from openmessaging.filters.parse import parse_value  # loads the parser, as in `compile_condition`
 

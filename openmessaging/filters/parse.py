@@ -27,7 +27,7 @@ _EXPECTED = frozenset(
 
 
 def parse(text: str) -> tree.Predicate:
-    """Parse a condition. Raises OMSRuntimeException 1418 with the position of the error."""
+    """Parse a condition. Raises OMSRuntimeException (`Code.BAD_PARAMETER`) with the position of the error."""
     found = tokens(text)
     if not found:
         raise refused(text, "there is no condition", 0, 0, "Write one, as in color = 'red'")

@@ -44,7 +44,10 @@ _HINTS = {
 
 
 def tokens(text: str) -> list[Token]:
-    """The tokens of a text, names as quoted identifiers. Raises OMSRuntimeException 1418 for what is not allowed."""
+    """The tokens of a text, names as quoted identifiers.
+
+    Raises OMSRuntimeException (`Code.BAD_PARAMETER`) for what is not allowed.
+    """
     if len(text) > MAX_CHARACTERS:
         at = MAX_CHARACTERS
         raise refused(
@@ -151,7 +154,7 @@ _WIDTH = 100
 
 
 def refused(text: str, what: str, start: int, end: int, step: str = "") -> OMSRuntimeException:
-    """Build error 1418 (field `filter`) with the reason, the source line and markers under the position."""
+    """Build the error for the field `filter`, with the reason, the source line and markers under the position."""
     start = min(max(start, 0), len(text))
     first = text.rfind("\n", 0, start) + 1
     last = text.find("\n", start)

@@ -53,7 +53,7 @@ Step = Callable[[Subject, Seen], bool]
 def step_of(operator: Operator, number: int) -> Step | None:
     """Compile the operator at an index of a route; None if it calls a function.
 
-    Raises OMSRuntimeException 1418 for a condition or expression that is wrong.
+    Raises OMSRuntimeException (`Code.BAD_PARAMETER`) for a condition or expression that is wrong.
     """
     match operator:
         case Filter():

@@ -48,7 +48,7 @@ def _shown(name: str) -> str:
 
 
 def read_operator(text: str) -> Operator:
-    """Parse an operator. Raises OMSRuntimeException 1418 showing the correct syntax."""
+    """Parse an operator. Raises OMSRuntimeException (`Code.BAD_PARAMETER`) showing the correct syntax."""
     kind, _, rest = text.strip().partition(" ")
     rest = rest.strip()
     match kind.lower():

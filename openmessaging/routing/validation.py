@@ -19,8 +19,8 @@ _DEAD = ".dead-letter"
 def check_operators(operators: Sequence[Operator]) -> None:
     """Validate a route's operators.
 
-    Raises OMSRuntimeException 1418 for a range or syntax error, OMSMessageFormatException 1400 for an invalid property
-    name.
+    Raises OMSRuntimeException (`Code.BAD_PARAMETER`) for a range or syntax error, OMSMessageFormatException
+    (`Code.BAD_REQUEST`) for an invalid property name.
     """
     if len(operators) > MAX_OPERATORS:
         step = "Put the rest into a route behind this one"
@@ -57,8 +57,8 @@ def _require(good: bool, text: str) -> None:
 def check_route(route: Route, others: Iterable[Route]) -> None:
     """Validate a route against the existing ones.
 
-    Raises as `check_operators`, and OMSRuntimeException 1418 for no, too many or duplicate targets, or for a cycle,
-    which the error spells out.
+    Raises as `check_operators`, and OMSRuntimeException (`Code.BAD_PARAMETER`) for no, too many or duplicate targets,
+    or for a cycle, which the error spells out.
     """
     check_operators(route.operators)
     check_name(route.group, "group")

@@ -13,14 +13,22 @@ from openmessaging.schemas.contents import ManagedRegistry
 
 
 def connect(url: UrlLike | AccessPoint, attributes: Mapping[str, Any] | None = None) -> ManagedRegistry:
-    """Create a client of a schema registry. It connects on first use.
+    """Create a client of a schema registry. The client connects on first use.
+
+    ```python
+    registry = connect("http://localhost:8081")
+    print(await registry.subjects())
+    await registry.close()
+    ```
 
     Args:
-        url: the HTTP URL of `oms serve` or of another registry with Confluent's API. Or the store that holds the
-            registry: a directory, `oms://host`, or an access point.
+        url: The HTTP URL of `oms serve`, or of another registry with Confluent's API. You can also give the store that
+            holds the registry: a directory, `oms://host`, or an access point.
         attributes: `ACCOUNT_KEY`, the TLS settings and `OPERATION_TIMEOUT`, as for `openmessaging.connect`.
 
-    Raises OMSRuntimeException 10001 for an invalid URL, OMSUnsupportException for that of another messaging system.
+    Raises:
+        OMSRuntimeException: The URL is invalid (`ErrorKind.BAD_URL`).
+        OMSUnsupportException: The URL names another messaging system (`ErrorKind.UNSUPPORTED`).
     """
     if not isinstance(url, AccessPoint):
         url = url_text(url)

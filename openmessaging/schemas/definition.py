@@ -11,10 +11,10 @@ SchemaId = int | str
 
 
 class Reference(msgspec.Struct, frozen=True):
-    """A registered schema that another one uses."""
+    """A reference from one schema to another, registered schema."""
 
     name: str
-    """What the other schema calls it: an Avro type's full name, a `$ref`, or a Protobuf import path."""
+    """The name in the referring schema: an Avro type's full name, a `$ref`, or a Protobuf import path."""
     subject: str
     """The name of the subject."""
     version: int

@@ -90,7 +90,10 @@ class Endpoint:
         return bearer(key)
 
     async def request(self, method: str, path: str, body: object = None, *, anonymous: bool = False) -> Answer:
-        """Send a request. Raises OMSRuntimeException 1503 or 1410 if there is no response."""
+        """Send a request.
+
+        Raises OMSRuntimeException (`Code.SERVICE_NOT_AVAILABLE` or `Code.REQUEST_TIMEOUT`) if there is no response.
+        """
         try:
             import aiohttp
         except ImportError as cause:

@@ -8,7 +8,10 @@ from openmessaging.model.errors import Code, OMSRuntimeException
 
 
 class ErrorCode(IntEnum):
-    """Why a registry refuses a request, in the numbers of Confluent's API. The first three digits are the status."""
+    """The reason why a registry refused a request, numbered as in Confluent's API.
+
+    The first three digits are the HTTP status.
+    """
 
     NO_SUBJECT = 40401
     NO_VERSION = 40402
@@ -30,7 +33,10 @@ class ErrorCode(IntEnum):
 
 
 class RegistryError(OMSRuntimeException):
-    """A request that the registry refuses. Its `code` is 1400."""
+    """The registry refused a request.
+
+    The `code` is always `Code.BAD_REQUEST`. Use `error_code` to tell the causes apart.
+    """
 
     error_code: int = 0
     """The cause, usually an `ErrorCode`."""

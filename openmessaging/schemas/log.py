@@ -67,7 +67,10 @@ class ChangeLog:
         """The body of the message before `_offset`."""
 
     async def read(self) -> State:
-        """The state with every change that is stored by now. Raises OMSRuntimeException 1501 if some are lost."""
+        """The state with every change that is stored by now.
+
+        Raises OMSRuntimeException (`Code.STORAGE_SERVICE_ERROR`) if some are lost.
+        """
         async with self._reading:
             # The last message is read again, to notice that the queue was replaced or restored from a backup.
             messages = await self._messages(max(self._offset - 1, 0))

@@ -11,7 +11,15 @@ MAX_LENGTH = 1024
 
 
 def subject_of(queue: str, group: str | None = None) -> str:
-    """The subject of what is sent to a queue (`orders-value`), or of what a group reads from it (`orders/kitchen`)."""
+    """Return the name of the subject for a queue, or for one of its consumer groups.
+
+    Args:
+        queue: The name of the queue.
+        group: The name of a consumer group, to get the subject of the schema that the group reads with.
+
+    Returns:
+        A name such as `orders-value` for a queue, or `orders/kitchen` for a group.
+    """
     namespace, name = split_name(queue)
     return join(DEFAULT, namespace, f"{name}-value" if group is None else f"{name}/{group}")
 

@@ -20,10 +20,10 @@ class SchemaCache(dict[SchemaId, Schema]):
 
 
 class Registry(ABC):
-    """A client of a schema registry, made by `connect`.
+    """A client of a schema registry. Create one with `connect`.
 
-    Its methods raise `RegistryError` for a refusal, and an `OMSRuntimeException` that is `retryable` while the registry
-    is down.
+    Every method raises `RegistryError` if the registry refuses the request. While the registry is down, the methods
+    raise an `OMSRuntimeException` that is `retryable`.
     """
 
     def __init__(self, cache: SchemaCache) -> None:
@@ -31,23 +31,52 @@ class Registry(ABC):
 
     @abstractmethod
     async def register(self, subject: str, definition: Definition) -> Registered:
-        """Add a compatible schema as a subject's next version, or return the version that has it already."""
+        """Register a schema as the next version of a subject.
+
+        Args:
+            subject: The name of the subject, usually `subject_of(queue)`.
+            definition: The schema.
+
+        Returns:
+            The new version, or the existing version if the subject already has this schema.
+
+        Raises:
+            RegistryError: The schema is invalid (`ErrorCode.INVALID_SCHEMA`), or is incompatible with the subject
+                (`ErrorCode.INCOMPATIBLE`).
+        """
 
     @abstractmethod
     async def lookup(self, subject: str, definition: Definition) -> Registered:
-        """Return the version of a subject that has a schema."""
+        """Find the version of a subject that has this schema.
+
+        Raises:
+            RegistryError: The subject does not exist, or does not have the schema. The error's `missing` is true.
+        """
 
     @abstractmethod
     async def check(self, subject: str, definition: Definition) -> list[str]:
-        """Return the reasons why a schema is incompatible with a subject, each with path and rule."""
+        """Check whether a schema is compatible with a subject, without registering it.
+
+        Returns:
+            The incompatibilities, each with its path and rule. The list is empty if the schema is compatible.
+        """
 
     @abstractmethod
     async def get(self, subject: str, version: int | None = None, *, deleted: bool = False) -> Registered:
-        """Return a version of a subject, by default the latest. With `deleted`, it may be soft-deleted."""
+        """Return one version of a subject.
+
+        Args:
+            subject: The name of the subject.
+            version: The number of the version, from 1. Default: the latest version.
+            deleted: Whether a soft-deleted version may be returned. Default: False.
+
+        Raises:
+            RegistryError: The subject or the version does not exist. The error's `missing` is true.
+        """
 
     @abstractmethod
     async def definition(self, schema_id: SchemaId) -> Definition:
-        """Return the definition that has an id or a GUID."""
+        """Return the definition with this id or GUID."""
 
     @abstractmethod
     async def subjects(self) -> list[str]:
@@ -59,21 +88,34 @@ class Registry(ABC):
 
     @abstractmethod
     async def delete(self, subject: str, version: int | None = None, *, permanent: bool = False) -> list[int]:
-        """Soft-delete a version or a whole subject, and return the versions. Their ids still decode messages.
+        """Delete one version of a subject, or the whole subject.
 
-        With `permanent`, remove what was soft-deleted before.
+        By default this is a soft delete: messages that carry the ids of the deleted schemas can still be decoded.
+
+        Args:
+            subject: The name of the subject.
+            version: The number of the version. Default: all versions.
+            permanent: Whether to permanently remove versions that were soft-deleted before. Default: False.
+
+        Returns:
+            The numbers of the deleted versions.
         """
 
     @abstractmethod
     async def compatibility(self, subject: str | None = None) -> str:
-        """Return the compatibility mode that applies to a subject, or the registry's default."""
+        """Return the compatibility mode of a subject, or the registry's default mode if `subject` is None."""
 
     @abstractmethod
     async def set_compatibility(self, subject: str | None, mode: str) -> None:
-        """Set the compatibility mode of a subject, or for None the registry's default."""
+        """Set the compatibility mode of a subject, or the registry's default mode.
+
+        Args:
+            subject: The name of the subject, or None to set the default.
+            mode: The compatibility mode, such as `BACKWARD`, `FORWARD`, `FULL` or `NONE`.
+        """
 
     async def schema(self, schema_id: SchemaId) -> Schema:
-        """Return the parsed schema that has an id or a GUID. It is looked up once, however many tasks ask."""
+        """Return the parsed schema with this id or GUID. Concurrent calls for one schema share a single lookup."""
         cache = self.cache
         if schema_id not in cache:
             async with cache.locks.setdefault(asyncio.get_running_loop(), asyncio.Lock()):
@@ -82,7 +124,10 @@ class Registry(ABC):
         return cache[schema_id]
 
     async def parse(self, definition: Definition) -> Schema:
-        """Parse a definition with the registered schemas that it refers to. Its `flaws` are not refused."""
+        """Parse a definition together with the registered schemas that it refers to.
+
+        Flaws in the definition do not raise an error. They are listed in the result's `flaws`.
+        """
         texts: dict[str, str] = {}
         pending = list(definition.references)
         for reference in pending:
@@ -93,7 +138,7 @@ class Registry(ABC):
         return await asyncio.to_thread(formats.parse, definition.format, definition.text, texts, strict=False)
 
     async def close(self) -> None:
-        """Release the cache, and the connection if `connect` made one."""
+        """Release the cache. If `connect` opened a connection, close that too."""
         self.cache = SchemaCache()
 
     async def __aenter__(self) -> Self:

@@ -17,7 +17,15 @@ Framing = Literal["property", "confluent"]
 
 
 class Serializer:
-    """An encoder for one schema. Create it with `open`; after that it does not use the registry."""
+    """An encoder of values for one schema.
+
+    Create one with `open`. After that, the serializer does not contact the registry.
+
+    ```python
+    serializer = await Serializer.open(registry, subject_of("orders"))
+    body, properties = serializer.encode({"id": 1})
+    ```
+    """
 
     def __init__(self, schema_id: int, schema: Schema, framing: Framing) -> None:
         self.id = schema_id
@@ -44,15 +52,19 @@ class Serializer:
         register: bool = True,
         message: str | None = None,
     ) -> Self:
-        """Create a serializer. Raises RegistryError if the schema is refused or not found.
+        """Create a serializer for a schema of a subject.
 
         Args:
-            registry: the registry.
-            subject: the subject, usually `subject_of(queue)`.
-            definition: the schema; None: the subject's latest version.
-            framing: `property` puts the id in the property `schema.id`, `confluent` before the data.
-            register: whether to register the schema if the subject does not have it.
-            message: the name of a Protobuf message; None: the first of its file.
+            registry: The client of the registry.
+            subject: The name of the subject, usually `subject_of(queue)`.
+            definition: The schema. Default: the subject's latest version.
+            framing: Where a message carries the schema id. `"property"` puts it in the property `schema.id`, and
+                `"confluent"` puts it at the start of the body. Default: `"property"`.
+            register: Whether to register the schema if the subject does not have it. Default: True.
+            message: The name of a Protobuf message. Default: the first message in the file.
+
+        Raises:
+            RegistryError: The registry refuses the schema, or does not have it.
         """
         if framing not in ("property", "confluent"):
             raise bad_argument(f"there is no framing {framing!r}", next_step="Use `property` or `confluent`")
@@ -66,7 +78,14 @@ class Serializer:
         return cls(found.id, schema, framing)
 
     def encode(self, value: Any) -> tuple[bytes, dict[str, Any]]:
-        """Return the body and the properties for a value. Raises OMSMessageFormatException if it does not fit."""
+        """Encode a value.
+
+        Returns:
+            The body and the properties of the message to send.
+
+        Raises:
+            OMSMessageFormatException: The value does not fit the schema (`ErrorKind.BAD_MESSAGE`).
+        """
         data = self.schema.encode(value)
         if self._prefix and self.schema.is_bytes:
             data = data[next(end for end, byte in enumerate(data, 1) if byte < 0x80) :]  # the length is a varint
@@ -78,12 +97,16 @@ class SchemaNotCached(Exception):
 
 
 class Deserializer:
-    """A decoder of messages that name their schema as this library, Confluent's or RocketMQ's serializers do.
+    """A decoder of messages that carry a schema id.
+
+    It reads messages from the serializers of this library, of Confluent and of RocketMQ.
 
     Args:
-        registry: the registry that the producers use.
-        reader: the schema that values are converted to, from `Registry.parse`; None: they stay as they were written.
-        key: whether it is given Kafka keys, whose id is in another header than that of bodies.
+        registry: The registry that the producers use.
+        reader: The schema to convert values to, from `Registry.parse`. By default, values are returned as they were
+            written.
+        key: Whether it decodes Kafka keys, whose schema id is in a different header from that of bodies. Default:
+            False.
     """
 
     def __init__(self, registry: Registry, reader: Schema | None = None, *, key: bool = False) -> None:
@@ -92,7 +115,16 @@ class Deserializer:
         self._key = key
 
     async def decode(self, body: bytes, properties: Mapping[str, Any] | None = None) -> Any:
-        """Return a message's value. Raises OMSMessageFormatException for a bad body, or a missing or unknown id."""
+        """Decode a message, and return its value. The schema is fetched from the registry if necessary.
+
+        Args:
+            body: The body of the message.
+            properties: The properties of the message, which may hold the schema id.
+
+        Raises:
+            OMSMessageFormatException: The body is invalid, or the schema id is missing or unknown
+                (`ErrorKind.BAD_MESSAGE`).
+        """
         try:
             return self.decode_cached(body, properties)[1]
         except SchemaNotCached:
@@ -101,7 +133,14 @@ class Deserializer:
         return self.decode_cached(body, properties)[1]
 
     def decode_cached(self, body: bytes, properties: Mapping[str, Any] | None = None) -> tuple[Schema, Any]:
-        """Return the writer's schema and the value, for code that cannot await. Raises SchemaNotCached."""
+        """Decode a message without contacting the registry. Use this in code that cannot await.
+
+        Returns:
+            The writer's schema and the value.
+
+        Raises:
+            SchemaNotCached: The schema has not been fetched yet. Call `fetch`, and try again.
+        """
         for schema_id, data, indexes, confluent in frames(body, properties, self._key):
             schema = self._registry.cache.get(schema_id)
             if schema is not None:
@@ -115,7 +154,11 @@ class Deserializer:
         raise SchemaNotCached
 
     async def fetch(self, body: bytes, properties: Mapping[str, Any] | None = None) -> None:
-        """Look up a message's schema for `decode_cached`. Raises OMSMessageFormatException if it is unknown."""
+        """Fetch the schema of a message from the registry, so that `decode_cached` can use it.
+
+        Raises:
+            OMSMessageFormatException: The schema is unknown (`ErrorKind.BAD_MESSAGE`).
+        """
         found = frames(body, properties, self._key)
         for frame in found:
             try:

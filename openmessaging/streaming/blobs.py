@@ -49,7 +49,10 @@ class Blobs:
         weakref.finalize(self, _close, self._scratch, file)
 
     def add(self, data: bytes) -> int:
-        """Keep a blob, and return its number. Raises OMSRuntimeException 1501 if the disk has no room for it."""
+        """Keep a blob, and return its number.
+
+        Raises OMSRuntimeException (`Code.STORAGE_SERVICE_ERROR`) if the disk has no room for it.
+        """
         compressed = pa.compress(data, _CODEC, asbytes=True)
         with self._lock:
             try:
@@ -74,7 +77,10 @@ class Blobs:
         return self._extents[number]
 
     def compressed(self, number: int) -> bytes:
-        """Return a blob as it is stored. Raises OMSRuntimeException 1501 if its file has been damaged."""
+        """Return a blob as it is stored.
+
+        Raises OMSRuntimeException (`Code.STORAGE_SERVICE_ERROR`) if its file has been damaged.
+        """
         extent = self._extents[number]
         file = self.file if self.file and number in self.saved else self._scratch
         with self._lock:

@@ -47,7 +47,10 @@ Read = Callable[[int, int, int], Iterable[Chunk]]
 
 
 def driver_of(mq: Any, needs: Capability | None = Capability.BROWSE) -> BlockingDriver:
-    """Return a connection's driver. Raises OMSRuntimeException 1418 unless `mq` is a blocking connection."""
+    """Return a connection's driver.
+
+    Raises OMSRuntimeException (`Code.BAD_PARAMETER`) unless `mq` is a blocking connection.
+    """
     if not isinstance(mq, AccessPoint):
         step = "Open one with openmessaging.blocking.connect(url); under asyncio, do the work in asyncio.to_thread"
         raise bad_argument(f"mq: a blocking connection is wanted, not {type(mq).__name__}", next_step=step, field="mq")
@@ -63,7 +66,8 @@ def read(
 ) -> Iterator[Chunk]:
     """Yield the records from `start` to `end` (exclusive).
 
-    Raises OMSRuntimeException 1501 if retention deletes some before they are read, unless `may_shrink`.
+    Raises OMSRuntimeException (`Code.STORAGE_SERVICE_ERROR`) if retention deletes some before they are read, unless
+    `may_shrink`.
     """
     count = FIRST_MESSAGES
     while start < end:

@@ -34,25 +34,37 @@ _INTERRUPT_EVERY = 0.1
 
 
 class Query:
-    """A running SQL query whose tables are queues and files. Use it in a `with` block, and iterate over it once.
+    """A running SQL query whose tables are queues and files.
 
-    It yields `pyarrow.RecordBatch`, so the result need not fit in memory. Times are in UTC.
+    Use it in a `with` block, and iterate over it once. It yields `pyarrow.RecordBatch` objects, so the result does not
+    have to fit in memory. Times are in UTC.
 
-    A queue of captured changes is the present rows of its table. `orders at (timestamp => '2025-03-01')` gives the rows
-    at that time, and `changes(orders)` each change, with the column `_operation`.
+    ```python
+    with Query(mq, "select * from orders") as query:
+        for batch in query:
+            print(batch.num_rows)
+    ```
+
+    A queue of captured changes is read as the current rows of its table. `orders at (timestamp => '2025-03-01')` gives
+    the rows at that time. `changes(orders)` gives one row for each change, with the column `_operation`.
 
     Args:
-        mq: a connection from `openmessaging.blocking.connect`.
-        query: one statement in DuckDB's SQL. It may read and write whatever files this process may.
-        parameters: values for its `?`, or for its `$name` as a mapping.
-        tables: further tables by name: data frames, Arrow tables, or a `Scan` with settings of its own.
-        memory_limit: what DuckDB may use before it spills to temporary files, such as `500MB`. None: 80 % of memory.
-        infer_all: as for `Scan`.
-        registry: as for `Scan`.
-        on_unreadable: as for `Scan`.
-        progress: as for `Scan`.
+        mq: A connection from `openmessaging.blocking.connect`.
+        query: One statement in DuckDB's SQL. It can read and write any file that this process can.
+        parameters: A sequence of values for the `?` placeholders, or a mapping for the `$name` placeholders.
+        tables: Additional tables by name. Each is a data frame, an Arrow table, or a `Scan` with its own settings.
+        memory_limit: How much memory DuckDB may use before it spills to temporary files, such as `"500MB"`. Default: 80
+            % of the machine's memory.
+        infer_all: Whether to infer the columns from all messages instead of a sample. Default: False.
+        registry: The URL of the schema registry. Default: the store's own registry.
+        on_unreadable: A function that is called with the error for each unreadable body. That message is then skipped.
+            By default, the error is raised.
+        progress: A function that is called with the number of messages in each batch that is read.
 
-    Raises OMSRuntimeException 1418 for a query that DuckDB refuses, 1404 for an unknown table, and as `Scan`.
+    Raises:
+        OMSRuntimeException: DuckDB rejects the query (`ErrorKind.BAD_ARGUMENT`), or a queue cannot be read (see
+            `Scan`).
+        OMSDestinationException: The query names an unknown table (`ErrorKind.NOT_FOUND`).
     """
 
     def __init__(
@@ -216,7 +228,28 @@ def _once_each(report: Callable[[OMSRuntimeException], object]) -> Callable[[OMS
 def sql(
     mq: AccessPoint, query: str, parameters: Sequence[Any] | Mapping[str, Any] | None = None, **options: Any
 ) -> Any:
-    """Run an SQL query on queues and files, and return its result as a `pyarrow.Table`. See `Query` for the options."""
+    """Run an SQL query on queues and files, and return the whole result.
+
+    ```python
+    with openmessaging.blocking.connect("./data") as mq:
+        table = sql(mq, "select count(*) from orders where total > ?", [100])
+        print(table.to_pylist())
+    ```
+
+    Args:
+        mq: A connection from `openmessaging.blocking.connect`.
+        query: One statement in DuckDB's SQL. It can read and write any file that this process can.
+        parameters: A sequence of values for the `?` placeholders, or a mapping for the `$name` placeholders.
+        **options: The keyword arguments of `Query`.
+
+    Returns:
+        A `pyarrow.Table`. For a result that may not fit in memory, use `Query` instead.
+
+    Raises:
+        OMSRuntimeException: DuckDB rejects the query (`ErrorKind.BAD_ARGUMENT`), or a queue cannot be read (see
+            `Scan`).
+        OMSDestinationException: The query names an unknown table (`ErrorKind.NOT_FOUND`).
+    """
     with Query(mq, query, parameters, **options) as running:
         try:
             batches = list(running)

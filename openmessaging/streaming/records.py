@@ -55,7 +55,7 @@ _encode = msgspec.json.Encoder(decimal_format="number").encode
 
 
 def opened(table: Any) -> Any:
-    """A `pyarrow.RecordBatchReader` of any kind of table. Raises OMSRuntimeException 1418."""
+    """A `pyarrow.RecordBatchReader` of any kind of table. Raises OMSRuntimeException (`Code.BAD_PARAMETER`)."""
     step = "Give a data frame or an Arrow table, such as pyarrow.Table.from_pylist(rows)"
     if not hasattr(table, "__arrow_c_stream__"):
         raise bad_argument(f"table: a {type(table).__name__} is not a table", next_step=step, field="table")
@@ -72,7 +72,7 @@ def opened(table: Any) -> Any:
 
 
 def check_columns(schema: Any, key: str | None = None) -> None:
-    """Check that rows of a `pyarrow.Schema` can be sent. Raises OMSRuntimeException 1418."""
+    """Check that rows of a `pyarrow.Schema` can be sent. Raises OMSRuntimeException (`Code.BAD_PARAMETER`)."""
     names = schema.names
     for field in schema:
         if _is_span(field.type):
@@ -100,7 +100,7 @@ def records_of(
     `is_guess` tells the types that may be mere stand-ins if they have no value, as text is in a scan.
     `is_open` says that decimals of 38 digits may have more places in later tables, as those of a query may.
 
-    Raises OMSMessageFormatException 1400 for a value that JSON cannot hold.
+    Raises OMSMessageFormatException (`Code.BAD_REQUEST`) for a value that JSON cannot hold.
     """
     try:
         return _records(table, key, decimals_as_numbers, is_guess, is_open)

@@ -63,7 +63,7 @@ def rows_of(
         is_whole: whether the sample has all messages that will be read.
         changes: whether captured changes get the column `_operation`.
 
-    Raises OMSRuntimeException 1418 if the fields are too many.
+    Raises OMSRuntimeException (`Code.BAD_PARAMETER`) if the fields are too many.
     """
     uses = uses_of(is_used)
     with closing(values):

@@ -48,32 +48,48 @@ class PresentEnd(dict[int, int]):
 
 
 class Scan:
-    """A range of a queue as a table, which DuckDB, Polars, pandas and PyArrow take as it is.
+    """A range of a queue as a table, which DuckDB, Polars, pandas and PyArrow can read directly.
 
-    Iterating yields `pyarrow.RecordBatch`, one partition after the other. The range is fixed when the scan is made, and
-    can be read any number of times. No consumer group moves. A compacted queue gives its newest message per key.
-    A scan of a captured table's present rows first waits for a copy in progress, unless that stalls for 15 seconds.
+    Iterating over a scan yields `pyarrow.RecordBatch` objects, one partition after another. The range is fixed when the
+    scan is created, and can be read any number of times. A scan does not move any consumer group.
+
+    ```python
+    scan = Scan(mq, "orders", start="offset:100")
+    table = scan.to_arrow()
+    ```
+
+    A compacted queue gives the newest message of each key. A scan of a captured table's current rows first waits for
+    any copy that is in progress, unless the copy stalls for 15 seconds.
 
     Args:
-        mq: a connection from `openmessaging.blocking.connect`.
-        queue: the queue's name.
-        start: the first message: `offset:<n>`, a datetime, or another position as for `seek_group`.
-        end: the first message that is left out. A mapping of offsets leaves out the partitions that it does not name.
-        changes: whether captured changes are a row each, with the column `_operation`. False: they are applied, which
-            gives the rows of their table. In a compacted queue they always are.
-        as_of: apply the changes up to this time, by the database's clock where they have it. Of other messages, read
-            those that were stored by then.
-        table: apply the changes of this table, `name` or `schema.name`, in a queue that has several.
-        schema: a dataclass, Struct or TypedDict whose fields are the columns; `str` or `bytes` for the single column
-            `body`. None: the columns are inferred from the first and last 1,000 messages of each partition.
-        infer_all: infer them from all messages, which reads the range once more.
-        registry: the URL of the schema registry; None: the store's own.
-        on_unreadable: is given the error for each body that cannot be read, which is then left out.
-        progress: is given the number of messages of each batch that is read.
+        mq: A connection from `openmessaging.blocking.connect`.
+        queue: The name of the queue.
+        start: The position of the first message: `"offset:<n>"`, a datetime, or any other position that `seek_group`
+            accepts. Default: `"earliest"`.
+        end: The position of the first message to leave out. A mapping of offsets leaves out the partitions that it does
+            not name. Default: `"latest"`.
+        changes: If true, each captured change is a row, with the column `_operation`. If false, the changes are
+            applied, which gives the rows of their table. In a compacted queue they are always applied. Default: True.
+        as_of: Apply captured changes up to this time, by the database's clock if the changes record it. Other messages
+            are read if they were stored by this time.
+        table: The table whose changes are applied, as `name` or `schema.name`, if the queue has several tables.
+        schema: A dataclass, Struct or TypedDict whose fields become the columns. `str` or `bytes` gives the single
+            column `body`. By default, the columns are inferred from the first and last 1,000 messages of each
+            partition.
+        infer_all: Whether to infer the columns from all messages, which reads the range once more. Default: False.
+        registry: The URL of the schema registry. Default: the store's own registry.
+        on_unreadable: A function that is called with the error for each unreadable body. That message is then skipped.
+            By default, the error is raised.
+        progress: A function that is called with the number of messages in each batch that is read.
 
-    Raises OMSDestinationException 1404; OMSUnsupportException where the system cannot replay. Reading raises
-    OMSMessageFormatException 1400 with the offset of a body that does not fit, and OMSRuntimeException 1501 if messages
-    of the range were deleted meanwhile. Either raises OMSRuntimeException 1418 if changes do not tell a table's rows.
+    Raises:
+        OMSDestinationException: The queue does not exist (`ErrorKind.NOT_FOUND`).
+        OMSUnsupportException: The messaging system cannot replay messages (`ErrorKind.UNSUPPORTED`).
+        OMSMessageFormatException: While reading, a body does not fit the columns (`ErrorKind.BAD_MESSAGE`). The error
+            gives the offset of the message.
+        OMSRuntimeException: An argument is invalid, or the captured changes do not determine the table's rows
+            (`ErrorKind.BAD_ARGUMENT`). While reading, messages in the range turn out to have been deleted
+            (`Code.STORAGE_SERVICE_ERROR`).
     """
 
     def __init__(
@@ -166,7 +182,7 @@ class Scan:
         self._check_ranges()
 
     def _check_ranges(self) -> None:
-        """Raise OMSRuntimeException 1418 if the ranges are no longer those of the same messages."""
+        """Raise OMSRuntimeException (`Code.BAD_PARAMETER`) if the ranges are no longer those of the same messages."""
         for reader, (_, end) in zip(self._readers, self._ranges, strict=False):
             reader.check(end)
 

@@ -19,18 +19,28 @@ _ROWS, _BYTES = 1_000, 256 << 10
 
 
 def send(mq: AccessPoint, queue: str, table: Any, *, key: str | None = None) -> int:
-    """Send each row of a table as a JSON message, and return their number when all are stored.
+    """Send each row of a table as a JSON message, and wait until all of them are stored.
 
-    The table is not sent atomically. The columns `_key` and `_properties` become each message's key and properties, and
-    the other columns that a `Scan` adds are left out. If the only other column is a binary `body`, it is sent as it is.
+    ```python
+    table = pyarrow.table({"customer": ["ada", "bob"], "total": [12, 30]})
+    send(mq, "orders", table, key="customer")
+    ```
+
+    The table is not sent atomically. The columns `_key` and `_properties` become each message's key and properties. The
+    other columns that a `Scan` adds are left out. If the only remaining column is a binary column named `body`, its
+    values are sent unchanged.
 
     Args:
-        mq: a connection from `openmessaging.blocking.connect`.
-        queue: the queue's name.
-        table: a data frame of pandas or Polars, a DuckDB relation, an Arrow table or reader, or a `Scan`.
-        key: the column whose values, as text, are the keys. It stays in the body.
+        mq: A connection from `openmessaging.blocking.connect`.
+        queue: The name of the queue.
+        table: A pandas or Polars data frame, a DuckDB relation, an Arrow table or reader, or a `Scan`.
+        key: The column whose values, converted to strings, become the message keys. The column stays in the body.
 
-    Raises OMSRuntimeException 1418 for a wrong argument, and as `Producer.send`.
+    Returns:
+        The number of messages that were sent.
+
+    Raises:
+        OMSRuntimeException: An argument is invalid (`ErrorKind.BAD_ARGUMENT`), or a send fails as in `Producer.send`.
     """
     driver = driver_of(mq, None)
     sent = 0
@@ -61,7 +71,8 @@ def in_sends(batch: Any) -> Iterator[Any]:
 def to_messages(producer: Producer, queue: str, batch: Any, *, key: str | None = None) -> list[Message]:
     """The messages that `send` makes of a `pyarrow.RecordBatch` whose columns have passed `check_columns`.
 
-    Raises OMSMessageFormatException 1400 for a value that JSON cannot hold, and as `Producer.create_message`.
+    Raises OMSMessageFormatException (`Code.BAD_REQUEST`) for a value that JSON cannot hold, and as
+    `Producer.create_message`.
     """
     return [
         producer.create_message(queue, each.data, message_key=each.message_key, properties=each.properties)

@@ -75,7 +75,7 @@ class ApiDriver(Driver):
         return {"batches": "lists" if self._sending.is_own else "send_async", "prefetch": str(self._prefetch)}
 
     async def open(self) -> None:
-        """Connect. Raises OMSRuntimeException 1418 for a Redis that evicts keys."""
+        """Connect. Raises OMSRuntimeException (`Code.BAD_PARAMETER`) for a Redis that evicts keys."""
         for access_point in (self._sending, self._receiving):
             await self._closing.enter_async_context(access_point)
         if self._sending.system == "redis":

@@ -65,7 +65,7 @@ def parse(block: str) -> dict[str, str]:
 def translate(key: str, block: str, warnings: list[str]) -> dict[str, str]:
     """librdkafka's settings for the block under a key. Adds a warning for each property that it cannot honour.
 
-    Raises OMSRuntimeException 1418 for a bad value.
+    Raises OMSRuntimeException (`Code.BAD_PARAMETER`) for a bad value.
     """
     given = parse(block)
     settings: dict[str, str] = {}
@@ -114,7 +114,7 @@ def _translated(place: str, name: str, value: str, warnings: list[str]) -> dict[
 
 
 def _is_known(place: str, name: str, value: str) -> bool:
-    """Whether librdkafka has a setting. Raises OMSRuntimeException 1418 if it refuses the value."""
+    """Whether librdkafka has a setting. Raises OMSRuntimeException (`Code.BAD_PARAMETER`) if it refuses the value."""
     if name == "max.poll.records":  # the driver's own batch size
         return bool(files.checked(place, value, Annotated[int, Meta(ge=1, le=1_000_000)], strict=False))
     try:

@@ -39,7 +39,10 @@ class Target(NamedTuple):
 
 
 async def reconnected(connection: Connection, seconds: float) -> None:
-    """Wait until the client has reconnected, for a limited time. Raises OMSRuntimeException 1503."""
+    """Wait until the client has reconnected, for a limited time.
+
+    Raises OMSRuntimeException (`Code.SERVICE_NOT_AVAILABLE`).
+    """
     await connection.ready((connection.down_since or 0) + seconds)
 
 

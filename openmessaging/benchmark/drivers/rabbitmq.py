@@ -320,7 +320,10 @@ def _numbered(name: str, partitions: int) -> list[str]:
 
 
 def node_of(uri: str) -> tuple[Servers, str]:
-    """The server and the virtual host of an AMQP URI. Raises OMSRuntimeException 1418, which does not show it."""
+    """The server and the virtual host of an AMQP URI.
+
+    Raises OMSRuntimeException (`Code.BAD_PARAMETER`), which does not show it.
+    """
     with suppress(ValueError):
         parts = urlsplit(uri)
         if parts.scheme in ("amqp", "amqps") and parts.hostname and not parts.query:

@@ -284,8 +284,8 @@ def _streams(topic: str, partitions: int) -> list[str]:
 async def examine(ask: Callable[..., Awaitable[list[Any]]]) -> Durability:
     """Find out a master's durability, with a function that returns the replies and errors of commands.
 
-    Raises OMSRuntimeException 1418 if the server evicts keys, as a run could then delete those of other programs; 1403
-    if it does not tell.
+    Raises OMSRuntimeException (`Code.BAD_PARAMETER`) if the server evicts keys, as a run could then delete those of
+    other programs; `Code.FORBIDDEN` if it does not tell.
     """
     asked = (("CONFIG", "GET", name) for name in (*_PERSISTENCE, *_EVICTION))
     memory, role, *pairs = await ask(("INFO", "memory"), ("ROLE",), *asked)  # hosted servers forbid some
@@ -356,7 +356,10 @@ class _Link:
         self._turn = asyncio.Lock()
 
     async def pipeline(self) -> _Pipeline:
-        """Return the connection, reconnecting if need be; callers keep their order. Raises OMSRuntimeException 1503."""
+        """Return the connection, reconnecting if need be; callers keep their order.
+
+        Raises OMSRuntimeException (`Code.SERVICE_NOT_AVAILABLE`).
+        """
         async with self._turn:
             if self._pipeline is None or self._pipeline.is_broken:
                 await self.close()

@@ -26,7 +26,8 @@ def place_of(settings: Settings, system: str, honoured: Collection[str], keys: M
         honoured: the attributes that the driver uses, besides the account's key and TLS.
         keys: the file's own keys for the address, and then for the account, with their values.
 
-    Raises OMSRuntimeException 1418 for both or neither, and for a URL or attribute that cannot be honoured.
+    Raises OMSRuntimeException (`Code.BAD_PARAMETER`) for both or neither, and for a URL or attribute that cannot be
+    honoured.
     """
     given = [key for key, value in keys.items() if value]
     if not settings.url:
@@ -50,7 +51,7 @@ def place_of(settings: Settings, system: str, honoured: Collection[str], keys: M
 
 
 def resolved(key: str, url: str) -> AccessPoint:
-    """Parse the URL that a key stands for. Raises OMSRuntimeException 1418."""
+    """Parse the URL that a key stands for. Raises OMSRuntimeException (`Code.BAD_PARAMETER`)."""
     try:
         return resolve(url)
     except OMSRuntimeException as cause:
@@ -67,7 +68,7 @@ def place_at(key: str, address: str, system: str, schemes: Mapping[str, bool], a
         schemes: the schemes that it may have, and whether each has TLS.
         attributes: those that other keys stand for; empty ones are left out.
 
-    Raises OMSRuntimeException 1418.
+    Raises OMSRuntimeException (`Code.BAD_PARAMETER`).
     """
     scheme, _, hosts = address.rpartition("://")
     if scheme and scheme not in schemes:

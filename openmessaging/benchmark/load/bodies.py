@@ -53,7 +53,10 @@ class Pool(NamedTuple):
 
 
 def payloads(workload: Workload, random: Random) -> Pool:
-    """Make or read the bodies of a workload. Raises OMSRuntimeException 1418, which names the file and the key."""
+    """Make or read the bodies of a workload.
+
+    Raises OMSRuntimeException (`Code.BAD_PARAMETER`), which names the file and the key.
+    """
     try:
         if workload.sample_data:
             return Pool(_read_samples(_find(workload, workload.sample_data)))

@@ -14,13 +14,18 @@ from openmessaging.model.errors import bad_argument
 
 
 def write_report(results: str | os.PathLike[str] | Result | Sequence[Result], output: str | os.PathLike[str]) -> Path:
-    """Write report.html, report.md and results.csv into a directory, and return the path of the first.
+    """Write report.html, report.md and results.csv into a directory.
 
     Args:
-        results: results, or their directory, file or pattern. Ratios are to the system that comes or ran first.
-        output: the directory. It is created if need be.
+        results: The results, or their directory, file or glob pattern. Ratios in the report are relative to the system
+            that is listed first or ran first.
+        output: The directory. It is created if it does not exist.
 
-    Raises OMSRuntimeException 1418 if there is no result, or the directory cannot be written to.
+    Returns:
+        The path of report.html.
+
+    Raises:
+        OMSRuntimeException: There is no result, or the directory is not writable (`ErrorKind.BAD_ARGUMENT`).
     """
     series, skipped = read_series(results) if isinstance(results, str | os.PathLike) else (series_of(results), [])
     if not series:

@@ -100,14 +100,20 @@ class Comparison(msgspec.Struct, kw_only=True):
 
 
 def compare(a: Side, b: Side, *, driver_files: Sequence[str | os.PathLike[str]] = ()) -> Comparison:
-    """Compare B with A. Intervals and verdicts need 5 runs on each side.
+    """Compare the results of system B with those of system A.
+
+    Intervals and verdicts need at least 5 runs on each side.
 
     Args:
-        a: results of one system, or their file, directory or pattern. `DIR:SYSTEM` picks one of several systems.
-        b: likewise.
-        driver_files: those of A and B, for the durability that results of the Java benchmark do not state.
+        a: The results of system A, or their file, directory or glob pattern. `DIR:SYSTEM` selects one system from a
+            directory that has several.
+        b: The results of system B, in any of the same forms.
+        driver_files: The driver files of A and B. They supply the durability, which results of the Java benchmark do
+            not state.
 
-    Raises OMSRuntimeException 1418 if a side has no result or several systems, or no workload is on both.
+    Raises:
+        OMSRuntimeException: A side has no result or has several systems, or the sides have no workload in common
+            (`ErrorKind.BAD_ARGUMENT`).
     """
     if len(driver_files) not in (0, 2):
         raise bad_argument(f"there are {len(driver_files)} driver files", next_step="Give two: that of A, that of B")

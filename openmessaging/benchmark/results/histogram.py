@@ -113,7 +113,7 @@ class Histogram:
 
     @classmethod
     def decode(cls, text: str) -> Self:
-        """The reverse of `encode`, for any precision. Raises OMSRuntimeException 1400."""
+        """The reverse of `encode`, for any precision. Raises OMSRuntimeException (`Code.BAD_REQUEST`)."""
         histogram = cls()
         with histogram._as_hdr() as hdr:
             try:

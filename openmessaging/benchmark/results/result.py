@@ -45,7 +45,7 @@ class Counts(Part, kw_only=True):
     acknowledged: int = 0
     failed: int = 0
     unfinished: int = 0
-    """Sends without an answer at the end."""
+    """The number of sends that had no answer when the run ended."""
     unsent: int = 0
     """Messages that were due, but never sent."""
     received: int = 0
@@ -70,7 +70,7 @@ class Cpu(Part, kw_only=True):
     """CPU time. The server's is known only if it was started for the run."""
 
     client_per_million: float = 0.0
-    """Seconds of all workers for a million messages, each sent and consumed. An embedded store is part of it."""
+    """The CPU seconds that all workers use to send and consume a million messages, including an embedded store."""
     server_per_million: float | None = None
     client_share: float = 0.0
     """The busiest worker's use of one core."""
@@ -86,15 +86,15 @@ class Backlog(Part, kw_only=True):
     messages: int
     build_seconds: float
     start_seconds: float = 0.0
-    """From the start of the consumers until their first message. The backlog grows meanwhile."""
+    """The time from the start of the consumers until their first message. The backlog grows during this time."""
     drain_seconds: float
-    """From that message on."""
+    """The time from the consumers' first message until the backlog has drained."""
     drain_rate: float
     sent_while_draining: int | None = None
-    """The messages behind `response_while_draining`; None in results of 0.3.0."""
+    """The number of messages that `response_while_draining` covers. It is None in results of version 0.3.0."""
     response_while_draining: Latency
     cpu_while_draining: Cpu
-    """Per million messages received."""
+    """The CPU time while the backlog drains, per million messages received."""
 
 
 class Step(Part, kw_only=True):
@@ -143,9 +143,9 @@ class Details(Part, kw_only=True):
     """The facts of a run that a result of the Java benchmark does not have."""
 
     started: str
-    """ISO 8601, in UTC."""
+    """The time when the run started, in ISO 8601 and UTC."""
     workload: dict[str, Any]
-    """Its keys as it was run, after scaling."""
+    """The keys of the workload as it was run, after scaling."""
     driver: dict[str, Any]
     """The keys of its driver file, without secrets."""
     server: dict[str, str] = {}
@@ -158,7 +158,7 @@ class Details(Part, kw_only=True):
     workers: list[WorkerFacts] = []
     disk: Disk | None = None
     asked_rate: float | None = None
-    """The scheduled rate, which a search may have found; None: as fast as sends are answered."""
+    """The scheduled rate, which a search may have found. None means as fast as sends are answered."""
     counts: Counts = msgspec.field(default_factory=Counts)
     cpu: Cpu = msgspec.field(default_factory=Cpu)
     syncs_per_message: float | None = None
@@ -194,11 +194,11 @@ class Result(Part, kw_only=True):
     """Received messages a second of all subscriptions, without second copies, up to the last receipt."""
     periods: list[Period] = []
     latency: dict[Timing, Latency] = {}
-    """Of all measured messages. A timing without any is left out."""
+    """The latencies of all measured messages, by timing. A timing without any messages is left out."""
     quantiles: dict[Timing, dict[float, float]] = {}
-    """Milliseconds by percentile."""
+    """The latency in milliseconds at each percentile, by timing."""
     details: Details | None = None
-    """None for a result of the Java benchmark."""
+    """Further facts about the run, or None for a result of the Java benchmark."""
 
     @property
     def failed(self) -> bool:

@@ -92,9 +92,12 @@ def write_result(result: Result, folder: Path, stem: str) -> Path:
 
 
 def read_result(path: str | os.PathLike[str]) -> Result:
-    """Read a result file, also one of the Java benchmark with its 62 or older 39 fields.
+    """Read a result file.
 
-    Raises OMSRuntimeException 1418, which names the file.
+    Results of the Java benchmark can be read too, both with 62 fields and in the older form with 39.
+
+    Raises:
+        OMSRuntimeException: The file is unreadable or is not a result (`ErrorKind.BAD_ARGUMENT`).
     """
     step = "Name a JSON file that `oms bench run` or the OpenMessaging Benchmark wrote"
     try:

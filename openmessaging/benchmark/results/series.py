@@ -156,7 +156,7 @@ def files_of(source: str | os.PathLike[str]) -> list[Path]:
 def read_series(source: str | os.PathLike[str]) -> tuple[list[Series], list[str]]:
     """Read a file, a directory or a pattern in the order of the runs, with a note for each file that is no result.
 
-    Raises OMSRuntimeException 1418 if there is no result.
+    Raises OMSRuntimeException (`Code.BAD_PARAMETER`) if there is no result.
     """
     read: list[tuple[Result, Path]] = []
     skipped = []

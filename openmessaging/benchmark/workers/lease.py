@@ -46,12 +46,12 @@ class Lease:
         """The last coordinator whose run ended without its call, and the reason."""
 
     def check_free(self) -> None:
-        """Raise OMSRuntimeException 1409 if there is a run."""
+        """Raise OMSRuntimeException (`Code.PRODUCER_ID_ALREADY_EXISTS`) if there is a run."""
         if self.holder is not None:
             raise busy(self.holder.address)
 
     def take(self, caller: Caller) -> None:
-        """Begin a run. Raises OMSRuntimeException 1409."""
+        """Begin a run. Raises OMSRuntimeException (`Code.PRODUCER_ID_ALREADY_EXISTS`)."""
         self.check_free()
         self.holder, self.is_setting_up, self._ending, self._abandoned = caller, not caller.run, None, None
         self._log(f"a run of the coordinator at {caller.address} begins")
@@ -67,7 +67,10 @@ class Lease:
             self._timer = asyncio.get_running_loop().call_later(seconds, self.abandon, caller, why)
 
     async def call(self, caller: Caller, work: Callable[[], Awaitable[T]], *, needs_run: bool = True) -> T:
-        """Do work that the end of the run cancels. Raises OMSRuntimeException 1409 if the run is not the caller's."""
+        """Do work that the end of the run cancels.
+
+        Raises OMSRuntimeException (`Code.PRODUCER_ID_ALREADY_EXISTS`) if the run is not the caller's.
+        """
         if self._abandoned is not None and caller.is_same(self._abandoned[0]):
             raise self._ended()
         if not caller.is_same(self.holder):
@@ -130,7 +133,7 @@ class Lease:
 
 
 def busy(address: str) -> OMSRuntimeException:
-    """The error (1409) of a worker that is in the run of a coordinator."""
+    """The error (`Code.PRODUCER_ID_ALREADY_EXISTS`) of a worker that is in the run of a coordinator."""
     reason = f"it is in a run of the coordinator at {address}"
     return error(
         Code.PRODUCER_ID_ALREADY_EXISTS, reason, next_step="Wait for the end of that run, or restart the worker"

@@ -57,7 +57,7 @@ class WorkerProcess(Server):
 
 @contextmanager
 def started(count: int, token: str) -> Iterator[list[WorkerProcess]]:
-    """Start workers, and stop them at the end. Raises OMSRuntimeException 1503."""
+    """Start workers, and stop them at the end. Raises OMSRuntimeException (`Code.SERVICE_NOT_AVAILABLE`)."""
     with ExitStack() as stack:
         processes = []
         try:

@@ -151,7 +151,10 @@ def decode(body: bytes | bytearray, kind: Any) -> Any:
 
 
 def check_token(token: str) -> None:
-    """Make `redact` hide a token. Raises OMSRuntimeException 1418 if it is short, or cannot be part of a URL."""
+    """Make `redact` hide a token.
+
+    Raises OMSRuntimeException (`Code.BAD_PARAMETER`) if it is short, or cannot be part of a URL.
+    """
     if token and not re.fullmatch(r"[A-Za-z0-9_-]{16,256}", token):
         step = f"Set {TOKEN_VARIABLE} to the output of `openssl rand -hex 16`"
         raise bad_argument("the token must be 16 to 256 letters, digits, - and _", next_step=step)

@@ -38,7 +38,7 @@ class RemoteWorker:
         token: empty for none.
         last_words: tells how its process has ended, if that is known.
 
-    Raises OMSRuntimeException 1418 for a URL that is not valid.
+    Raises OMSRuntimeException (`Code.BAD_PARAMETER`) for a URL that is not valid.
     """
 
     def __init__(self, url: str, token: str = "", last_words: Callable[[], str] = str) -> None:
@@ -229,7 +229,10 @@ def _parsed(url: str) -> tuple[str, str]:
 
 
 def _keys(driver: DriverFile) -> protocol.DriverKeys:
-    """A driver file for another process. Raises OMSRuntimeException 1418 if it makes sense only in this one."""
+    """A driver file for another process.
+
+    Raises OMSRuntimeException (`Code.BAD_PARAMETER`) if it makes sense only in this one.
+    """
     keys: dict[str, Any] = driver.document()
     module, _, name = keys["driverClass"].partition(":")
     if module == "__main__" or "." in name:

@@ -28,7 +28,7 @@ _STATUS = {1409: 409, 1418: 400, 10001: 400}
 async def serve(host: str, port: int, token: str, log: Callable[[str], None], listening: Callable[[str], None]) -> None:
     """Be a worker until SIGINT or SIGTERM. `listening` gets its URL.
 
-    Raises OMSRuntimeException 1418 if it cannot or must not listen there.
+    Raises OMSRuntimeException (`Code.BAD_PARAMETER`) if it cannot or must not listen there.
     """
     with StopSignals() as signals:
         async with serving(LocalWorker(), host, port, token, log) as url:

@@ -87,7 +87,7 @@ class Core:
         return handle
 
     def get(self, handle: str) -> Any:
-        """The object of a handle. Raises OMSRuntimeException 1418 for an unknown handle."""
+        """The object of a handle. Raises OMSRuntimeException (`Code.BAD_PARAMETER`) for an unknown handle."""
         found = self._handles.get(handle)
         if found is None:
             raise bad_argument(f"there is no {handle}", field="handle")

@@ -13,7 +13,7 @@ from openmessaging.runtime.rpc import Request
 
 
 class Handler:
-    """A scripted service: `echo`, `fail` (1418), `crash`, or `hold` (until cancelled)."""
+    """A scripted service: `echo`, `fail` (`Code.BAD_PARAMETER`), `crash`, or `hold` (until cancelled)."""
 
     def __init__(self, behaviour: str) -> None:
         self.seen: list[str] = []

@@ -68,7 +68,8 @@ class CapturedTable:
     def load(self, read: Read, ranges: Sequence[Range], refuse: Refuse) -> None:
         """Apply the changes in some ranges, unless that is done.
 
-        Raises CopyPending, and OMSRuntimeException 1404, 1418 or 1501.
+        Raises CopyPending, and OMSRuntimeException (`Code.DESTINATION_NOT_FOUND`, `Code.BAD_PARAMETER` or
+        `Code.STORAGE_SERVICE_ERROR`).
         """
         if ranges == self._ranges:
             return

@@ -80,7 +80,10 @@ def check_has_started(queue: str, manifests: Manifests, timer: StallTimer, now: 
 
 
 def wait_for_copy(pending: CopyPending, manifests: Manifests, patience: float) -> None:
-    """Block until a copy has ended. Raises OMSRuntimeException 1418 after `patience` seconds without progress."""
+    """Block until a copy has ended.
+
+    Raises OMSRuntimeException (`Code.BAD_PARAMETER`) after `patience` seconds without progress.
+    """
     manifests.refresh()
     if manifests.starting or manifests.copying:
         logger.warning("Waiting for %s to end", pending)

@@ -54,7 +54,7 @@ class Catalog:
         given: the caller's tables.
         scan: makes a `Scan` with the caller's options.
 
-    Raises duckdb.Error; OMSRuntimeException 1418, and as `Scan`.
+    Raises duckdb.Error; OMSRuntimeException (`Code.BAD_PARAMETER`), and as `Scan`.
     """
 
     def __init__(

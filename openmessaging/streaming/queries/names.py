@@ -44,7 +44,10 @@ class Named(NamedTuple):
 
 
 def named_tables(sql: str) -> list[Named]:
-    """The tables that a statement names, also those of its own WITH. Raises OMSRuntimeException 1418."""
+    """The tables that a statement names, also those of its own WITH.
+
+    Raises OMSRuntimeException (`Code.BAD_PARAMETER`).
+    """
     tokens, found = [*tokens_of(sql), Token(0, 0, "")], []
     for at in _table_places(tokens):
         first, last = tokens[at], at

@@ -34,8 +34,9 @@ def has_natural_join(sql: str) -> bool:
 def joining_on_fields(database: Any, sql: str, parameters: Mapping[str, Any]) -> str:
     """Rewrite each natural join of two queues as a join with USING. The database must have the statement's tables.
 
-    A join stays as it is if one side selects only some of the message columns, since it is meant to match those.
-    Logs a warning for a statement that cannot be rewritten. Raises OMSRuntimeException 1418 if no field is shared.
+    A join stays as it is if one side selects only some of the message columns, since it is meant to match those. Logs a
+    warning for a statement that cannot be rewritten. Raises OMSRuntimeException (`Code.BAD_PARAMETER`) if no field is
+    shared.
     """
     query = inner_query(sql) or sql
     tree = syntax.parsed(database, query)

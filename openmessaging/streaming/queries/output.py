@@ -30,7 +30,10 @@ _INFINITIES = {bits: {(1 << bits - 1) - 1: "infinity", 1 - (1 << bits - 1): "-in
 
 
 def write(schema: Any, batches: Iterable[Any], suffix: str, file: IO[bytes]) -> int:
-    """Write a result as `.csv`, `.jsonl` or `.parquet`, and count its rows. Raises OMSRuntimeException 1418."""
+    """Write a result as `.csv`, `.jsonl` or `.parquet`, and count its rows.
+
+    Raises OMSRuntimeException (`Code.BAD_PARAMETER`).
+    """
     count, names = 0, schema.names
     if suffix != ".csv" and (twice := [name for name in names if names.count(name) > 1]):
         raise bad_argument(f"two columns are named {twice[0]}", next_step="Rename one with AS", field="query")
@@ -47,7 +50,10 @@ def write(schema: Any, batches: Iterable[Any], suffix: str, file: IO[bytes]) -> 
 
 
 def shown_rows(schema: Any, batches: Iterable[Any], limit: int) -> list[list[str]]:
-    """The first rows as text, with numbers aligned and not rounded. Raises OMSRuntimeException 1418."""
+    """The first rows as text, with numbers aligned and not rounded.
+
+    Raises OMSRuntimeException (`Code.BAD_PARAMETER`).
+    """
     rows: list[list[str]] = []
     for batch in batches:
         rows += [list(map(_shown, row)) for row in zip(*_each(batch[: limit - len(rows)], _values), strict=True)]

@@ -8,11 +8,15 @@ __all__ = ["register"]
 
 
 def register(spark: Any) -> None:
-    """Make the format `openmessaging` known to a `SparkSession`.
+    """Register the data source format `openmessaging` with a Spark session.
 
-    Spark finds it by itself if this package is installed in the driver's Python when Spark starts.
+    You do not need to call this if the package is installed in the Spark driver's Python when Spark starts.
 
-    Raises OMSUnsupportException without PySpark 4.2 or newer.
+    Args:
+        spark: The `SparkSession`.
+
+    Raises:
+        OMSUnsupportException: PySpark 4.2 or newer is not installed (`ErrorKind.UNSUPPORTED`).
     """
     try:
         from openmessaging.streaming.spark.source import OpenMessaging

@@ -46,7 +46,10 @@ class Layout(msgspec.Struct, frozen=True):
         return ", ".join(f"{_quoted(each.name)} {_ddl(each.dataType)}" for each in self.columns)
 
     def batches(self, mq: AccessPoint, options: Options, chunks: Iterable[Chunk]) -> Iterator[Any]:
-        """Convert chunks to Arrow batches with exactly these columns. Raises OMSMessageFormatException 1400."""
+        """Convert chunks to Arrow batches with exactly these columns.
+
+        Raises OMSMessageFormatException (`Code.BAD_REQUEST`).
+        """
         queue, registry = mq.full(options.queue), registry_of(mq, options.registry)
         is_whole = self.is_inferred or not isinstance(self.kind, Schema)
         wanted = to_arrow_schema(self.columns, timezone="UTC")
@@ -79,7 +82,10 @@ def inferred(mq: AccessPoint, options: Options, start: Position, end: Position) 
 
 
 def declared(columns: Any) -> Layout:
-    """The layout of a user's `StructType`. Raises OMSRuntimeException 1418 for a type that no body can fill."""
+    """The layout of a user's `StructType`.
+
+    Raises OMSRuntimeException (`Code.BAD_PARAMETER`) for a type that no body can fill.
+    """
     own = from_arrow_schema(pa.schema(MESSAGE_COLUMNS.items()))
     for each in columns:
         if each.name in MESSAGE_COLUMNS and _ddl(each.dataType) != (wanted := _ddl(own[each.name].dataType)):

@@ -66,7 +66,8 @@ def _readable(mq: AccessPoint, info: QueueInfo) -> QueueInfo:
 def settled(mq: AccessPoint, queue: str, *positions: Position, patience: float = _PATIENCE) -> QueueInfo:
     """`describe`, as soon as no open Kafka transaction hides a time or offset that the positions name.
 
-    Transactions that begin later are not waited for. Raises OMSTimeOutException 1504 after `patience` seconds.
+    Transactions that begin later are not waited for. Raises OMSTimeOutException (`Code.FLUSH_TO_DISK_TIMED_OUT`) after
+    `patience` seconds.
     """
     driver, late = chunks.driver_of(mq), time.monotonic() + patience
     written = driver.describe_queue(mq.full(queue))
@@ -105,7 +106,10 @@ def _named(info: QueueInfo, position: Position) -> dict[int, int]:
 
 
 def resolved(mq: AccessPoint, info: QueueInfo, position: Position, *, is_end: bool = False) -> list[int]:
-    """The offset of a position in each partition. Raises OMSRuntimeException 1501 if it starts at deleted offsets."""
+    """The offset of a position in each partition.
+
+    Raises OMSRuntimeException (`Code.STORAGE_SERVICE_ERROR`) if it starts at deleted offsets.
+    """
     driver, named = chunks.driver_of(mq), _named(info, position)
     if isinstance(position, str):
         found = resolve(driver, info, position)
@@ -126,7 +130,7 @@ def resolved(mq: AccessPoint, info: QueueInfo, position: Position, *, is_end: bo
 
 
 def check(driver: BlockingDriver, info: QueueInfo, offsets: Offsets) -> None:
-    """Raise OMSRuntimeException 1501 unless the offsets are those of this queue."""
+    """Raise OMSRuntimeException (`Code.STORAGE_SERVICE_ERROR`) unless the offsets are those of this queue."""
     if offsets.queue != info.name:
         text = f"the checkpoint is of {offsets.queue}, not of {info.name}"
         raise error(Code.STORAGE_SERVICE_ERROR, text, next_step=NEW_CHECKPOINT)
@@ -149,7 +153,7 @@ def recreated(queue: str, sign: str) -> OMSRuntimeException:
 def resumed(mq: AccessPoint, info: QueueInfo, before: Offsets, ends: Sequence[int]) -> list[int]:
     """Where the batch after a checkpoint begins: where offsets are sparse, at a message or else at `ends`.
 
-    Raises OMSRuntimeException 1501 if messages from the checkpoint on were deleted.
+    Raises OMSRuntimeException (`Code.STORAGE_SERVICE_ERROR`) if messages from the checkpoint on were deleted.
     """
     driver, starts = chunks.driver_of(mq), padded(before.next, len(ends))
     if driver.traits.offsets == "consecutive":
@@ -171,7 +175,9 @@ def padded(known: list[int], count: int) -> list[int]:
 
 
 def check_kept(info: QueueInfo, starts: Mapping[int, int], next_step: str = _KEEP_LONGER) -> None:
-    """Raise OMSRuntimeException 1501 if retention has deleted the messages at these offsets, by partition."""
+    """Raise OMSRuntimeException (`Code.STORAGE_SERVICE_ERROR`) if retention has deleted the messages at these offsets,
+    by partition.
+    """
     for partition, offset in starts.items():
         if _has_passed(info, partition, offset):
             span = f"offsets {offset} to {info.offsets[partition][0] - 1}"

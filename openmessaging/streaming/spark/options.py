@@ -54,7 +54,10 @@ class Options(msgspec.Struct, frozen=True):
 
     @classmethod
     def parse(cls, options: Mapping[str, str], use: str | None = None) -> Self:
-        """Check the options for a use, such as `readStream`; None: for any. Raises OMSRuntimeException 1418."""
+        """Check the options for a use, such as `readStream`; None: for any.
+
+        Raises OMSRuntimeException (`Code.BAD_PARAMETER`).
+        """
         given = {name.lower(): value for name, value in options.items()}
         names = _NAMES[use] if use else dict.fromkeys(name for each in _NAMES.values() for name in each)
         for name in sorted(given.keys() - {*map(str.lower, names), *_OF_SPARK}):

@@ -36,7 +36,10 @@ class Range(InputPartition):
 
 
 def bounds(mq: AccessPoint, options: Options) -> tuple[dict[int, int], dict[int, int]]:
-    """The offsets that the options name for the start and the end, by partition. Raises 1418, 1501 or 1504."""
+    """The offsets that the options name for the start and the end, by partition.
+
+    Raises `Code.BAD_PARAMETER`, `Code.STORAGE_SERVICE_ERROR` or `Code.FLUSH_TO_DISK_TIMED_OUT`.
+    """
     info = offsets.settled(mq, options.queue, options.start, options.end)
     start = offsets.resolved(mq, info, options.start)
     end = offsets.resolved(mq, info, options.end, is_end=True)

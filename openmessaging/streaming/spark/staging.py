@@ -155,7 +155,10 @@ class Staging:
                 yield message.data
 
     def _follow(self, partition: int) -> Iterator[Message]:
-        """The messages of a partition from its first, waiting for more. Raises OMSRuntimeException 1501."""
+        """The messages of a partition from its first, waiting for more.
+
+        Raises OMSRuntimeException (`Code.STORAGE_SERVICE_ERROR`).
+        """
         offset = self._driver.describe_queue(self._name).offsets[partition][0]
         late = time.monotonic() + self._patience
         while time.monotonic() < late:

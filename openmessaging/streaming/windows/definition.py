@@ -85,7 +85,7 @@ class Definition(msgspec.Struct, eq=False):
         return Layout(times, self.size, self.every, self.gap, self.session_key, self.unit, self.timezone, self.offset)
 
     def attach(self, function: Callable[..., Any]) -> None:
-        """Set the function that gets each window. Raises OMSRuntimeException 1418."""
+        """Set the function that gets each window. Raises OMSRuntimeException (`Code.BAD_PARAMETER`)."""
         if self.sql is not None:
             raise _wrong("sql", "a window has a query or a function, not both", "Leave out sql=, or the @")
         names = (*self.queues, *self.tables)

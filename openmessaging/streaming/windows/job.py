@@ -152,7 +152,9 @@ class Job:
         return [problem] if outages and problem is not None else []
 
     def check_has_counted(self) -> None:
-        """Raise OMSRuntimeException 1418 if this process has found only late or invalid messages, or a stalled copy."""
+        """Raise OMSRuntimeException (`Code.BAD_PARAMETER`) if this process has found only late or invalid messages, or
+        a stalled copy.
+        """
         if (processor := self._processor) and (pending := processor.pending) and pending.is_stalled:
             text = f"window {self.definition.name} waits for {pending}, which makes no progress"
             raise bad_argument(text, next_step=pending.cure)

@@ -55,7 +55,7 @@ class Lookups:
     def current(self) -> dict[str, Any]:
         """Return the tables by name.
 
-        Raises CopyPending, as `Scan`, and OMSRuntimeException 1418 if the columns of one are unknown.
+        Raises CopyPending, as `Scan`, and OMSRuntimeException (`Code.BAD_PARAMETER`) if the columns of one are unknown.
         """
         for name, queue in self._queues.items():
             version = queue.version()

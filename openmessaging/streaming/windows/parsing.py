@@ -112,7 +112,7 @@ class Parser:
     def parse(self, chunk: Chunk) -> tuple[Any, dict[int, str]]:
         """A chunk as a table, and by offset the reason for each message that is not in it. `schema` may grow.
 
-        Raises OMSRuntimeException 1418 if the time or the key is not a column.
+        Raises OMSRuntimeException (`Code.BAD_PARAMETER`) if the time or the key is not a column.
         """
         self._settled = self._bodies
         table, unfit, unplaced = self._parsed(chunk)

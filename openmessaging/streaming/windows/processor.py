@@ -50,7 +50,7 @@ _WAIT_FOR_CAPTURE = ". Silence has closed a window: if the capture was down or b
 class Processor:
     """A job's state, rebuilt from a checkpoint and the queues. After any exception it must be made anew.
 
-    Raises OMSRuntimeException 1501 if messages that the checkpoint needs are gone.
+    Raises OMSRuntimeException (`Code.STORAGE_SERVICE_ERROR`) if messages that the checkpoint needs are gone.
     """
 
     def __init__(

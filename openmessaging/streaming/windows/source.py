@@ -161,7 +161,10 @@ class Source:
         return self._bytes + (self.changes.versions.size if self.changes else 0)
 
     def describe(self) -> None:
-        """Find new partitions and the end of each. Raises OMSRuntimeException 1501 if unread messages are gone."""
+        """Find new partitions and the end of each.
+
+        Raises OMSRuntimeException (`Code.STORAGE_SERVICE_ERROR`) if unread messages are gone.
+        """
         info = self._driver.describe_queue(self.queue)
         offsets, may_lose = info.offsets, not self._is_described and info.config.get("retention") != "consumed"
         self._is_described, held_back = True, dict(info.held_back)
@@ -209,7 +212,7 @@ class Source:
     def take(self, chunk: Chunk, after: int, time: EventTime, final: Final, horizon: int | None, wall_ms: int) -> Taken:
         """Add the rows of a chunk that are neither late nor invalid, and apply its captured changes.
 
-        Raises OMSRuntimeException 1418 if the job would mix tables.
+        Raises OMSRuntimeException (`Code.BAD_PARAMETER`) if the job would mix tables.
         """
         partition, taken = self.partitions[chunk.partition], Taken(None, [], {})
         step = _Step(partition, time, final, horizon, wall_ms, taken)
@@ -255,7 +258,10 @@ class Source:
         self._restore([changes.state(each.number) for each in self.partitions])
 
     def refill(self, horizon: int | None) -> None:
-        """Read again the messages that may be in open windows. Raises OMSRuntimeException 1501 if some are gone."""
+        """Read again the messages that may be in open windows.
+
+        Raises OMSRuntimeException (`Code.STORAGE_SERVICE_ERROR`) if some are gone.
+        """
         for partition in self.partitions:
             self._check_is_same(partition)
         if self._applied:
@@ -272,7 +278,9 @@ class Source:
                 self._append(table)
 
     def check_is_whole(self, table: Any) -> None:
-        """Raise OMSRuntimeException 1501 if a refill has found fewer rows than the checkpoint has counted."""
+        """Raise OMSRuntimeException (`Code.STORAGE_SERVICE_ERROR`) if a refill has found fewer rows than the checkpoint
+        has counted.
+        """
         found = _spans(table)
         for partition in self.partitions:
             if (count := found.get(partition.number, (0, 0))[1]) < partition.open:
@@ -444,7 +452,10 @@ class Source:
             raise
 
     def _fetch(self, partition: int, offsets: Collection[int]) -> Iterator[Chunk]:
-        """Read the messages at some offsets again. Raises OMSRuntimeException 1501 if one is gone."""
+        """Read the messages at some offsets again.
+
+        Raises OMSRuntimeException (`Code.STORAGE_SERVICE_ERROR`) if one is gone.
+        """
         unread = set(offsets)
         for chunk in chunks.read(self._driver, self.queue, partition, min(unread), max(unread) + 1, may_shrink=True):
             wanted = chunk.only([at for at, offset in enumerate(chunk.offsets) if offset in unread])

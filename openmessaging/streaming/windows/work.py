@@ -76,7 +76,7 @@ class QueryWork:
                 self._files[each.name] = None
 
     def results(self, closed: Closed, lookups: Mapping[str, Any]) -> Results:
-        """Run the query for each window. Raises OMSRuntimeException 1418."""
+        """Run the query for each window. Raises OMSRuntimeException (`Code.BAD_PARAMETER`)."""
         tables, database = _visible(closed), self._database
         try:
             for name, table in lookups.items():
@@ -192,7 +192,10 @@ class FunctionWork:
         self.uses = ALL
 
     def results(self, closed: Closed, lookups: Mapping[str, Any]) -> Results:
-        """Call the function for each window. Raises what it raises; OMSRuntimeException 1418 for a wrong result."""
+        """Call the function for each window.
+
+        Raises what it raises; OMSRuntimeException (`Code.BAD_PARAMETER`) for a wrong result.
+        """
         found = Results([], [], is_ordered=True)
         for at, tables in enumerate(_each_window(closed, _visible(closed))):
             returned = self._finish(self._function(*(each.drop_columns(WINDOW) for each in tables), *lookups.values()))

@@ -77,7 +77,10 @@ class Writer:
         return self._driver.describe_queue(self.queue)
 
     def newest(self) -> Checkpoint | None:
-        """Read the newest checkpoint, if any. It may be incremental. Raises OMSRuntimeException 1501, 1101."""
+        """Read the newest checkpoint, if any. It may be incremental.
+
+        Raises OMSRuntimeException (`Code.STORAGE_SERVICE_ERROR`, `Code.UNSUPPORTED_VERSION`).
+        """
         with self._lock:
             found, position = self._seen or self._last()
             while read := chunks.read_next(self._driver, self.queue, 0, position, 1_000, may_shrink=True):

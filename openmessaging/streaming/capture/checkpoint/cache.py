@@ -62,7 +62,10 @@ class Cache:
 
     @classmethod
     def from_environment(cls, identity: object) -> Cache | None:
-        """Return the user's cache, or None if it is turned off. Raises OMSRuntimeException 1418 for a bad limit."""
+        """Return the user's cache, or None if it is turned off.
+
+        Raises OMSRuntimeException (`Code.BAD_PARAMETER`) for a bad limit.
+        """
         limit = os.environ.get("OMS_CACHE_BYTES") or str(_DEFAULT_BYTES)
         if not limit.isdecimal():
             step = "Give a number of bytes, or 0 to keep no checkpoints"

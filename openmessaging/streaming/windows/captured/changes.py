@@ -47,7 +47,7 @@ class Changes:
     def take(self, chunk: Chunk, admit: Admit, final: int) -> Missed:
         """Apply the changes of a chunk. Windows up to the time `final` have had their results.
 
-        Raises OMSRuntimeException 1418 if the job would mix tables.
+        Raises OMSRuntimeException (`Code.BAD_PARAMETER`) if the job would mix tables.
         """
         recent = self._recent[chunk.partition]
         store = WindowStore(self._rows, self._inheritance, recent, self._reading.needs, admit, chunk.partition, final)

@@ -17,7 +17,8 @@ from openmessaging.streaming.windows.captured.reading import Reading
 
 
 class WindowColumns:
-    """The columns of one table in a closed window. Its methods raise OMSRuntimeException 1418 to stop the job.
+    """The columns of one table in a closed window. Its methods raise OMSRuntimeException (`Code.BAD_PARAMETER`) to stop
+    the job.
 
     Args:
         reading: the job.

@@ -53,7 +53,7 @@ class OpenRows:
     def perform(self, actions: list[Action], watermarks: Iterable[int], final: int, missed: Missed) -> None:
         """Carry out actions, each at its watermark. Windows up to the time `final` have had their results.
 
-        Raises OMSRuntimeException 1418 if the job would mix tables.
+        Raises OMSRuntimeException (`Code.BAD_PARAMETER`) if the job would mix tables.
         """
         versions = self.versions
         versions.begin(final, (versions.current(each.version) or each.version for each in actions))
@@ -68,7 +68,10 @@ class OpenRows:
             self._replace(action, watermark, missed)
 
     def note_table(self, table: str) -> None:
-        """Note that a table has rows. Raises OMSRuntimeException 1418 if a query would mix it with another."""
+        """Note that a table has rows.
+
+        Raises OMSRuntimeException (`Code.BAD_PARAMETER`) if a query would mix it with another.
+        """
         if not table or table in self.tables:
             return
 
