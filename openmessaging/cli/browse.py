@@ -16,7 +16,10 @@ def browse(
     access_point: oms.AccessPoint, queue: str, wait: float | None, begin: dict[int, int] | None = None
 ) -> Iterator[list[oms.Message]]:
     """Messages from the oldest on, or from an offset per partition; ends after `wait` seconds without one (None:
-    never). Raises OMSDestinationException 1404."""
+    never).
+
+    Raises OMSDestinationException (`Code.DESTINATION_NOT_FOUND`).
+    """
     info = access_point.resource_manager().describe_queue(queue)
     positions = {number: first for number, (first, _) in enumerate(info.offsets)} | (begin or {})
     with access_point.create_pull_consumer() as reader:

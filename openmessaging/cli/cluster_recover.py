@@ -101,7 +101,8 @@ def recover(
 
 
 def check_choice(chosen: Copy, others: Sequence[Copy]) -> None:
-    """Raise OMSRuntimeException 1418 if recovering from a log would lose what another has (Raft paper, 5.4.1)."""
+    """Raise OMSRuntimeException (`Code.BAD_PARAMETER`) if recovering from a log would lose what another has (Raft
+    paper, 5.4.1)."""
     from openmessaging.ledger.recovery import repair_step
 
     if chosen.last_index < 0:
@@ -111,7 +112,7 @@ def check_choice(chosen: Copy, others: Sequence[Copy]) -> None:
             step = f"To bring node {chosen.node} back, start it; see `oms cluster status`. --force splits the cluster"
             raise bad_argument(f"node {each.node} leads, so the cluster needs no recovery", next_step=step)
         if each.directory and each.last_index >= 0 and not _comparable(each, chosen):
-            reason = f"{each.directory} is of another cluster, or one of the two was recovered before"
+            reason = f"{each.directory} belongs to another cluster, or one of the two was recovered before"
             raise bad_argument(reason, next_step="Check the directories; their logs cannot be compared")
     best = max((each for each in (chosen, *others) if _comparable(each, chosen)), key=_rank)
     if best is chosen and chosen.damaged_index is None:
@@ -125,7 +126,7 @@ def check_choice(chosen: Copy, others: Sequence[Copy]) -> None:
             f"node {best.node} has more: its log ends in term {best.last_term} at index {best.last_index}, and that "
             f"of node {chosen.node} in term {chosen.last_term} at index {chosen.last_index}"
         )
-        step += "; --force gives up the difference"
+        step += "; --force accepts the loss of the newer entries"
     raise bad_argument(reason, next_step=step)
 
 

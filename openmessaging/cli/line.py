@@ -53,7 +53,10 @@ def body_of(body: bytes) -> dict[str, str]:
 
 
 def from_line(line: bytes, number: int, queue: str) -> Message:
-    """The message of a line, for a queue. Raises OMSMessageFormatException 1400 or 1402 naming line and field."""
+    """The message of a line, for a queue.
+
+    Raises OMSMessageFormatException (`Code.BAD_REQUEST`) or `Code.MESSAGE_BODY_REQUIRED` naming line and field.
+    """
     try:
         try:
             parsed = msgspec.json.decode(line)
@@ -76,7 +79,7 @@ def at_line(failure: OMSRuntimeException, number: int) -> OMSRuntimeException:
 def _standard(line: dict[str, Any], queue: str) -> dict[str, Any]:
     for name in line:
         if name not in _SENT and name not in _STORE_SAYS:
-            raise bad_format(name, "a line has no such member", next_step=f"Use {', '.join(sorted(_SENT))}")
+            raise bad_format(name, "unknown field", next_step=f"Use {', '.join(sorted(_SENT))}")
     headers = _given(line, "headers")
     if not isinstance(headers, dict):
         raise bad_format("headers", "expected an object")

@@ -50,7 +50,10 @@ def default_url() -> str:
 
 
 def user_data() -> Path:
-    """The directory for this user's data. Raises OMSRuntimeException 10000 for a user without a home."""
+    """The directory for this user's data.
+
+    Raises OMSRuntimeException (`Code.CANNOT_BUILD_AN_ACCESS_POINT`) for a user without a home.
+    """
     from platformdirs import user_data_dir
 
     try:
@@ -73,7 +76,8 @@ def connected(url: str | None, *, create: bool = False) -> Iterator[oms.AccessPo
     `openmessaging.transport.credentials`). OMS_ATTRIBUTES holds any attributes as a JSON object, and OMS_EMULATE the
     features to emulate, separated by commas.
 
-    Raises OMSRuntimeException 10000 if the store does not exist, and the errors of `connect`.
+    Raises OMSRuntimeException (`Code.CANNOT_BUILD_AN_ACCESS_POINT`) if the store does not exist, and the errors of
+    `connect`.
     """
     where, attributes, emulate = connection(url, create)
     with oms.connect(where, attributes, emulate=emulate) as opened:
@@ -176,7 +180,10 @@ _SECONDS = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3_600.0, "d": 86_400.0}
 
 
 def position(text: str) -> str | datetime:
-    """Parse a position or a time (local unless it has an offset). Raises OMSRuntimeException 1418 otherwise."""
+    """Parse a position or a time (local unless it has an offset).
+
+    Raises OMSRuntimeException (`Code.BAD_PARAMETER`) otherwise.
+    """
     try:
         return _time(text)
     except ValueError:
@@ -203,7 +210,9 @@ def quoted(_: click.Context, __: click.Parameter, condition: str | None) -> str 
     """
     bare = _BARE.fullmatch(condition or "")
     if bare is not None:
-        raise click.BadParameter(f"{bare[2]} would be a property. For the text write \"{bare[1]} = '{bare[2]}'\"")
+        raise click.BadParameter(
+            f"{bare[2]} would be read as a property name. For a string, write \"{bare[1]} = '{bare[2]}'\""
+        )
     return condition
 
 

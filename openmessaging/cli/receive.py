@@ -79,33 +79,51 @@ def command(
     oms receive orders --group red --filter "color = 'red'"
     oms receive orders --peek --from 2026-03-01T08:30 --key alice
     """
-    if ack and not group:
-        raise click.UsageError("Give --group to receive, or --peek to look.")
-    chosen = {"start": start, "until": until, "key": key}
-    if any(chosen.values()) and (ack or group or follow):
-        raise click.UsageError("--from, --until and --key go with --peek, without --group and --follow.")
-    if group and not ack and follow:
-        raise click.UsageError("Peeking at a group reads only once: leave out --follow.")
-    if group and not ack and sql:
-        raise click.UsageError("Peeking at a group uses the group's own filter: leave out --filter.")
+    has_selection = bool(start or until or key)
+    _check_options(ack=ack, group=group, follow=follow, has_selection=has_selection, sql=sql)
     show = _print_line if as_json else _print_body
+    wait = _wait_seconds(timeout, ack=ack, follow=follow)
+
     with connected(url) as access_point:
-        wait = None if follow else timeout if timeout is not None else float(ack)
         source: Iterator[Sequence[oms.Message]]
         if ack:
             count = _receive(access_point, queue, str(group), maximum, wait, sql, show)
         else:
             if group:
                 source = iter([access_point.resource_manager().peek(queue, group, maximum or PEEK)])
-            elif any(chosen.values()):
+            elif has_selection:
                 source = _chosen(access_point, queue, start or "earliest", until or "latest", key)
             else:
                 source = browse(access_point, queue, wait)
             if sql:
                 source = _matching(source, choice(sql))
             count = _print(source, maximum, show)
+
     if not count:
         ctx.exit(NOTHING)
+
+
+def _check_options(*, ack: bool, group: str | None, follow: bool, has_selection: bool, sql: str | None) -> None:
+    """Raise click.UsageError for options that cannot be combined."""
+    if ack and not group:
+        raise click.UsageError("Give --group to receive, or --peek to look.")
+    if has_selection and (ack or group or follow):
+        raise click.UsageError("--from, --until and --key need --peek, and cannot be used with --group or --follow.")
+
+    peeks_at_group = bool(group) and not ack
+    if peeks_at_group and follow:
+        raise click.UsageError("Peeking at a group reads only once: leave out --follow.")
+    if peeks_at_group and sql:
+        raise click.UsageError("Peeking at a group uses the group's own filter: leave out --filter.")
+
+
+def _wait_seconds(timeout: float | None, *, ack: bool, follow: bool) -> float | None:
+    """Return how long to wait for the next message. None means no limit."""
+    if follow:
+        return None
+    if timeout is not None:
+        return timeout
+    return 1.0 if ack else 0.0
 
 
 def _receive(

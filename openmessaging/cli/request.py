@@ -57,7 +57,7 @@ def command(
     oms request countdown 10 --stream
     """
     if everybody + stream + (call_id is not None) > 1:
-        raise click.UsageError("Give one of --all, --stream and --call-id, not both.")
+        raise click.UsageError("Give only one of --all, --stream and --call-id.")
     with connected(url) as access_point, access_point.create_producer() as producer:
         own: dict[str, Any] = dict(map(as_property, properties))
         message = producer.create_message(queue, body.encode(errors="surrogateescape"), message_key=key, properties=own)

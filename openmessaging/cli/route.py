@@ -186,7 +186,7 @@ def _message(
         return access_point.message_factory().create_message(queue, b"", message_key=key, properties=properties)
     number, _, offset = at.partition(":")
     if not (number.isdigit() and offset.isdigit()):
-        raise click.UsageError("--at is written PARTITION:OFFSET, as 0:17.")
+        raise click.UsageError("--at must be PARTITION:OFFSET, such as 0:17.")
     with access_point.create_pull_consumer() as consumer:
         for message in consumer.receive_from(queue, int(number), int(offset), max_messages=1):
             if message.offset == int(offset):
@@ -197,7 +197,7 @@ def _message(
 def _property(text: str) -> tuple[str, PropertyValue]:
     name, mark, value = text.partition("=")
     if not mark:
-        raise click.UsageError(f"--property is written NAME=VALUE, not {text!r}.")
+        raise click.UsageError(f"--property must be NAME=VALUE, not {text!r}.")
     if value in ("true", "false"):
         return name, value == "true"
     for kind in (int, float):

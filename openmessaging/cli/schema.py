@@ -237,27 +237,55 @@ def check(
     """
     if compatibility and not refs:
         raise click.UsageError("--compatibility needs --git; a registry applies the subject's own mode.")
+
     results = []
     for text in sources:
-        subject, _, source = ("", "", text) if os.path.exists(text) else text.rpartition("=")
+        subject, source = _split_subject(text)
         if refs:
             found = {ref: _check_git(source, ref, compatibility or "BACKWARD", format, references) for ref in refs}
         elif not subject and is_type(source):
             raise click.UsageError(f"Name the subject of the type, as in orders-value={source}.")
         else:
-            subject, definition = subject or Path(source).stem, _definition(source, format, references)
+            subject = subject or Path(source).stem
+            definition = _definition(source, format, references)
             with _naming_source(source):
                 found = {subject: asyncio.run(_check_registry(url, subject, definition))}
+
         for against, reasons in found.items():
-            result = "new" if reasons is None else "incompatible" if reasons else "compatible"
+            result = _verdict(reasons)
             results.append({"source": source, "against": against, "result": result, "reasons": reasons or []})
             if not as_json:
-                print(f"{source}: {result}{', nothing to compare in' if reasons is None else ' with'} {against}")
-                for reason in reasons or ():
-                    print(f"  {escape_controls(reason)}")
+                _print_verdict(source, against, reasons)
+
     if as_json:
         print_json(results)
     return INCOMPATIBLE if any(each["reasons"] for each in results) else 0
+
+
+def _split_subject(text: str) -> tuple[str, str]:
+    """Split `[SUBJECT=]SOURCE`. The path of an existing file is never split."""
+    if os.path.exists(text):
+        return "", text
+    subject, _, source = text.rpartition("=")
+    return subject, source
+
+
+def _verdict(reasons: list[str] | None) -> str:
+    """Name the result of a check. `reasons` is None if there was no earlier version to compare with."""
+    if reasons is None:
+        return "new"
+    return "incompatible" if reasons else "compatible"
+
+
+def _print_verdict(source: str, against: str, reasons: list[str] | None) -> None:
+    """Print the result of one check, and the reasons why the schema is incompatible."""
+    if reasons is None:
+        print(f"{source}: new, nothing to compare in {against}")
+        return
+
+    print(f"{source}: {_verdict(reasons)} with {against}")
+    for reason in reasons:
+        print(f"  {escape_controls(reason)}")
 
 
 async def _check_registry(url: str | None, subject: str, definition: Definition) -> list[str] | None:

@@ -91,7 +91,7 @@ class Revision:
                 )
             except subprocess.TimeoutExpired:
                 raise error(
-                    Code.REQUEST_TIMEOUT, f"importing {source} at {self._ref} does not end", next_step=step
+                    Code.REQUEST_TIMEOUT, f"importing {source} at {self._ref} timed out", next_step=step
                 ) from None
             if not result.exists():
                 why = done.stderr.decode(errors="replace").strip().rpartition("\n")[2].replace(f"{tree}{os.sep}", "")

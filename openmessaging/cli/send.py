@@ -91,8 +91,8 @@ def command(
     given = {name: value for name, value in times.items() if value is not None}
     if jsonl and (key or properties or priority or given):
         raise click.UsageError(
-            "--key, --priority, --delay, --at, --expire and --property go with BODY and --stdin; "
-            "a line of JSON has its own."
+            "--key, --priority, --delay, --at, --expire and --property cannot be used with --jsonl; "
+            "set them in each line of JSON."
         )
     if delay is not None and deliver_at is not None:
         raise click.UsageError("Give --delay or --at, not both.")

@@ -126,40 +126,58 @@ def configured(
     needs_store: bool = True,
 ) -> Config:
     """Merge the configuration file, the environment and the options."""
-    import os
-    from pathlib import Path
-
     from msgspec.structs import replace
 
     from openmessaging.cli.options import default_url
-    from openmessaging.server.config import join_address, load
-    from openmessaging.system.text import decoded
+    from openmessaging.server.config import join_address
 
-    try:
-        text = decoded(Path(file).read_bytes(), file) if file else ""
-    except OSError as cause:
-        raise bad_argument(f"{file} cannot be read: {cause}", field="--config") from cause
-    environment = {name: value for name, value in os.environ.items() if name != "OMS_SERVE_CONFIG"}
-    config = load(text, file or "", environment)
-    stored: dict[str, Any] = {"path": store} if store else {}
-    stored |= {"flush": flush} if flush else {}
-    if not (store or config.store.path):
-        if not (cluster or config.cluster.file):
+    config = _load_config(file)
+    cluster_file = cluster or config.cluster.file
+
+    stored: dict[str, Any] = {}
+    if flush:
+        stored["flush"] = flush
+    if store:
+        stored["path"] = store
+    elif not config.store.path:
+        if not cluster_file:
             stored["path"] = default_url()
         elif needs_store:  # the default store would stop working for this user's other programs
             raise bad_argument("a node needs its own store", next_step="Add --store DIR", field="store.path")
-    listening: dict[str, Any] = {"tcp": join_address(listen)} if listen else {}
-    listening |= {"unix": unix} if unix else {}
+
+    listening: dict[str, Any] = {}
+    if listen:
+        listening["tcp"] = join_address(listen)
+    if unix:
+        listening["unix"] = unix
+
     logged = {"format": log_format or config.log.format, "level": log_level or config.log.level}
     return replace(
         config,
-        cluster=replace(config.cluster, file=cluster or config.cluster.file, node=node or config.cluster.node),
+        cluster=replace(config.cluster, file=cluster_file, node=node or config.cluster.node),
         log=replace(config.log, **logged),
         store=replace(config.store, **stored),
         listen=replace(config.listen, **listening),
         http=replace(config.http, listen=join_address(http)) if http else config.http,
         kafka=replace(config.kafka, listen=",".join(map(join_address, kafka))) if kafka else config.kafka,
     )
+
+
+def _load_config(file: str | None) -> Config:
+    """Load the configuration from the file, if there is one, and from the environment."""
+    import os
+    from pathlib import Path
+
+    from openmessaging.server.config import load
+    from openmessaging.system.text import decoded
+
+    try:
+        text = decoded(Path(file).read_bytes(), file) if file else ""
+    except OSError as cause:
+        raise bad_argument(f"{file} cannot be read: {cause}", field="--config") from cause
+
+    environment = {name: value for name, value in os.environ.items() if name != "OMS_SERVE_CONFIG"}
+    return load(text, file or "", environment)
 
 
 async def _serve(config: Config, as_json: bool) -> None:

@@ -52,7 +52,7 @@ def command(
     oms sql "from orders where _time > now() - interval 1 hour" -o orders.parquet
     """
     if as_csv and (as_json or output):
-        raise click.UsageError("--csv goes with neither --json nor --output.")
+        raise click.UsageError("--csv cannot be used with --json or --output.")
     if output is not None and output.suffix.lower() not in _FORMATS:
         raise click.UsageError(f"--output must end with one of {', '.join(_FORMATS)}.")
     from openmessaging.streaming import Query

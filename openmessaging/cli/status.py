@@ -138,7 +138,7 @@ def _local_address(environment: Mapping[str, str]) -> str:
     """The local server's HTTP address, from the environment. Raises click.UsageError if it is not set."""
     port = environment.get("OMS_SERVE_HTTP_LISTEN", "").rpartition(":")[2]
     if not port.isdecimal():
-        raise click.UsageError("give the URL of a server, as http://127.0.0.1:8080")
+        raise click.UsageError("give the URL of a server, such as http://127.0.0.1:8080")
     return f"http{'s' if environment.get('OMS_SERVE_TLS_CERTIFICATE') else ''}://127.0.0.1:{port}"
 
 
@@ -151,14 +151,17 @@ class _Server:
         from openmessaging.transport.credentials import ATTRIBUTES
 
         if not url.startswith(("http://", "https://")):
-            raise click.UsageError(f"{url!r} is no address of a server; write it as http://127.0.0.1:8080")
+            raise click.UsageError(f"{url!r} is not a server's address; write it as http://127.0.0.1:8080")
         parts = urlsplit(url.rstrip("/"))
         self.url = parts._replace(netloc=parts.netloc.rpartition("@")[2]).geturl()
         self._host, self._account, self._secure = parts.hostname or "", unquote(parts.username or ""), url[4] == "s"
         self._attributes = {name: value for name in ATTRIBUTES if (value := environment.get(f"OMS_{name}"))}
 
     def authorization(self, key: str | None) -> str:
-        """The header for a key, by default the account's. Raises OMSRuntimeException 1418 if that could be read."""
+        """The header for a key, by default the account's.
+
+        Raises OMSRuntimeException (`Code.BAD_PARAMETER`) if that could be read.
+        """
         import base64
 
         from openmessaging.transport.credentials import check_cleartext
@@ -171,7 +174,10 @@ class _Server:
         return bearer(key or "")
 
     def get(self, path: str, authorization: str = "") -> str:
-        """Fetch a path. Raises OMSRuntimeException: the server's error, or 10000 if it cannot be reached."""
+        """Fetch a path.
+
+        Raises OMSRuntimeException: the server's error, or `Code.CANNOT_BUILD_AN_ACCESS_POINT` if it cannot be reached.
+        """
         import json
         from http.client import HTTPException
 
@@ -185,7 +191,7 @@ class _Server:
         except RequestFailed as cause:
             step = "Check that the server is running"
             if isinstance(cause.reason, ConnectionResetError | BrokenPipeError | HTTPException):
-                step = "Check that this is its HTTP port, and whether it wants https or a client certificate"
+                step = "Check that this is its HTTP port, and whether it requires https or a client certificate"
             raise error(
                 Code.CANNOT_BUILD_AN_ACCESS_POINT, f"{url}: {cause}", next_step=next_step(cause, step)
             ) from cause
@@ -197,7 +203,9 @@ class _Server:
             failure = error(problem["code"], problem["detail"], next_step=problem.get("nextStep", ""))
         except (ValueError, KeyError, TypeError):
             failure = error(
-                Code.CANNOT_BUILD_AN_ACCESS_POINT, f"{url} answers {status}", next_step="Is it a server of oms?"
+                Code.CANNOT_BUILD_AN_ACCESS_POINT,
+                f"{url} answers {status}",
+                next_step="Check that this is the address of `oms serve`",
             )
         raise failure
 

@@ -32,7 +32,7 @@ def test_a_log_that_is_no_worse_is_accepted(other):
         (Copy("b", "./b", "id", 3, 10), "ends in term 3 at index 10"),
         (Copy("b", None, "id", 2, 51), "after stopping it"),
         (Copy("b", None, "", None, 10, serving=True), "needs no recovery"),
-        (Copy("b", "./b", "other", 1, 1), "of another cluster"),
+        (Copy("b", "./b", "other", 1, 1), "belongs to another cluster"),
     ],
 )
 def test_what_would_lose_more_is_refused(other, text):

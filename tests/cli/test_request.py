@@ -37,7 +37,7 @@ def test_a_stream(oms_cli: Oms) -> None:
     with oms.connect(oms_cli.url) as access_point, access_point.create_service("count", handler):
         assert oms_cli("request", "count", "3", "--stream").stdout == "0\n1\n2\n"
         assert [line["body"] for line in oms_cli.lines("request", "count", "2", "--stream")] == ["0", "1"]
-        assert "not both" in oms_cli("request", "count", "2", "--stream", "--all", code=2).stderr
+        assert "Give only one" in oms_cli("request", "count", "2", "--stream", "--all", code=2).stderr
 
 
 def test_one_of_each_group(oms_cli: Oms) -> None:

@@ -57,7 +57,7 @@ def test_ready_or_not(node: Serving, capsys: pytest.CaptureFixture[str], monkeyp
     ("arguments", "code", "text"),
     [
         ([], 2, "give the URL"),
-        (["orders"], 2, "is no address of a server"),
+        (["orders"], 2, "is not a server's address"),
         (["http://127.0.0.1:{}"], 1, "Check that the server is running"),
     ],
 )
@@ -88,7 +88,7 @@ def test_the_key_and_the_authority_of_other_commands_apply(tmp_path):
         assert cli.error(*status)["code"] == 1401
         cli.env["OMS_ACCOUNT_KEY"] = token
         assert cli.json(*status)["server"]["ready"] == "yes"
-        assert "wants https" in cli.error("status", server.http.replace("https", "http"))["next_step"]
+        assert "requires https" in cli.error("status", server.http.replace("https", "http"))["next_step"]
         metrics = httpx.get(f"{server.http}/metrics", auth=("watcher", token), verify=files.client(), timeout=PATIENCE)
         assert 'oms_certificate_expiry_timestamp_seconds{use="certificate"}' in metrics.text
 

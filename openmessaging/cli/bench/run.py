@@ -23,7 +23,7 @@ def _rate(text: str) -> float:
     with suppress(ValueError):
         if (rate := FLAT_OUT if text == "max" else float(text)) >= 0:
             return min(rate, FLAT_OUT)
-    raise click.BadParameter(f"{text!r} is no rate; write a number such as 5000, 0 or max.")
+    raise click.BadParameter(f"{text!r} is not a rate; write a number such as 5000, 0 or max.")
 
 
 def _bound(text: str) -> float:
@@ -31,7 +31,9 @@ def _bound(text: str) -> float:
     with suppress(click.BadParameter):
         if text[-1:].isalpha() and (seconds := duration(text)):
             return seconds
-    raise click.BadParameter(f"{text!r} is no bound; write a time above 0 with its unit, such as 20ms or 1s.")
+    raise click.BadParameter(
+        f"{text!r} is not a latency bound; write a time above 0 with its unit, such as 20ms or 1s."
+    )
 
 
 def _names(given: tuple[str, ...]) -> list[str]:

@@ -70,7 +70,7 @@ def _report(failure: Exception, as_json: bool) -> None:
             field=failure.field,
             kind=failure.kind,
         )
-        # Here 1406 means that the pipeline's state forbids the call; its usual wording would mislead.
+        # Here the code means that the pipeline's state forbids the call, so "already exists" would mislead.
         lines = [f"error {found}".replace(f"1406 {CODES[1406]}", "1406 conflict", 1)]
     elif isinstance(failure, InvalidPipeline):
         found = bad_argument(str(failure), next_step="Correct the pipeline, and run this again")

@@ -128,38 +128,55 @@ def _by_connector(status: PipelineStatus) -> dict[str, TaskStatus]:
 
 
 def _summary(status: PipelineStatus, file: str, seconds: float, resumed: bool, stopped: bool) -> Iterator[str]:
+    """Yield the lines that tell the user what a run has done."""
     connectors = _by_connector(status)
     left_out = skipped(status.tasks)
-    if not stopped and not left_out and not any(each.read or each.dead_letters for each in connectors.values()):
+    saw_records = any(each.read or each.dead_letters for each in connectors.values())
+
+    if not (stopped or left_out or saw_records):
         if resumed:
             yield f"{status.name}: nothing new, so nothing was written. An earlier run has already read this input."
             yield "To copy it again, add --from-start."
         else:
             yield f"{status.name}: the input has no records, so nothing was written."
         return
+
     yield f"{status.name}: {'stopped after' if stopped else 'finished in'} {seconds:.1f} s"
     source = connectors.get("source")
+    retried = any(task.retries for task in status.tasks)
     for name, each in connectors.items():
-        parts = [
-            f"{counted(each.read, 'record')} read" if each is source else f"{counted(each.written, 'record')} written"
-        ]
-        if each.dropped:
-            parts.append(f"{each.dropped:,} filtered out")
-        if each.dead_letters:
-            parts.append(counted(each.dead_letters, "dead letter"))
-        if source and each is not source and each.read > source.written and not any(t.retries for t in status.tasks):
-            parts.append(f"{each.read - source.written:,} were already in the queue")
-        yield f"  {name}: {', '.join(parts)}"
+        yield f"  {name}: {_counts(each, source, retried)}"
         if each is source:
             yield from (f"    skipped {kind}" for kind in left_out)
+
     if any(each.dead_letters for each in connectors.values()):
         yield f"Once their cause is removed, `oms connect replay {file}` processes the dead letters again."
         if source and source.dead_letters:
             yield "Input that the source could not read is not replayed; it has to be read again."
+
     if stopped:
         yield "The next run resumes from here."
     elif resumed:
         yield "This run read only what was new since the last; --from-start ignores earlier runs."
+
+
+def _counts(connector: TaskStatus, source: TaskStatus | None, retried: bool) -> str:
+    """Describe what the source or a sink did with its records."""
+    is_source = connector is source
+    if is_source:
+        parts = [f"{counted(connector.read, 'record')} read"]
+    else:
+        parts = [f"{counted(connector.written, 'record')} written"]
+
+    if connector.dropped:
+        parts.append(f"{connector.dropped:,} filtered out")
+    if connector.dead_letters:
+        parts.append(counted(connector.dead_letters, "dead letter"))
+
+    # A retry reads records twice, so the surplus of a sink means nothing after one.
+    if source and not is_source and not retried and connector.read > source.written:
+        parts.append(f"{connector.read - source.written:,} were already in the queue")
+    return ", ".join(parts)
 
 
 @contextmanager

@@ -84,25 +84,49 @@ async def _applied(name: str, url: str | None, state: str | None) -> Pipeline:
 
 
 def _print(verdict: Verdict, pipeline: str) -> None:
-    several = len({each.sink for each in verdict.tables}) > 1
+    """Print the differences, what could not be compared, and what to do next."""
+    _print_tables(verdict)
+    _print_caveats(verdict)
+
+    to_recopy = [name for table in verdict.tables if _may_be_mended(table) for name in table.sources]
+    if to_recopy:
+        command = shlex.join(["oms", "connect", "recopy", pipeline, *dict.fromkeys(to_recopy)])
+        note(f"The copy differs. If the pipeline is only behind, raise --wait. If not, run `{command}`.")
+    elif verdict.equal and verdict.tables:
+        note("The copy equals the source.")
+
+
+def _print_tables(verdict: Verdict) -> None:
+    """List the rows that differ, and then the counts of each table."""
+    several_sinks = len({each.sink for each in verdict.tables}) > 1
     rows = []
     for table in verdict.tables:
-        name = f"{table.sink}: {table.copy}" if several else table.copy
+        name = f"{table.sink}: {table.copy}" if several_sinks else table.copy
         for difference in table.differences:
             print(escape_controls(f"{name}: {_describe(difference)}"))
+
         counts = table.missing, table.extra, table.changed
-        if (more := sum(counts) - sum(each.count for each in table.differences)) and table.differences:
-            print(escape_controls(f"{name}: and {more:,} more; --limit lists them"))
+        unlisted = sum(counts) - sum(each.count for each in table.differences)
+        if unlisted and table.differences:
+            print(escape_controls(f"{name}: and {unlisted:,} more; --limit lists them"))
         rows.append((", ".join(table.sources), name, table.source_rows, table.copy_rows, *counts))
+
     if any(each.differences for each in verdict.tables):
         print()
     print_table(("source", "copy", "source rows", "copy rows", "missing", "extra", "changed"), rows)
+
+
+def _print_caveats(verdict: Verdict) -> None:
+    """Explain which rows and columns could not be compared."""
     for text in verdict.notes:
         note(f"{text}.")
     for name, count in verdict.refused.items():
         note(f"The transforms fail on {counted(count, 'row')} of {name}.")
-    if changing := sum(each.changing for each in verdict.tables):
+
+    changing = sum(each.changing for each in verdict.tables)
+    if changing:
         note(f"{counted(changing, 'row')} kept changing on both sides, and could not be compared.")
+
     for table in verdict.tables:
         if table.lossy:
             options = shlex.join(part for name in table.lossy for part in ("--ignore", name))
@@ -110,11 +134,6 @@ def _print(verdict: Verdict, pipeline: str) -> None:
                 f"{', '.join(table.sources)} has values in {', '.join(table.lossy)} that no copy keeps, such as a zero "
                 f"date or an array's bounds. Change them at the source, or leave them out with `{options}`."
             )
-    if wrong := [name for it in verdict.tables if _may_be_mended(it) for name in it.sources]:
-        command = shlex.join(["oms", "connect", "recopy", pipeline, *dict.fromkeys(wrong)])
-        note(f"The copy differs. If the pipeline is only behind, raise --wait. If not, run `{command}`.")
-    elif verdict.equal and verdict.tables:
-        note("The copy equals the source.")
 
 
 def _may_be_mended(table: Comparison) -> bool:
