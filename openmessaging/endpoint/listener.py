@@ -1,4 +1,8 @@
-"""The interface between a node and the protocols that it serves."""
+"""The interface through which a node starts, drains and closes each protocol that it serves.
+
+The native protocol, HTTP and Kafka each have one listener. `server/host.py` defines what a listener may use of its
+node.
+"""
 
 from __future__ import annotations
 
@@ -10,16 +14,16 @@ from openmessaging.endpoint.spi import Driver
 class Listener(Protocol):
     """The server side of one protocol. It is created in the event loop, once the node has a driver.
 
-    A listener takes a place in the node's `SocketBudget` for each client socket, and charges what it delivers to the
+    A listener takes a slot in the node's `SocketBudget` for each client socket, and charges what it delivers to the
     node's `ReadThrottle`.
     """
 
     protocol: str
-    """Its name in metrics, such as `http`."""
+    """The protocol's name in metrics, such as `http`."""
 
     @property
     def connections(self) -> int:
-        """Number of connected clients."""
+        """The number of connected clients."""
         ...
 
     @property
@@ -28,22 +32,30 @@ class Listener(Protocol):
         ...
 
     async def start(self) -> None:
-        """Bind its addresses and accept clients. Raises OSError."""
+        """Bind the listener's addresses and accept clients. Raises OSError if binding fails."""
 
     def drain(self) -> None:
-        """Stop delivering for good, because the node is stopping. Clients can still settle messages. Idempotent."""
+        """Stop delivering messages, because the node is stopping.
+
+        Clients can still settle the messages that they hold. Calling this again has no effect.
+        """
 
     async def dismiss(self, grace: float) -> None:
         """Give the store's clients `grace` seconds to finish their requests, because the leadership is about to move.
 
-        It goes on listening: the transfer may fail, and a follower tells clients where the leader is.
+        The listener keeps accepting clients, because the transfer may fail and a follower must tell clients where the
+        leader is.
         """
 
     async def switch_to(self, store: Driver) -> None:
-        """Serve another driver, and drop the clients and caches of the previous one: a term has begun or ended."""
+        """Serve another driver, and drop the clients and caches of the previous one.
+
+        A cluster node calls this when it gains or loses the leadership.
+        """
 
     async def close(self, grace: float) -> None:
         """Wait up to `grace` seconds for pending requests, disconnect, and release what the clients held.
 
-        Called after `drain` and before the store closes, also if `start` failed or was not reached. Idempotent.
+        The node calls this after `drain` and before it closes the store, even if `start` failed or was never called.
+        Calling this again has no effect.
         """

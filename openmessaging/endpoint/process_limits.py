@@ -55,7 +55,7 @@ def check_memory() -> None:
     soft = limit("AS")
     if soft is not None and soft < ADDRESS_SPACE_BYTES:
         step = "Raise it, and limit resident memory instead: MemoryMax of systemd, or of the container"
-        text = "this process may use %s MiB of addresses (ulimit -v), and needs %s for large messages. %s"
+        text = "this process may use %s MiB of address space (ulimit -v), and needs %s for large messages. %s"
         logger.warning(text, soft >> 20, ADDRESS_SPACE_BYTES >> 20, step)
 
 

@@ -56,7 +56,10 @@ class ClientApplication(Application):
         raise NotImplementedError
 
     async def authenticate(self, request: Request, public: bool) -> None:
-        """Admit a request. Raises as `check_visitor`, and OMSSecurityException 1403 for a change if read-only."""
+        """Admit a request.
+
+        Raises as `check_visitor`, and OMSSecurityException (`Code.FORBIDDEN`) for a change if read-only.
+        """
         self.check_visitor(request, public)
         if self.read_only and request.method not in SAFE_METHODS:
             raise error(Code.FORBIDDEN, "this dashboard is read-only", next_step="Ask someone who may make changes")

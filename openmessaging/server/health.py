@@ -32,9 +32,9 @@ class HealthSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Thresholds beyond which `/readyz` returns 503."""
 
     disk_free_bytes: int = 64 << 20
-    """Least free space on the disk of the store."""
+    """The minimum free space on the store's disk, in bytes."""
     loop_lag: float = 2.0
-    """Largest delay of the event loop within the last ten seconds, in seconds."""
+    """The maximum lag of the event loop, in seconds, measured over the last ten seconds."""
 
 
 class LagMonitor:

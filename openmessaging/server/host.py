@@ -1,4 +1,7 @@
-"""What a listener may use of the node that it runs in. `endpoint/listener.py` has the other direction."""
+"""The interface through which a listener uses the node that it runs in.
+
+Listeners depend on these protocols instead of on `Node`. `endpoint/listener.py` defines how the node calls a listener.
+"""
 
 from __future__ import annotations
 
@@ -41,11 +44,11 @@ class Host(Protocol):
 
     @property
     def cluster(self) -> ClusterHost | None:
-        """This node as a member of a cluster; None for a single server."""
+        """This node as a member of a cluster, or None for a single server."""
 
     @property
     def server(self) -> Server:
-        """The server of the native protocol, for tunnels."""
+        """The server of the native protocol, to which HTTP tunnels hand their clients."""
 
     @property
     def jobs(self) -> Jobs:
@@ -53,16 +56,16 @@ class Host(Protocol):
 
     @property
     def live(self) -> bool:
-        """False once only a restart helps."""
+        """Whether the node can still work. It is False when only a restart can make the store accept writes."""
 
     def health(self) -> Health:
         """Return the node's readiness."""
 
     def now_ms(self) -> int:
-        """The wall clock, ms."""
+        """Return the wall-clock time in milliseconds since the epoch."""
 
     def listener(self, protocol: str) -> Listener | None:
-        """Return the listener of a protocol; None if it is off."""
+        """Return the listener of a protocol, or None if the protocol is disabled."""
 
     def clients(self) -> list[ClientInfo]:
         """List the native and Kafka clients, oldest first."""
@@ -72,7 +75,7 @@ class Host(Protocol):
 
 
 class ClusterHost(Host, Protocol):
-    """What a node of a cluster adds, so that listeners can find the leader."""
+    """A node of a cluster as its listeners see it. It also lets them find the leader."""
 
     file: ClusterFile
     leadership: Leadership
@@ -82,4 +85,4 @@ class ClusterHost(Host, Protocol):
         """Return this node's view of the cluster."""
 
     def outdated_nodes(self) -> list[str]:
-        """The followers that cannot read the newer formats of entries."""
+        """Return the followers that cannot read the newer formats of log entries."""

@@ -19,9 +19,10 @@ class LogSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Logging to standard error."""
 
     format: Literal["text", "json"] = "text"
-    """`json`: an object per line, with `time`, `level`, `logger`, `message`, and `exception` where there is one."""
+    """The log format. `json` writes one object per line, with `time`, `level`, `logger`, `message`, and `exception`
+    where there is one."""
     level: Literal["debug", "info", "warning", "error"] = "info"
-    """Lowest level that is written."""
+    """The lowest level that is logged."""
 
 
 class JsonFormatter(logging.Formatter):

@@ -56,7 +56,10 @@ async def _call_jobs(node: Host, name: str, *arguments: object) -> object:
 
 
 def configure(config: Config, security: Security) -> Callable[[Host], Listener]:
-    """Check the section `[listen]`, and return what creates the listener. Raises OMSRuntimeException 1418."""
+    """Check the section `[listen]`, and return what creates the listener.
+
+    Raises OMSRuntimeException (`Code.BAD_PARAMETER`).
+    """
     if config.listen.unix and not hasattr(socket, "AF_UNIX"):
         raise bad_argument("listen.unix: Windows has no Unix sockets", next_step="Use listen.tcp", field="listen.unix")
     tcp = listen_address(config, security, config.listen.tcp, "listen.tcp") if config.listen.tcp else None

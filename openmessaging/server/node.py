@@ -1,4 +1,8 @@
-"""A node: one running broker, from opening the store to graceful shutdown."""
+"""A node is one running broker, from opening the store to graceful shutdown.
+
+`Node.start` checks the configuration, opens the store and starts a listener for each protocol. `drain` lets consumers
+finish their messages, and `close` stops everything. `cluster/node.py` extends the node for a replicated store.
+"""
 
 from __future__ import annotations
 
@@ -48,7 +52,7 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("openmessaging.server")
 Configure = Callable[[Config, Security], Callable[[Host], Listener] | None]
-"""Checks a protocol's settings before the store opens, and returns what creates its listener; None if it is off."""
+"""Checks a protocol's settings before the store opens, and returns a listener factory, or None if disabled."""
 
 PROTOCOLS: tuple[Configure, ...] = (http.configure, native.configure, kafka.configure)
 """Listeners start in this order and close in the reverse one. HTTP is first since it carries native clients too."""
@@ -60,7 +64,7 @@ _POLL_INTERVAL = 0.02
 class Node:
     """Serves the configured store in the running event loop.
 
-    `start` sets `driver` and `security`, and fills `listeners` with those of `protocols` that are on.
+    `start` sets `driver` and `security`, and fills `listeners` with those of `protocols` that are enabled.
     """
 
     driver: Driver
@@ -79,23 +83,29 @@ class Node:
         path = config.store.path
         self.store_url = path if path.startswith("oms:") else f"oms:embedded://{path}"
         """The store's URL. For experiments the path may also be `oms:memory:NAME`."""
-        self.directory = "" if self.store_url.startswith("oms:memory:") else parse(self.store_url).path or ""
+        is_in_memory = self.store_url.startswith("oms:memory:")
+        self.directory = "" if is_in_memory else parse(self.store_url).path or ""
         """The store's directory; empty if it is in memory."""
+
         self.metrics = Metrics(config.metrics.max_series)
         self.metrics.gauges.append(self._gauges)
         self.notifier = Notifier(os.environ)
         self.lag_monitor = LagMonitor(self._beat)
         self._expiring: set[str] = set()
+
         self.listeners: list[Listener] = []
         self.sockets = SocketBudget(machine.limit("NOFILE"))
         """The client sockets of all listeners together."""
         self.throttle = ReadThrottle()
-        """What all listeners together may read from the store at once."""
+        """Limits how much all listeners together read from the store at once."""
+
         self.draining = False
         self.failure: OMSRuntimeException | None = None
-        """Why the node is of no use until it is started again. Its process should then end with an error."""
+        """The error that stops the node from working until it is restarted. Its process should then end with an
+        error."""
         self.failed = asyncio.Event()
-        """Set with `failure`."""
+        """An event that is set together with `failure`."""
+
         self.disk_watch = DiskWatch(self._problems, self.notifier.alive, self.timing)
         self._watching: asyncio.Task[None] | None = None
         self._tracing: Tracing | None = None
@@ -103,11 +113,11 @@ class Node:
 
     @staticmethod
     def now_ms() -> int:
-        """The wall clock, ms."""
+        """Return the wall-clock time in milliseconds since the epoch."""
         return time.time_ns() // 1_000_000
 
     def listener(self, protocol: str) -> Listener | None:
-        """Return the listener of a protocol; None if it is off."""
+        """Return the listener of a protocol, or None if the protocol is disabled."""
         return next((each for each in self.listeners if each.protocol == protocol), None)
 
     @property
@@ -119,17 +129,19 @@ class Node:
 
     @property
     def http(self) -> HttpListener | None:
-        """The listener of HTTP; None if it is off."""
+        """The HTTP listener, or None if HTTP is disabled."""
         return cast("HttpListener | None", self.listener("http"))
 
     @property
     def kafka(self) -> KafkaListener | None:
-        """The listener of Kafka's protocol; None if it is off."""
+        """The Kafka listener, or None if Kafka's protocol is disabled."""
         return cast("KafkaListener | None", self.listener("kafka"))
 
     def clients(self) -> list[ClientInfo]:
         """List the native and Kafka clients, oldest first."""
-        found = self.server.clients() + [each.info() for each in (self.kafka.open if self.kafka else ())]
+        found = self.server.clients()
+        if self.kafka:
+            found = found + [each.info() for each in self.kafka.open]
         return sorted(found, key=lambda each: each.since_ms)
 
     @property
@@ -142,7 +154,8 @@ class Node:
         return self._jobs
 
     async def _close_jobs(self) -> None:
-        jobs, self._jobs = self._jobs, None
+        jobs = self._jobs
+        self._jobs = None
         if jobs is not None:
             await jobs.close()
 
@@ -166,15 +179,16 @@ class Node:
     async def start(self) -> None:
         """Open the store and listen. On failure, everything opened so far is closed.
 
-        Raises OMSRuntimeException: the driver's errors from opening the store; 1418 for an unreadable users file or a
-        forbidden listen address; 10000 if binding fails.
+        Raises OMSRuntimeException if the store cannot be opened, if the users file is unreadable or a listen address is
+        forbidden (`Code.BAD_PARAMETER`), or if binding fails (`Code.CANNOT_BUILD_AN_ACCESS_POINT`).
         """
         config = self.config
-        wanted = self._configure()
+        factories = self._configure()
         self._tracing = tracing.opened(config.tracing)
         self._use(await self._open_store())
+
         try:
-            for create in wanted:
+            for create in factories:
                 self.listeners.append(create(self))
             for listener in self.listeners:
                 await listener.start()
@@ -184,6 +198,7 @@ class Node:
                 step = "Use another address, or stop the process that listens there"
                 raise error(Code.CANNOT_BUILD_AN_ACCESS_POINT, f"cannot listen: {cause}", next_step=step) from cause
             raise
+
         self._watching = supervise("security-watch", self.security.watch)
         self.started_ms = self.now_ms()
         self.lag_monitor.start()
@@ -191,7 +206,7 @@ class Node:
         self.notifier.ready(f"serving {self.store_url}")
 
     def check(self) -> None:
-        """Validate the configuration without opening the store. Raises OMSRuntimeException 1418."""
+        """Validate the configuration without opening the store. Raises OMSRuntimeException (`Code.BAD_PARAMETER`)."""
         self._configure()
         self.security.tls(self.config.tls)
         if self.config.store.proof_key:
@@ -200,12 +215,15 @@ class Node:
             read_private(self.config.store.proof_key)
 
     def _configure(self) -> list[Callable[[Host], Listener]]:
-        """Load the users, and return what creates each listener that is on. Raises OMSRuntimeException 1418."""
+        """Load the users, check the settings of each protocol, and return a listener factory for each enabled one."""
         store = parse(self.store_url)
         self.security = Security.of_store(store.path if store.driver == "embedded" else None, self.config.security)
-        return [create for configure in self._protocols if (create := configure(self.config, self.security))]
+
+        factories = [configure(self.config, self.security) for configure in self._protocols]
+        return [create for create in factories if create is not None]
 
     async def _open_store(self) -> Driver:
+        """Open the configured store, and return its driver."""
         options = msgspec.structs.asdict(self.config.store)
         del options["path"]
         driver = await embedded.driver.hold(parse(self.store_url), options)
@@ -229,7 +247,7 @@ class Node:
 
     @property
     def live(self) -> bool:
-        """False once only a restart makes the store accept writes again."""
+        """Whether the node can still work. It is False when only a restart can make the store accept writes."""
         runner = self.driver.runner
         return runner is None or runner.failure is None or self.draining
 
@@ -242,7 +260,8 @@ class Node:
 
         found = {each.text: each for each in expiring(self.security.expiries(), self.now_ms() / 1000)}
         for text in sorted(found.keys() - self._expiring):
-            logger.log(logging.ERROR if found[text].urgent else logging.WARNING, "%s. %s", text, found[text].next_step)
+            level = logging.ERROR if found[text].urgent else logging.WARNING
+            logger.log(level, "%s. %s", text, found[text].next_step)
         self._expiring = set(found)
 
     def health(self) -> Health:
@@ -251,6 +270,7 @@ class Node:
         return Health(not reasons, reasons)
 
     def _problems(self) -> dict[str, str]:
+        """Return the reasons why the node is not ready."""
         return problems(
             self.config.health,
             draining=self.draining,
@@ -261,45 +281,57 @@ class Node:
         )
 
     def _gauges(self) -> Iterable[Family]:
+        """Yield the metrics that describe the node as a whole."""
         yield single("oms_ready", "gauge", "1 when the node is ready, as in /readyz", self.health().ready)
         yield single("oms_start_time_seconds", "gauge", "Start time of the node", self.started_ms / 1000)
         yield single("oms_loop_lag_seconds", "gauge", "Maximum event-loop lag in the last 10 s", self.lag_monitor.lag)
         yield background_failures(failure_counts())
+
         connections = Family("oms_connections", "gauge", "Clients")
         for listener in self.listeners:
             connections.add(listener.connections, {"protocol": listener.protocol})
         yield connections
+
         expiries = Family("oms_certificate_expiry_timestamp_seconds", "gauge", "When a certificate in use expires")
         for use, expiry in self.security.expiries().items():
             expiries.add(expiry, {"use": use})
         yield expiries
-        if (runner := self.driver.runner) is not None:
+
+        runner = self.driver.runner
+        if runner is not None:
             is_stuck = runner.maintenance_watch.stuck is not None
             yield single("oms_maintenance_stuck", "gauge", "1 while snapshots or the freeing of space fail", is_stuck)
             headroom = full_disk.headroom(runner.local_log)
             yield single("oms_store_headroom_bytes", "gauge", "Free bytes below which sends are refused", headroom)
+
         if self._signer is not None:  # not a matter of readiness, since messages still flow
             yield single("oms_proofs_failed", "gauge", "1 while no head can be signed", bool(self._signer.problem))
 
     async def drain(self) -> None:
-        """Begin shutdown: report not ready, stop delivering after `shutdown.delay`, then give consumers
-        `shutdown.grace` seconds to settle their in-flight messages."""
+        """Begin a graceful shutdown.
+
+        The node reports that it is not ready, and stops delivering after `shutdown.delay` seconds. Consumers then have
+        `shutdown.grace` seconds to settle their in-flight messages.
+        """
         if self.draining:
             return
+
         self.draining = True
         self.notifier.stopping()
         await asyncio.sleep(self.config.shutdown.delay)
         await self._drain_clients()
 
     async def _drain_clients(self) -> None:
+        """Stop delivering, and wait until nothing is in flight or the grace period ends."""
         for listener in self.listeners:
             listener.drain()
+
         deadline = time.monotonic() + self.config.shutdown.grace
         while self._in_flight() and time.monotonic() < deadline:  # noqa: ASYNC110 - there is no event for this
             await asyncio.sleep(_POLL_INTERVAL)
 
     def _in_flight(self) -> bool:
-        """Whether connected clients wait for answers or have unsettled messages."""
+        """Return whether connected clients are waiting for responses or hold unsettled messages."""
         if self._figures is None or not any(each.connections for each in self.listeners):
             return False
         return any(each.busy for each in self.listeners) or self._figures.has_messages_in_flight()
@@ -309,12 +341,15 @@ class Node:
         self.draining = True
         self.lag_monitor.stop()
         await asyncio.to_thread(self.disk_watch.stop)
+
         for listener in self.listeners:  # so that none delivers what another releases as it closes
             listener.drain()
         for listener in reversed(self.listeners):
             await listener.close(self.config.shutdown.grace)
+
         await self._close_jobs()
         await self._close_store()
+
         if self._watching is not None:
             self._watching.cancel()
             with contextlib.suppress(asyncio.CancelledError):
@@ -325,18 +360,26 @@ class Node:
 
 
 def node_for(config: Config, protocols: Sequence[Configure] = PROTOCOLS, timing: Timing | None = None) -> Node:
-    """Create a single server, or a node of the configured cluster. Raises OMSRuntimeException 1418."""
+    """Create a single server, or a node of the configured cluster.
+
+    Raises OMSRuntimeException (`Code.BAD_PARAMETER`).
+    """
     if config.cluster.file:
         from openmessaging.server.cluster.node import ClusterNode  # a single server does not load the ledger
 
         return ClusterNode(config, protocols, timing)
     if config.cluster.node:
-        raise bad_argument("a node is named, but no cluster", next_step="Add --cluster FILE", field="cluster.file")
+        raise bad_argument(
+            "a node name is given without a cluster file", next_step="Add --cluster FILE", field="cluster.file"
+        )
     return Node(config, protocols, timing)
 
 
 def check(config: Config) -> Node:
-    """Validate a configuration, and return its node, whose store is not opened. Raises OMSRuntimeException 1418."""
+    """Validate a configuration, and return its node, whose store is not opened.
+
+    Raises OMSRuntimeException (`Code.BAD_PARAMETER`).
+    """
     node = node_for(config)
     node.check()
     return node

@@ -19,8 +19,9 @@ _WRONG_NAME = (62, 64)
 
 
 def check_certificate(node: Node, now: float) -> None:
-    """Raise OMSRuntimeException 1418 for a certificate that is not valid at `now`, in seconds since 1970; in a cluster
-    also for one that is not for the node's hosts, or that the other nodes would not trust. Call `node.check` first."""
+    """Raise OMSRuntimeException (`Code.BAD_PARAMETER`) for a certificate that is not valid at `now`, in seconds since
+    1970; in a cluster also for one that is not for the node's hosts, or that the other nodes would not trust. Call
+    `node.check` first."""
     config = node.config
     path = config.tls.certificate
     if not path:

@@ -26,7 +26,8 @@ class _Standalone(ClientApplication):
     _site = Origins((), next_step=f"Open it as localhost. Behind a proxy, set {TOKEN} and pass the Host header on")
 
     def check_visitor(self, request: Request, public: bool) -> None:
-        """Raise OMSSecurityException 1401 without the token, and 1403 for a cross-site request."""
+        """Raise OMSSecurityException (`Code.UNAUTHORIZED`) without the token, and `Code.FORBIDDEN` for a cross-site
+        request."""
         self._site.check(request.method, request.path, request.headers, users=self.token is not None)
         if self.token is None or public:
             return
@@ -43,11 +44,12 @@ async def dashboard(
 ) -> AsyncIterator[str]:
     """Serve the dashboard of an open access point, and yield its URL.
 
-    Raises OMSRuntimeException 1418 for a missing or short token, 10000 if binding fails; OMSUnsupportException.
+    Raises OMSRuntimeException (`Code.BAD_PARAMETER`) for a missing or short token, `Code.CANNOT_BUILD_AN_ACCESS_POINT`
+    if binding fails; OMSUnsupportException.
     """
     step = f"Set {TOKEN} to at least {_MIN_TOKEN} characters that nobody can guess"
     if token is None and not is_loopback(host):
-        raise bad_argument(f"everybody who reaches {host} could run tasks", next_step=step, field="listen")
+        raise bad_argument(f"anyone who can reach {host} could run tasks", next_step=step, field="listen")
     if token is not None and len(token) < _MIN_TOKEN:
         raise bad_argument("the token is too short", next_step=step, field=TOKEN)
 

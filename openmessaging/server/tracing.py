@@ -32,10 +32,11 @@ class TracingSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Spans of the server. Clients create their own, and the trace context of messages is always passed on."""
 
     exporter: Literal["none", "otlp", "console"] = "none"
-    """`otlp`: to a collector, by the variables `OTEL_EXPORTER_OTLP_…` of OpenTelemetry; needs `opentelemetry-sdk` and
-    `opentelemetry-exporter-otlp-proto-http`. `console`: JSON to standard output, to try it."""
+    """Where spans are exported. `otlp` sends them to the collector that OpenTelemetry's `OTEL_EXPORTER_OTLP_…`
+    variables name, and needs `opentelemetry-sdk` and `opentelemetry-exporter-otlp-proto-http`. `console` prints them to
+    standard output as JSON."""
     service_name: str = ""
-    """The resource's `service.name`; empty: what the variable `OTEL_SERVICE_NAME` says, else `openmessaging`."""
+    """The resource's `service.name`. If empty, the variable `OTEL_SERVICE_NAME` is used, or else `openmessaging`."""
 
 
 class TracedDriver:
@@ -138,7 +139,7 @@ class Tracing(msgspec.Struct, frozen=True):
 
 
 def opened(section: TracingSection) -> Tracing | None:
-    """Set up the configured exporter. Raises OMSRuntimeException 1418 if its packages are missing."""
+    """Set up the configured exporter. Raises OMSRuntimeException (`Code.BAD_PARAMETER`) if its packages are missing."""
     if section.exporter == "none":
         return None
     try:

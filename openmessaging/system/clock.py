@@ -1,4 +1,7 @@
-"""Time: the wall clock and the monotonic clock as one small interface, and a timed wait that another thread can end."""
+"""The wall clock and the monotonic clock behind one interface, so that tests can replace them.
+
+The module also has `Flag`, a timed wait that another thread can end.
+"""
 
 from __future__ import annotations
 
@@ -13,11 +16,11 @@ class Clock(Protocol):
     """A source of time."""
 
     def now_ms(self) -> int:
-        """Milliseconds since the epoch, UTC; may jump when the machine's clock is set."""
+        """Return the milliseconds since the epoch. The value may jump when the machine's clock is set."""
         ...
 
     def monotonic(self) -> float:
-        """Seconds that never go back; only differences mean something."""
+        """Return a time in seconds that never decreases. Only differences between its values have a meaning."""
         ...
 
 
@@ -25,7 +28,7 @@ class SystemClock:
     """The machine's clocks."""
 
     def now_ms(self) -> int:
-        """Milliseconds since the epoch, UTC."""
+        """Return the milliseconds since the epoch."""
         return time.time_ns() // 1_000_000
 
     monotonic = staticmethod(time.monotonic)
@@ -33,7 +36,7 @@ class SystemClock:
 
 
 def timestamp_of(moment: datetime) -> float:
-    """A time as seconds since the epoch. A naive one is local."""
+    """Convert a datetime to seconds since the epoch. A naive datetime is taken as local time."""
     try:
         return moment.timestamp()
     except OSError:  # Windows knows local time only from 1970 to 3000. Leap years have every date.
@@ -42,13 +45,15 @@ def timestamp_of(moment: datetime) -> float:
 
 
 def waitable(timeout: float | None) -> float | None:
-    """A timeout cut to what locks take, which on Windows is 49 days."""
+    """Cap a timeout at the longest that locks accept, which is 49 days on Windows."""
     return timeout and min(timeout, threading.TIMEOUT_MAX)
 
 
 class Flag:
-    """A `threading.Event` for one waiter. `set` is atomic, so an exception from a signal handler cannot leave it
-    locked."""
+    """An event for one waiter that is safe to use with signal handlers.
+
+    Unlike that of `threading.Event`, its `set` is atomic, so an exception from a signal handler cannot leave it locked.
+    """
 
     __slots__ = ("_lock",)
 
@@ -62,7 +67,7 @@ class Flag:
             self._lock.release()
 
     def wait(self, seconds: float = -1) -> bool:
-        """Wait for the flag and clear it; False on timeout. A negative timeout waits forever."""
+        """Wait for the flag and clear it. Return False on timeout. A negative timeout waits forever."""
         return self._lock.acquire(timeout=min(seconds, threading.TIMEOUT_MAX))
 
     def clear(self) -> None:

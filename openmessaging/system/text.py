@@ -31,7 +31,10 @@ _MARKS = {
 
 
 def decoded(content: bytes, name: str) -> str:
-    """Decode a whole file. Raises OMSRuntimeException 1418, naming `name`, if it is not supported text."""
+    """Decode a whole file.
+
+    Raises OMSRuntimeException (`Code.BAD_PARAMETER`), naming `name`, if it is not supported text.
+    """
     encoding = detect_encoding(content[:4096], name) or "utf-8"
     try:
         text = content.decode(encoding)
@@ -43,8 +46,8 @@ def decoded(content: bytes, name: str) -> str:
 def lines(stream: Any, name: str) -> Iterator[bytes]:
     """Yield a binary stream's lines as they arrive, as UTF-8 without line endings.
 
-    Invalid UTF-8 passes through unchanged unless another encoding was detected. Raises OMSRuntimeException 1418, naming
-    `name`, if the first bytes are not text.
+    Invalid UTF-8 passes through unchanged unless another encoding was detected. Raises OMSRuntimeException
+    (`Code.BAD_PARAMETER`), naming `name`, if the first bytes are not text.
     """
     buffered = stream if hasattr(stream, "peek") else io.BufferedReader(stream)
     start = buffered.peek(4096)[:4096]

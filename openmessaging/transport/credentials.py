@@ -37,7 +37,8 @@ _PRIVATE_DOMAINS = (".internal", ".local", ".localhost", ".svc", ".home.arpa")
 def key_of(attributes: Mapping[str, Any]) -> Callable[[], str]:
     """Return a function that gives the account's key, or an empty string. Call it for each connection.
 
-    That raises OMSRuntimeException 1503 if the function in ACCOUNT_KEY fails, and 1418 if it is async.
+    That raises OMSRuntimeException (`Code.SERVICE_NOT_AVAILABLE`) if the function in ACCOUNT_KEY fails, and
+    `Code.BAD_PARAMETER` if it is async.
     """
     given = attributes.get("ACCOUNT_KEY") or ""
 
@@ -89,7 +90,8 @@ def _as_text(key: object) -> str:
 def bearer(token: str) -> str:
     """Return the Authorization header for a token, without the line end that a file leaves; empty for no token.
 
-    Raises OMSRuntimeException 1418 for a token that no header can hold. HTTP libraries would print it in their error.
+    Raises OMSRuntimeException (`Code.BAD_PARAMETER`) for a token that no header can hold. HTTP libraries would print it
+    in their error.
     """
     token = token.strip()
     if not (token.isascii() and token.isprintable()):
@@ -104,7 +106,10 @@ def wants_tls(attributes: Mapping[str, Any]) -> bool:
 
 
 def verification_of(attributes: Mapping[str, Any]) -> Literal["full", "authority", "none"]:
-    """Return how much of a server's certificate TLS_VERIFY wants checked. Raises OMSRuntimeException 1418."""
+    """Return how much of a server's certificate TLS_VERIFY wants checked.
+
+    Raises OMSRuntimeException (`Code.BAD_PARAMETER`).
+    """
     given = attributes.get("TLS_VERIFY")
     word = str(given).lower()
     if given is None or word in ("1", "true", "yes", "on"):
@@ -119,7 +124,7 @@ def verification_of(attributes: Mapping[str, Any]) -> Literal["full", "authority
 def tls_of(attributes: Mapping[str, Any], *, always: bool = False) -> ssl.SSLContext | None:
     """Build the TLS context. Returns None if the attributes do not enable TLS and `always` is false.
 
-    Raises OMSRuntimeException 1418 for files that cannot be read.
+    Raises OMSRuntimeException (`Code.BAD_PARAMETER`) for files that cannot be read.
     """
     given = attributes.get("TLS")
     if isinstance(given, ssl.SSLContext):
@@ -167,7 +172,8 @@ def rotating_tls_of(attributes: Mapping[str, Any]) -> ssl.SSLContext | None:
 
 
 def check_cleartext(hosts: Iterable[str], tls: object, attributes: Mapping[str, Any], *, strict: bool = False) -> None:
-    """Raise OMSRuntimeException 1418 if the key would be sent unencrypted where `allows_cleartext` forbids that."""
+    """Raise OMSRuntimeException (`Code.BAD_PARAMETER`) if the key would be sent unencrypted where `allows_cleartext`
+    forbids that."""
     if tls or not attributes.get("ACCOUNT_KEY"):
         return
     for host in hosts:

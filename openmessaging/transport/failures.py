@@ -40,5 +40,5 @@ def next_step(cause: BaseException | None, otherwise: str) -> str:
             return "The server runs. Use a host that its certificate names, or add TLS_VERIFY=authority to the URL"
         return NAME_THE_AUTHORITY
     if "CERTIFICATE" in str(cause) or "UNKNOWN_CA" in str(cause):
-        return "The server wants a client certificate that it trusts: set TLS_CERTIFICATE (OMS_TLS_CERTIFICATE)"
-    return "Check that the server uses TLS on this port, and whether it wants a client certificate"
+        return "The server requires a client certificate that it trusts: set TLS_CERTIFICATE (OMS_TLS_CERTIFICATE)"
+    return "Check that the server uses TLS on this port, and whether it requires a client certificate"

@@ -42,7 +42,7 @@ class ReloadingContext:
         try:
             self.reload()
         except OMSRuntimeException as failure:
-            logger.error("the certificates stay as they were: %s", failure)
+            logger.error("could not reload the certificates, keeping the previous ones: %s", failure)
         return self.newest
 
 

@@ -1,4 +1,4 @@
-"""Frame bodies: MessagePack arrays with the fields in the order declared here.
+"""The bodies of the native protocol's frames. Each is a MessagePack array with the fields in the order declared here.
 
 Fields may be appended: a reader ignores unknown fields and uses defaults for missing ones. Structures of the driver
 interface (`Placement`, `Delivery`, settings) are MessagePack maps keyed by field name.
@@ -88,7 +88,7 @@ class Hello(Body):
 
 
 NOT_LEADER = "leader"
-"""`Refusal.field` of the error 1503 from a node that does not lead its cluster."""
+"""`Refusal.field` of the error `Code.SERVICE_NOT_AVAILABLE` from a node that does not lead its cluster."""
 
 
 class ClusterView(Body):
@@ -102,7 +102,7 @@ class ClusterView(Body):
     nodes: dict[str, tuple[str, int]]
     """Host and port of each node: of HTTP if the connection is tunnelled, else of the native protocol."""
     id: str = ""
-    """Tells apart clusters of one name. Empty from a node that has no log yet, or is of release 0.2.0."""
+    """Tells apart clusters with the same name. Empty if the node has no log yet or runs release 0.2.0."""
 
 
 class Welcome(Body):
@@ -149,7 +149,7 @@ class Send(Body):
     since_ms: int = 0
     """Non-zero on a retry after a lost connection: the earliest possible time of the first attempt (server clock)."""
     asks: bool = False
-    """Whether these are RPC requests, which are refused with 1503 if no service serves the queue."""
+    """Whether these are RPC requests, which are refused with SERVICE_NOT_AVAILABLE if the queue has no service."""
 
 
 class Stored(Body):
@@ -258,17 +258,19 @@ class Refusal(Body):
         """Convert an exception for the wire. Non-OMS exceptions become a server error without details."""
         if isinstance(failure, OMSRuntimeException):
             name = type(failure).__name__
-            stated = None if failure.kind == implied_kind(failure.code, name, failure.field) else failure.kind
+            is_implied = failure.kind == implied_kind(failure.code, name, failure.field)
+            stated = None if is_implied else failure.kind
             return cls(failure.code, name, failure.reason, failure.next_step, failure.field, stated)
+
         if isinstance(failure, MemoryError):
-            step = "Try later, or with less at once; its log says more"
+            step = "Try again later, or with a smaller request; the server's log has details"
             return cls(
                 Code.STORAGE_SERVICE_BUSY.value, "OMSRuntimeException", "the server has no memory left for this", step
             )
         return cls(Code.SERVER_ERROR.value, "OMSRuntimeException", "the server failed", "Check the server's log")
 
     def written(self) -> tuple[Any, ...]:
-        """Its fields as they are sent: `kind` only if it is stated."""
+        """Return the fields as they are sent. `kind` is left out unless it is set."""
         fields = msgspec.structs.astuple(self)
         return fields[:-1] if self.kind is None else fields
 
@@ -277,7 +279,7 @@ class Refusal(Body):
         return _encode(self.written())
 
     def error(self) -> OMSRuntimeException:
-        """Rebuild the exception that the peer raised. A kind of a later version reads as the implied one."""
+        """Rebuild the exception that the peer raised. An unknown kind is replaced by the one that the code implies."""
         found = _CLASSES.get(self.class_name, OMSRuntimeException)
         return found(self.code, self.reason, next_step=self.next_step, field=self.field, kind=kind_named(self.kind))
 
@@ -342,7 +344,7 @@ def decode_body(kind: int, body: bytes | memoryview) -> Any:
 LARGE_BYTES = 16 << 10
 """Below this body size, copying is cheaper than writing separate buffers."""
 SMALL_BYTES = 2 << 10
-"""The same threshold for one batch within a large body."""
+"""Within a large body, a batch below this size is copied instead of written as a separate buffer."""
 
 
 _BIN = struct.Struct(">BI")
@@ -355,7 +357,9 @@ def send_pieces(
 ) -> list[bytes]:
     """Encode a SEND body as a list of buffers."""
     last = (since_ms, True) if asks else (since_ms,)
-    size, items = 0, []
+
+    size = 0
+    items = []
     for each in batches:
         size += len(each.batch.payload)
         if size >= LARGE_BYTES:
@@ -363,6 +367,9 @@ def send_pieces(
         items.append((each.destination, each.partition, each.batch.head + each.batch.payload, *_rest(each)))
     else:
         return [_encode((items, settlements, *last))]
+
+    # The body is large, so its MessagePack is written by hand around the payloads. 0x90 + n starts an array of n
+    # elements, and `[1:]` drops that byte from an encoded tuple to splice its elements into the enclosing array.
     pieces: list[bytes] = []
     between = bytes((0x92 + len(last),)) + _array(len(batches))
     for each in batches:
@@ -375,10 +382,11 @@ def send_pieces(
 
 
 def small_send(outgoing: OutgoingBatch, asks: bool) -> bytes | None:
-    """Encode the SEND body for the first attempt to send one batch; None if it is large and needs `send_pieces`."""
+    """Encode the SEND body for the first attempt at one batch. Return None if it is large and needs `send_pieces`."""
     batch = outgoing.batch
     if len(batch.payload) >= LARGE_BYTES:
         return None
+
     data = batch.head + batch.payload
     items = ((outgoing.destination, outgoing.partition, data, outgoing.priority, outgoing.timing, outgoing.unique),)
     return _encode((items, None, 0, True) if asks else (items, None, 0))
@@ -391,6 +399,8 @@ def delivered_pieces(deliveries: Sequence[Delivery], begun: int = NEVER) -> list
         size += len(each.data)
     if size < LARGE_BYTES:
         return [_encode((deliveries, begun))]
+
+    # The body is large. Each large batch becomes a buffer of its own, and everything between two of them is joined.
     pieces: list[bytes] = []
     between = b"\x92" + _array(len(deliveries))
     small: list[Delivery] = []
@@ -398,6 +408,7 @@ def delivered_pieces(deliveries: Sequence[Delivery], begun: int = NEVER) -> list
         if len(each.data) < SMALL_BYTES:
             small.append(each)
             continue
+
         before, after = _around_data(each)
         pieces += (between + _encoded(small) + before + _bin(len(each.data)), each.data)
         between = after
@@ -407,10 +418,12 @@ def delivered_pieces(deliveries: Sequence[Delivery], begun: int = NEVER) -> list
 
 
 def _encoded(deliveries: list[Delivery]) -> bytes:
+    """Encode deliveries one after another, without an array header."""
     return b"".join(map(_encode, deliveries))
 
 
 def _rest(outgoing: OutgoingBatch) -> tuple[object, object, object]:
+    """Return the fields of a `SendItem` that follow its batch."""
     return outgoing.priority, outgoing.timing, outgoing.unique
 
 
@@ -431,8 +444,10 @@ def _around_data(each: Delivery) -> tuple[bytes, bytes]:
 
 
 def _array(count: int) -> bytes:
+    """Encode the header of a MessagePack array with `count` elements."""
     return _ARRAY.pack(0xDD, count)
 
 
 def _bin(size: int) -> bytes:
+    """Encode the header of a MessagePack binary value of `size` bytes."""
     return _BIN.pack(0xC6, size)

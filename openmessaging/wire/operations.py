@@ -251,7 +251,10 @@ class OperationCodec:
         self._result: msgspec.msgpack.Decoder[Any] = msgspec.msgpack.Decoder(self.result_type)
 
     def read_arguments(self, data: bytes | msgspec.Raw) -> tuple[Any, ...]:
-        """Decode the arguments and fill in defaults. Raises OMSRuntimeException 1418 if they do not match."""
+        """Decode the arguments and fill in defaults.
+
+        Raises OMSRuntimeException (`Code.BAD_PARAMETER`) if they do not match.
+        """
         try:
             return msgspec.structs.astuple(self._arguments.decode(data))
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as cause:
@@ -269,7 +272,10 @@ _codec = cache(OperationCodec)
 
 
 def operation(name: str, among: Container[str] = OPERATIONS) -> OperationCodec:
-    """Return an operation's codec. Raises OMSRuntimeException 1418 unless the name is `among` those expected."""
+    """Return an operation's codec.
+
+    Raises OMSRuntimeException (`Code.BAD_PARAMETER`) unless the name is `among` those expected.
+    """
     if name not in among:
         step = "This server is older than its client, or the name is wrong"
         raise error(Code.BAD_PARAMETER, f"there is no operation {name!r:.80}", next_step=step, field="operation")

@@ -61,6 +61,6 @@ def test_a_low_memory_limit_is_logged(caplog: pytest.LogCaptureFixture, monkeypa
     resource = pytest.importorskip("resource")
     monkeypatch.setattr(resource, "getrlimit", lambda _: (200 << 20, resource.RLIM_INFINITY))
     check_memory()
-    assert "this process may use 200 MiB of addresses (ulimit -v), and needs 768 for large messages" in caplog.text
+    assert "this process may use 200 MiB of address space (ulimit -v), and needs 768 for large messages" in caplog.text
     refusal = Refusal.of(MemoryError())
     assert (refusal.code, refusal.reason) == (1502, "the server has no memory left for this")

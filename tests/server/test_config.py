@@ -52,7 +52,7 @@ def test_the_environment_wins_over_the_file() -> None:
     [
         ("[stor]\npath = ''", "oms.toml:1: there is no option stor", "Did you mean store?"),
         ("[store]\n\npaht = ''", "oms.toml:3: there is no option store.paht", "Did you mean path?"),
-        ("[listen]\nzzz = ''", "oms.toml:2: there is no option listen.zzz", "There are: tcp, unix"),
+        ("[listen]\nzzz = ''", "oms.toml:2: there is no option listen.zzz", "Valid options: tcp, unix"),
         ("store.paht = ''", "oms.toml:1: there is no option store.paht", "Did you mean path?"),
         ("[store]\nflush = 'often'", "oms.toml:2: store.flush: Invalid enum value 'often'", 'Write one of "always", '),
         ("[limits]\nheartbeat = 'x'", "oms.toml:2: limits.heartbeat: Expected `float`, got `str`", "See docs"),

@@ -61,7 +61,7 @@ def _settle(subscription: Subscription, step: Step) -> None:
         case Verb.EXTEND if step.seconds is not None:
             subscription.extend(step.lease_id, step.seconds)
         case _:
-            raise bad_argument(f"there is no settlement {step.verb}", field="verb")
+            raise bad_argument(f"unknown settlement verb {step.verb}", field="verb")
 
 
 def _nack(subscription: Subscription, step: Step) -> None:

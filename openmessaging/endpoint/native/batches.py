@@ -46,9 +46,10 @@ OVERHEAD_BYTES = 1024
 def validate_send(item: SendItem, max_body_bytes: int) -> OutgoingBatch:
     """Validate a batch for storing.
 
-    Raises OMSRuntimeException 1418 for a malformed batch; OMSMessageFormatException 1400 for a header of a wrong type,
-    and 1411, 1412, 1413 for properties, headers or a body over the limit; 1101 for a newer format;
-    OMSUnsupportException for a compression that is not installed.
+    Raises OMSRuntimeException (`Code.BAD_PARAMETER`) for a malformed batch; OMSMessageFormatException
+    (`Code.BAD_REQUEST`) for a header of a wrong type, and `Code.MESSAGE_ATTRIBUTES_TOO_LARGE`,
+    `Code.MESSAGE_HEADER_TOO_LARGE`, `Code.MESSAGE_BODY_TOO_LARGE` for properties, headers or a body over the limit;
+    `Code.UNSUPPORTED_VERSION` for a newer format; OMSUnsupportException for a compression that is not installed.
     """
     size = len(item.batch)
     if size < SINGLE_BYTES and size < max_body_bytes and (found := decode_one(data := bytes(item.batch))):
@@ -116,7 +117,8 @@ def _check_headers(header: BatchHeader, shared: dict[str, Any], records: list[Re
 def fitting(deliveries: Sequence[Delivery], max_bytes: int) -> tuple[list[Delivery], list[Delivery]]:
     """Split deliveries into those that fit in `max_bytes` (at least one message) and the rest.
 
-    If not all fit, each batch is first trimmed to its delivered messages. Raises OMSRuntimeException 1501.
+    If not all fit, each batch is first trimmed to its delivered messages. Raises OMSRuntimeException
+    (`Code.STORAGE_SERVICE_ERROR`).
     """
     if _size(deliveries) <= max_bytes:
         return list(deliveries), []

@@ -1,6 +1,7 @@
-"""A native-protocol connection: passes frames between a transport and `requests.py`.
+"""The server side of one native-protocol connection.
 
-It applies backpressure: it reads no faster than it can store, and leases nothing to a client that is not reading.
+A connection authenticates its client, passes each frame to `requests.py`, and writes the responses. It also applies
+backpressure: it reads no faster than the store can write, and leases nothing to a client that is not reading.
 """
 
 from __future__ import annotations
@@ -48,23 +49,25 @@ class Connection(FramedConnection):
         self._requests: Requests | None = None
         self.client = ""
         self.identity: Identity | None = None
-        """Set after HELLO."""
+        """The authenticated user. It is None until HELLO has been answered."""
         self._authenticating: asyncio.Task[None] | None = None
         self._backlog: deque[Frame] = deque()
         """Frames that were received but are held back by flow control."""
         self._early: list[Frame] = []
         """Frames received while HELLO is being authenticated."""
+
         self._has_slot = False
         """Whether the connection counts against the socket budget."""
         self._goaway_pending = False
         """Whether GOAWAY was sent and may not have arrived yet."""
+
         self._storing = 0
         """Bytes of unconfirmed sends."""
         self._gate = ReadGate(state.throttle, self._limits.unread_bytes)
         self._stuck_since = 0.0
 
     def info(self) -> ClientInfo:
-        """Describe the client. Valid after `connection_made`."""
+        """Describe the client. Call this only after `connection_made`."""
         return ClientInfo(
             self.client,
             as_address(self._transport.get_extra_info("peername")),
@@ -90,14 +93,16 @@ class Connection(FramedConnection):
             reason = "the server is stopping"
             self._hang_up(error(Code.SERVICE_NOT_AVAILABLE, reason, next_step="Try again later, or another host"))
             return
-        if len(state.connections) >= self._limits.max_connections or not self._enter():
+
+        if len(state.connections) >= self._limits.max_connections or not self._take_socket_slot():
             self._hang_up(full(len(state.connections)))
             return
+
         self.since_ms = self._state.now_ms()
         self._state.connections.add(self)
         self._timer = self._loop.call_later(self._limits.handshake, self._handshake_timeout)
 
-    def _enter(self) -> bool:
+    def _take_socket_slot(self) -> bool:
         """Take a slot of the socket budget. Clients tunnelled through HTTP already have one."""
         self._has_slot = self.fileno() >= 0 and self._state.sockets.enter()
         return self._has_slot or self.fileno() < 0
@@ -126,33 +131,41 @@ class Connection(FramedConnection):
         if self._has_slot:
             self._has_slot = False
             self._state.sockets.leave()
+
         if self._authenticating is not None:
             self._authenticating.cancel()
         if self.identity is not None:
             self._state.security.leave(self.identity, self._hang_up)
+
         if self._requests is not None:
-            requests, self._requests = self._requests, None
+            requests = self._requests
+            self._requests = None
             requests.keep_for_resume()
             self._tracker.leave()
             task = detach("client-cleanup", requests.close())
             self._state.ending.add(task)
             task.add_done_callback(self._state.ended)
+
         self._state.changed.set()
         logger.debug("%s disconnected: %s", self._peer, failure or "closed")
 
     # ---- frames ----------------------------------------------------------------------------------------------------
 
     def _take(self, frames: list[Frame]) -> None:
+        """Handle the frames that were just read, in order. Frames that have to wait go to the backlog."""
         if len(frames) == 1 and self._reading and not self._backlog:
             self._dispatch(frames[0])
             self._state.busy_poll.expect()
             return
+
+        # Handle a limited number now, so that one client cannot hold up the event loop.
         first = frames if len(frames) <= _FRAMES_PER_ITERATION else frames[:_FRAMES_PER_ITERATION]
         for frame in first:
             if self._backlog or not self._reading:
                 self._backlog.append(frame)
             else:
                 self._dispatch(frame)
+
         if first is not frames:
             if not self._backlog and self._reading:
                 self._transport.pause_reading()
@@ -160,6 +173,7 @@ class Connection(FramedConnection):
             self._backlog.extend(frames[_FRAMES_PER_ITERATION:])
 
     def _dispatch(self, frame: Frame) -> None:
+        """Pass one frame to its handler. Until the client is admitted, only HELLO is handled."""
         kind = frame.kind
         requests = self._requests
         if requests is None:
@@ -191,8 +205,10 @@ class Connection(FramedConnection):
             raise ProtocolError(f"a frame of kind {kind} from a client")
 
     def _open(self, frame: Frame) -> None:
+        """Check that the first frame is a HELLO with a supported protocol version, and admit the client."""
         if frame.kind != Kind.HELLO:
             raise ProtocolError("the first frame is not HELLO")
+
         hello: Hello = decode_body(frame.kind, frame.body)
         if hello.magic != MAGIC:
             raise ProtocolError("this is the native protocol of openmessaging")
@@ -200,6 +216,7 @@ class Connection(FramedConnection):
             reason = f"protocol versions {hello.versions}"
             self._hang_up(error(Code.UNSUPPORTED_VERSION, reason, next_step=f"This server speaks {VERSION}"))
             return
+
         self.client = hello.client
         self._admit(frame.request, hello)
 
@@ -227,6 +244,7 @@ class Connection(FramedConnection):
         self._authenticating = supervise("client-admission", admission, on_failure=lambda _: self.abort())
 
     async def _resume_after(self, admit: Callable[[], Awaitable[None]]) -> None:
+        """Wait until the client is admitted, and then handle the frames that arrived in the meantime."""
         try:
             await admit()
         except OMSRuntimeException as failure:
@@ -234,25 +252,33 @@ class Connection(FramedConnection):
             return
         finally:
             self._authenticating = None
-        early, self._early = self._early, []
+
+        early = self._early
+        self._early = []
         try:
             self._take(early)
         except ProtocolError as cause:
             self._hang_up(error(Code.BAD_REQUEST, str(cause)))
+
         if self._reading and not self._backlog and not self._transport.is_closing():
             self._transport.resume_reading()
 
     def _welcome(self, request: int, identity: Identity, channel: str) -> None:
+        """Set up the request handlers for an authenticated client, and send WELCOME."""
         security = self._state.security
         security.enter(identity, self._hang_up)
         self.identity = identity
         self._reader.max_bytes = self._limits.max_frame_bytes
+
         state = self._state
         driver = security.guard(state.driver, identity)
+
+        # A client that reconnects continues the send order and the in-flight messages of its previous connection.
         order = state.order_of(identity.name, channel)
         order.switch_to(self.abort)
         self._tracker = state.in_flight_tracker.of(identity.name, channel)
         self._tracker.enter()
+
         written = None if self._ends_with_server() else state.driver.written
         self._requests = Requests(
             driver,
@@ -270,21 +296,24 @@ class Connection(FramedConnection):
             state.handlers,
             partial(holder_id, identity.name, shares_directory=self.shares_directory),
         )
+
         welcome = self._greeting()
         welcome.pooling = identity.usage is None or identity.usage.quota.connections is None
         self.send_frame(Kind.WELCOME, request, welcome.encoded())
         self._beat_every(self._limits.heartbeat)
 
     def _ends_with_server(self) -> bool:
-        """Whether the client cannot outlive this process, so that its leases need not either."""
+        """Return whether the client runs in this process. The leases of such a client need not survive a crash."""
         return self.client == self._state.own
 
     def _greeting(self) -> Welcome:
+        """Build the body of the WELCOME frame."""
         return self._state.welcome()
 
     # ---- flow control ------------------------------------------------------------------------------------------------
 
     def _answer(self, kind: int, request: int, *pieces: bytes) -> None:
+        """Send a response. It is buffered, unless it is large or the client may be blocked on it."""
         if kind in _AWAITED and len(pieces) == 1:
             self.send_urgent(kind, request, *pieces)
         else:
@@ -293,13 +322,14 @@ class Connection(FramedConnection):
             self.flush()  # now, so that the transport's buffer size reflects it
 
     def _begin_storing(self, size: int, arrived: float) -> Callable[[], None]:
-        """Count a send against the window; returns the function to call when it is answered."""
+        """Count a send against the window, and return the function to call when the send is answered."""
         self._storing += size
         if self._reading and self._storing > self._limits.window_bytes:
             self._update_flow_control()
         return partial(self._stored, size, arrived)
 
     def _stored(self, size: int, arrived: float) -> None:
+        """Take an answered send out of the window, and resume reading if there is room again."""
         self._state.metrics.sends.observe(monotonic() - arrived)
         self._storing -= size
         if not self._storing:
@@ -309,16 +339,19 @@ class Connection(FramedConnection):
 
     def _update_flow_control(self) -> None:
         """Pause reading while the send window is full or the client is not reading; otherwise resume."""
+        # Reading resumes only when half of the window is free, so that it does not pause again at once.
         limit = self._limits.window_bytes if self._reading else self._limits.window_bytes // 2
-        reading = self._storing <= limit and self._gate.client_reads
-        if reading != self._reading and not self._transport.is_closing():
-            self._reading = reading
-            if not reading:
-                self._transport.pause_reading()
-            elif self._backlog:
-                self._loop.call_soon(self._handle_backlog)
-            else:
-                self._transport.resume_reading()
+        should_read = self._storing <= limit and self._gate.client_reads
+        if should_read == self._reading or self._transport.is_closing():
+            return
+
+        self._reading = should_read
+        if not should_read:
+            self._transport.pause_reading()
+        elif self._backlog:
+            self._loop.call_soon(self._handle_backlog)
+        else:
+            self._transport.resume_reading()
 
     def _handle_backlog(self) -> None:
         """Handle the backlog within the flow-control and per-iteration limits, then resume reading."""
@@ -330,27 +363,31 @@ class Connection(FramedConnection):
         except ProtocolError as cause:
             self._backlog.clear()
             self._broken(cause)
+
         if self._backlog and self._reading:
             self._loop.call_soon(self._handle_backlog)
         elif self._reading and not self._transport.is_closing():
             self._transport.resume_reading()
 
     def _handshake_timeout(self) -> None:
+        """Disconnect a client that has not been admitted in time."""
         what = "no HELLO" if self._authenticating is None else "the server could not admit the client"
         self._hang_up(error(Code.REQUEST_TIMEOUT, f"{what} within {self._limits.handshake} s"))
 
     def _broken(self, cause: ProtocolError) -> None:
+        """Disconnect a client that has violated the protocol."""
         self._hang_up(error(Code.BAD_REQUEST, str(cause), next_step="Speak the protocol of spec/protocol.md"))
 
     def _beat(self) -> None:
         """Send a heartbeat, and drop a client that is silent or has stopped reading."""
         if not self._gate.client_reads and self._loop.time() - self._stuck_since > self._limits.stuck:
-            logger.warning("%s does not read what it was sent", self.client)
+            logger.warning("disconnecting %s, which has stopped reading its responses", self.client)
             self._transport.abort()
             return
         super()._beat()
 
     def _hang_up(self, failure: OMSRuntimeException) -> None:
+        """Send the client an error, and close the connection."""
         if not self._transport.is_closing():
             self.send_frame(Kind.ERROR, 0, Refusal.of(failure).encoded())
             self.close()
@@ -360,11 +397,13 @@ class Connection(FramedConnection):
         if self._requests is not None:
             self._requests.drain()
         self.send_frame(Kind.GOAWAY, 0, Goaway("the server is stopping").encoded())
+
         self._goaway_pending = True
         self.send_frame(Kind.PING, 0)  # the PONG follows every request sent before GOAWAY arrived
         self._loop.call_later(_GOAWAY_WAIT, self._goaway_received)
 
     def _goaway_received(self) -> None:
+        """Record that the client has seen GOAWAY, or has had enough time to see it."""
         if self._goaway_pending:
             self._goaway_pending = False
             self._state.changed.set()
@@ -380,7 +419,7 @@ class Connection(FramedConnection):
         return self._requests is not None
 
     def disconnect(self) -> None:
-        """Send the answers so far and close without an error, so that the client repeats its other requests."""
+        """Send the buffered responses and close without an error, so that the client retries its other requests."""
         self._reading = False
         self.close()
 

@@ -1,7 +1,8 @@
 """The FETCH requests of one connection, from their arrival to their answer.
 
-A fetch is a record, and has neither a task nor a timer. It is in one of three places: blocked until the client can
-take more data, registered with the store until there are messages, or holding leases until they are written.
+A fetch is a plain object without a task or timer of its own, which keeps a waiting consumer cheap. It is always in one
+of three states: blocked until the client can take more data, registered with the store until messages arrive, or
+holding leases until they are written to the log.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ from openmessaging.wire import Fetch, Kind
 from openmessaging.wire.bodies import delivered_pieces
 
 _PER_ITERATION = 50
-"""Fetches that are ended in one event-loop iteration, when many expire or their connection closes."""
+"""The number of fetches to end in one event-loop iteration, when many expire or their connection closes."""
 _STALE_DEADLINES = 64
 """The deadlines of answered fetches are swept out when they outnumber the others by this many."""
 
@@ -51,6 +52,7 @@ class _PendingFetch(WaitingFetch):
         """The messages that are leased for it but not sent."""
 
     def wake(self) -> None:
+        """Have the fetch polled again in its event loop. The store may call this from any thread."""
         loop = self.fetches.loop
         if runs_here(loop):
             loop.call_soon(self.fetches.poll, self)
@@ -60,6 +62,7 @@ class _PendingFetch(WaitingFetch):
             loop.call_soon_threadsafe(self.fetches.poll, self)
 
     def take(self, deliveries: list[Delivery]) -> None:
+        """Deliver messages that the store has leased directly to this fetch."""
         self.fetches.deliver(self, deliveries)
 
 
@@ -88,7 +91,7 @@ class Fetches:
         """The pending fetches that have not passed the gate."""
         self._unblocking: asyncio.Task[None] | None = None
         self._deadlines: list[tuple[float, int]] = []
-        """A heap of loop times with their requests, some of which have been answered."""
+        """A heap of (deadline, request id). It may still hold requests that have been answered."""
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = inf
 
@@ -108,11 +111,12 @@ class Fetches:
         if self._blocked or not self.gate.is_open():
             self._block(fetch)
         elif member.subscription.has_woken_consumer():
-            self.loop.call_soon(self.poll, fetch)  # That one has waited longer, so it goes first.
+            self.loop.call_soon(self.poll, fetch)  # The woken consumer has waited longer, so it goes first.
         else:
             self.poll(fetch)
 
     def _block(self, fetch: _PendingFetch) -> None:
+        """Queue a fetch until the client can take more data."""
         self._blocked[fetch.request] = fetch
         if self._unblocking is None or self._unblocking.done():
             self._unblocking = detach("blocked fetches", self._unblock())
@@ -147,7 +151,7 @@ class Fetches:
         if may_wait and fetch.deadline == inf:
             self._set_deadline(fetch)
 
-        if deliveries is None:  # The store has more to scan, and other requests get a turn first.
+        if deliveries is None:  # The store has more to scan, and other requests run first.
             self.loop.call_soon(self.poll, fetch)
         elif not may_wait:
             self._answer_empty(fetch)
@@ -171,6 +175,7 @@ class Fetches:
         asyncio.ensure_future(writing).add_done_callback(partial(self._on_written, fetch, size))
 
     def _on_written(self, fetch: _PendingFetch, size: int, writing: asyncio.Future[object]) -> None:
+        """Deliver the messages of a fetch whose leases have been written, or report why the write failed."""
         self.gate.release(size)
         failure = writing.exception()
         if fetch.leased is None:  # It was withdrawn meanwhile.
@@ -208,6 +213,7 @@ class Fetches:
     # ---- deadlines ---------------------------------------------------------------------------------------------------
 
     def _set_deadline(self, fetch: _PendingFetch) -> None:
+        """Start the wait of a fetch. All fetches of the connection share one timer."""
         if len(self._deadlines) > 2 * len(self._pending) + _STALE_DEADLINES:
             waiting = [each for each in self._pending.values() if each.deadline < inf]
             self._deadlines = sorted((each.deadline, each.request) for each in waiting)
@@ -227,7 +233,7 @@ class Fetches:
 
     def _expire(self) -> None:
         """Answer the fetches whose wait is over, and set the timer for the next one."""
-        now = max(self.loop.time(), self._timer_at)  # A timer may ring early, by the resolution of the loop's clock.
+        now = max(self.loop.time(), self._timer_at)  # A timer may fire early, by the resolution of the loop's clock.
         for _ in range(min(len(self._deadlines), _PER_ITERATION)):
             deadline, request = self._deadlines[0]
             fetch = self._pending.get(request)
@@ -242,7 +248,7 @@ class Fetches:
     # ---- ending without messages -------------------------------------------------------------------------------------
 
     def cancel(self, request: int) -> None:
-        """Answer a request with the error 1410, if it is a pending fetch."""
+        """Answer a pending fetch with the error `Code.REQUEST_TIMEOUT`. Other requests are ignored."""
         fetch = self._pending.get(request)
         if fetch is not None:
             self._fail(fetch, error(Code.REQUEST_TIMEOUT, "cancelled"))
@@ -270,10 +276,12 @@ class Fetches:
         self._set_timer(inf)
 
     def _answer_empty(self, fetch: _PendingFetch) -> None:
+        """Withdraw a fetch, and answer it with no messages."""
         self._withdraw(fetch)
         self.answer(Kind.DELIVERED, fetch.request, *delivered_pieces([]))
 
     def _fail(self, fetch: _PendingFetch, failure: BaseException) -> None:
+        """Withdraw a fetch, and answer it with an error."""
         self._withdraw(fetch)
         self.refuse(fetch.request, failure)
 

@@ -123,7 +123,7 @@ class ConnectionMailboxes:
             "open_mailbox": self._open,
             "close_mailbox": self._close,
         }
-        """Handlers by operation name. For invalid arguments they raise 1418 or msgspec.DecodeError."""
+        """Handlers by operation name. For invalid arguments they raise `Code.BAD_PARAMETER` or msgspec.DecodeError."""
 
     def _post(self, request: int, arguments: msgspec.Raw) -> None:
         """Forward an RPC message. A service replying to a direct request does not wait for the result."""

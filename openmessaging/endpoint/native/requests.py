@@ -1,4 +1,4 @@
-"""Execution of one connection's requests on a driver: sends, fetches, settlements, calls and RPC.
+"""Runs the requests of one connection on a driver: sends, fetches, settlements, calls and RPC.
 
 Sends keep their order. Fetches wait in `fetches.py` and calls in their own tasks, so neither blocks later requests.
 """
@@ -43,7 +43,7 @@ from openmessaging.wire.operations import JOB_STORE_OPERATIONS, operation
 
 logger = logging.getLogger("openmessaging.server")
 Answer = Callable[..., None]
-"""Sends a frame: its kind, the request, the pieces of its body."""
+"""A function that sends a frame, given its kind, its request id and the pieces of its body."""
 
 _encode = msgspec.msgpack.Encoder().encode
 _RESULT_OF_NONE = _encode([None])
@@ -58,9 +58,9 @@ class Requests:
     _answer: Answer
     """Sends a frame to the client, from this event loop."""
     _send_now: Answer
-    """The same without buffering."""
+    """Sends a frame without buffering it."""
     _storing: Callable[[int, float], Callable[[], None]]
-    """Is called with the size and arrival time of a send that has to wait; returns what to call after it."""
+    """Registers a pending send by its size and arrival time. Returns the function to call when the send ends."""
     _gate: ReadGate
     """Holds back fetches and bulk reads."""
     _errors: Counter[int]
@@ -78,7 +78,7 @@ class Requests:
     _tracker: InFlightTracker
     """The client's in-flight messages."""
     _handlers: Mapping[str, Handler]
-    """As `ConnectionState.handlers`."""
+    """The operations that the server handles instead of the driver, by name (`ConnectionState.handlers`)."""
     _holder_id: Callable[[int], int]
     """Maps the holder that the client names to the one that is stored with its leases."""
 
@@ -87,19 +87,22 @@ class Requests:
         """The requests that run in `_handlers`, or wait for a job."""
         self._loop = asyncio.get_running_loop()
         self._members: dict[int, GroupMember] = {}
-        """By subscription number."""
+        """The connection's subscriptions, by their number."""
         self._confirmations = Confirmations(self._answer, self._refuse, self._written, self._idle)
         self.mailboxes = ConnectionMailboxes(
             self._driver, self._answer, self._send_now, self._confirmations.done, self._idle
         )
+
         self._tasks: dict[int, asyncio.Task[None]] = {}
         self._sending: set[asyncio.Task[None]] = set()
         self._unchecked: list[tuple[list[OutgoingBatch], int, asyncio.Future[list[Placement] | None]]] = []
-        """Sends for the next duplicate check: batches, `since_ms`, and where they were found."""
+        """The sends that wait for the next duplicate check: their batches, `since_ms`, and a future for the result."""
+
         self.fetches = Fetches(
             self._answer, self._refuse, self._written, self._confirmations, self._gate, self._tracker, self._max_bytes
         )
         self._in_transit = self.fetches.in_transit
+
         self._draining = False
         self._last_subscription = 0
         self.services_due = 0.0
@@ -108,26 +111,35 @@ class Requests:
     # ---- sending ---------------------------------------------------------------------------------------------------
 
     def send(self, request: int, body: Send, size: int, arrived: float) -> bool:
-        """Store the batches of a frame of `size` bytes. Returns True if the request is answered already."""
-        items, driver = body.items, self._driver
+        """Store the batches of a frame of `size` bytes. Return True if the request has already been answered."""
+        items = body.items
+        driver = self._driver
         try:
+            # Anything but a first attempt at one plain batch needs a task. So does a send that must not overtake one.
             if len(items) != 1 or body.settlements or body.since_ms or items[0].unique or self._order.starting:
                 batches = [validate_send(item, driver.max_body_bytes) for item in items]
                 self._order.starting += 1
                 storing = self._send_atomic(request, body, batches, self._storing(size, arrived))
                 self._start(request, storing, shielded=True)
                 return False
+
             batch = validate_send(items[0], driver.max_body_bytes)
             placement = None if body.asks else driver.send_now(batch)
         except (OMSRuntimeException, MemoryError) as failure:
             self._refuse(request, failure)
             return True
+
         if placement is not None:
             self._send_now(Kind.STORED, request, Stored([placement]).encoded())
             return True
+
+        # The store could not take the batch at once, so the response is sent from a callback.
         placed = partial(self._placed, request, self._storing(size, arrived), body.asks)
         try:
-            (driver.ask if body.asks and not self._awaits_services() else driver.submit)(batch, placed)
+            if body.asks and not self._awaits_services():
+                driver.ask(batch, placed)
+            else:
+                driver.submit(batch, placed)
         except OMSRuntimeException as failure:
             placed(None, failure)
         return False
@@ -140,6 +152,7 @@ class Requests:
         placement: Placement | None,
         failure: BaseException | None,
     ) -> None:
+        """Answer a send that had to wait for the store, with its placement or its error."""
         stored()
         if placement is None:
             self._refuse(request, failure)
@@ -149,11 +162,13 @@ class Requests:
             self._answer(Kind.STORED, request, Stored([placement]).encoded())
 
     def _awaits_services(self) -> bool:
+        """Return whether RPC services may still be reconnecting to this server."""
         return self.services_due > 0 and self._loop.time() < self.services_due
 
     async def _send_atomic(
         self, request: int, body: Send, batches: list[OutgoingBatch], stored: Callable[[], None]
     ) -> None:
+        """Store all batches and settlements of a send together, and answer it."""
         try:
             if body.since_ms or self._order.held:
                 placements = await self._store_once(body, batches)
@@ -170,6 +185,7 @@ class Requests:
             checking = detach("resend-check", self._check_resends())
             self._sending.add(checking)
             checking.add_done_callback(self._sending.discard)
+
         self._unchecked.append((batches, body.since_ms, checked))
         self._order.held += 1
         try:
@@ -179,6 +195,7 @@ class Requests:
             raise
         finally:
             self._order.held -= 1
+
         if found is None:
             return await self._store(body, batches)
         self._order.starting -= 1
@@ -187,13 +204,16 @@ class Requests:
     async def _check_resends(self) -> None:
         """Look up all waiting sends, then release them in order and at once, so that they share a sync."""
         async with self._order.resend_lock:
-            sends, self._unchecked = self._unchecked, []
+            sends = self._unchecked
+            self._unchecked = []
+
             outcomes: list[list[Placement] | Exception | None] = []
             for batches, since_ms, _ in sends:
                 try:
                     outcomes.append(await self._sent(batches, since_ms) if since_ms else None)
                 except Exception as failure:
                     outcomes.append(failure)
+
             for (_, _, checked), outcome in zip(sends, outcomes, strict=True):
                 if isinstance(outcome, Exception):
                     checked.set_exception(outcome)
@@ -202,10 +222,15 @@ class Requests:
             await asyncio.sleep(0)  # they are staged now, so the check for a later connection finds them
 
     async def _store(self, body: Send, batches: list[OutgoingBatch]) -> list[Placement]:
+        """Write the batches, in one transaction with the settlements if there are any."""
         self._order.starting -= 1
-        for batch in batches if body.asks and not body.since_ms and not self._awaits_services() else ():
-            if not self._driver.mailboxes.services(batch.destination):
-                raise no_responders(batch.destination)
+
+        needs_service = body.asks and not body.since_ms and not self._awaits_services()
+        if needs_service:
+            for batch in batches:
+                if not self._driver.mailboxes.services(batch.destination):
+                    raise no_responders(batch.destination)
+
         settlements = [
             Settlement(self._member(each.subscription).subscription, each.lease_id, each.offsets, each.passage)
             for each in body.settlements or ()
@@ -215,9 +240,11 @@ class Requests:
         return await self._driver.send(batches)
 
     async def _sent(self, batches: list[OutgoingBatch], since_ms: int) -> list[Placement] | None:
-        """Find batches that were stored before the disconnect: either all or none were."""
+        """Find the batches that were stored before the disconnect. Either all of them were stored, or none."""
         placements = [await self._driver.find_sent(batch, since_ms) for batch in batches]
-        return [each for each in placements if each is not None] if placements and None not in placements else None
+        if not placements or None in placements:
+            return None
+        return [each for each in placements if each is not None]
 
     # ---- receiving -------------------------------------------------------------------------------------------------
 
@@ -234,7 +261,7 @@ class Requests:
         self.fetches.add(request, member, body)
 
     def leases(self) -> dict[int, GroupMember]:
-        """The leases that the client has, or that are on their way to it."""
+        """Return the leases that the client holds, or that are on their way to it."""
         return self._tracker.leases() | {each: member for member, sent in self._in_transit.values() for each in sent}
 
     def got(self, request: int) -> None:
@@ -256,6 +283,7 @@ class Requests:
         except OMSRuntimeException as failure:
             self._refuse(request, failure)
             return
+
         failures = settle(subscription, body.steps, self._returned)
         for _, refusal in failures:
             self._errors[refusal.code] += 1
@@ -264,7 +292,8 @@ class Requests:
     def cancel(self, request: int) -> None:
         """Cancel a request. A fetch releases what it had leased."""
         self.fetches.cancel(request)
-        if (task := self._tasks.get(request)) is not None:
+        task = self._tasks.get(request)
+        if task is not None:
             task.cancel()
 
     # ---- calls -----------------------------------------------------------------------------------------------------
@@ -286,6 +315,8 @@ class Requests:
             if body.operation in self._handlers:
                 self._handle(request, body)
                 return
+
+            # Every other operation is a method of the driver.
             arguments = operation(body.operation).read_arguments(body.arguments)
             if body.operation == "prepare":
                 arguments = (validate_prepared(arguments[0], self._driver.max_body_bytes),)
@@ -297,13 +328,14 @@ class Requests:
         except Exception as failure:
             self._refuse(request, failure)
             return
+
         if is_awaitable(value):
             self._start_call(request, value)
         else:
             self._result(request, value)
 
     def _call_job_store(self, request: int, body: Call) -> None:
-        """Run an operation on jobs. A lookup may wait for long, so during shutdown it gets no answer."""
+        """Run an operation on jobs. A lookup may wait for a long time, so it gets no response during shutdown."""
         name = body.operation
         arguments = operation(name, JOB_STORE_OPERATIONS).read_arguments(body.arguments)
         if name == "enqueue_jobs":
@@ -321,23 +353,27 @@ class Requests:
             self._handling.add(request)
 
     def _handle(self, request: int, body: Call) -> None:
-        """Run a call in its handler. Ignored during shutdown, as a fetch is, since it may wait for long."""
+        """Run a call in its handler. Like a fetch, it may wait for a long time, so it is ignored during shutdown."""
         arguments = operation(body.operation, self._handlers).read_arguments(body.arguments)
         if not self._draining:
             self._handling.add(request)
             self._start_call(request, self._handlers[body.operation](self._driver, *arguments))
 
     async def _throttled(self, method: Callable[..., Awaitable[Any]], arguments: Sequence[Any]) -> Any:
-        """Run a bulk read under flow control."""
+        """Run a bulk read under flow control, and cut its result down to what fits into one frame."""
         await self._gate.wait()
         value = await method(*arguments)
+
         if isinstance(value, Page) and value.deliveries:
             self._gate.throttle.take(value.deliveries)
             value.deliveries = fitting(value.deliveries, self._max_bytes)[0]
-        elif value and isinstance(value, list):
+            return value
+        if value and isinstance(value, list):
             self._gate.throttle.take(value)
             return fitting(value, self._max_bytes)[0]
-        return last_fitting(value, self._max_bytes) if isinstance(value, Delivery) else value
+        if isinstance(value, Delivery):
+            return last_fitting(value, self._max_bytes)
+        return value
 
     def _start_call(self, request: int, value: Awaitable[Any]) -> None:
         """Respond with the result of an awaitable."""
@@ -349,6 +385,7 @@ class Requests:
         self._result(request, await value)
 
     def _result(self, request: int, value: Any) -> None:
+        """Send the result of a call, or an error if the result is too large for one frame."""
         body = _RESULT_OF_NONE if value is None else _encode([value])
         if len(body) > self._max_bytes:
             text = f"the answer has {len(body):,} bytes, the limit is {self._max_bytes:,}"
@@ -357,6 +394,7 @@ class Requests:
         self._answer(Kind.RESULT, request, body)
 
     async def _subscribe(self, spec: SubscriptionSpec) -> int:
+        """Join a consumer group, and return the number by which the client refers to the subscription."""
         holder = self._holder_id(spec.holder)
         spec = msgspec.structs.replace(spec, outside=self._written is not None, holder=holder)
         subscription = await self._driver.subscribe(spec)
@@ -411,6 +449,7 @@ class Requests:
     # ---- internals ---------------------------------------------------------------------------------------------------
 
     def _member(self, number: int) -> GroupMember:
+        """Return the subscription with this number, or raise an error if the connection has none."""
         found = self._members.get(number)
         if found is None:
             step = "Subscribe again: it ends with its connection"
@@ -427,30 +466,37 @@ class Requests:
         task.add_done_callback(partial(self._ended, request))
 
     def _ended(self, request: int, task: asyncio.Task[None]) -> None:
+        """Forget a finished task. If it failed or was cancelled, answer its request with an error."""
         self._sending.discard(task)
         self._handling.discard(request)
         if self._tasks.get(request) is task:
             del self._tasks[request]
         if self._draining:
             self._idle()
+
         if task.cancelled():
             if not self._draining:
                 self._refuse(request, error(Code.REQUEST_TIMEOUT, "cancelled"))
-        elif (failure := task.exception()) is not None:
+            return
+
+        failure = task.exception()
+        if failure is not None:
             self._refuse(request, failure)
 
     def _refuse(self, request: int, failure: BaseException | None) -> None:
+        """Answer a request with an error. Unexpected exceptions are also logged."""
         if isinstance(failure, MemoryError):
-            logger.error("no memory is left for a request: see the limits of this process (ulimit -v)")
+            logger.error("out of memory while handling a request: check the limits of this process (ulimit -v)")
         elif not isinstance(failure, OMSRuntimeException):
             logger.error("a request failed", exc_info=failure)
+
         refusal = Refusal.of(failure or error(Code.SERVER_ERROR, "no answer"))
         self._errors[refusal.code] += 1
         self._answer(Kind.ERROR, request, refusal.encoded())
 
     @property
     def consumed(self) -> list[tuple[str, str]]:
-        """Queue and group of each subscription, sorted."""
+        """The queue and the group of each subscription, sorted."""
         return sorted(member.group for member in self._members.values())
 
     @property
@@ -477,19 +523,24 @@ class Requests:
             self._tracker.forget_resumable()
 
     async def close(self) -> None:
-        """Release the connection's resources. Leases still in transit are released now; the others stay, because the
-        client may reconnect."""
+        """Release the connection's resources.
+
+        Leases that are still in transit are released at once. The others stay, because the client may reconnect.
+        """
         self._draining = True  # suppresses responses
         await self.fetches.close()
+
         # Newest first, because asyncio removes all cancelled timers at the head of its heap in one iteration.
         for number, task in enumerate(list(reversed(self._tasks.values())), 1):
             task.cancel()
             if not number % _PER_ITERATION:
                 await asyncio.sleep(0)  # yield to other tasks
+
         for member, leases in list(self._in_transit.values()):
             for lease_id in leases:
                 self._tracker.lost(member, lease_id)
                 await asyncio.sleep(0)  # yield to other tasks
+
         self.mailboxes.close_all()
         for number in list(self._members):
             with contextlib.suppress(OMSRuntimeException):  # the store has closed or lost its leadership
@@ -499,6 +550,7 @@ class Requests:
 _PER_ITERATION = 50
 """Requests cancelled per event-loop iteration after a disconnect."""
 _BULKY = {"peek", "read", "read_backup", "read_before", "read_page"}
+"""The operations that may return many messages, and therefore run under flow control."""
 _OWN: dict[str, Callable[..., Coroutine[Any, Any, Any]]] = {
     "check_uses": Requests._check_uses,
     "subscribe": Requests._subscribe,
@@ -507,4 +559,4 @@ _OWN: dict[str, Callable[..., Coroutine[Any, Any, Any]]] = {
     "flush": Requests._flush,
     "move": Requests._move,
 }
-"""Operations on the connection's subscriptions and rights."""
+"""The operations that need the connection's own subscriptions or permissions."""

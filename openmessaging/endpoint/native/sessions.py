@@ -48,8 +48,11 @@ class Session:
         await self._taken.wait()
 
     async def put(self, at: int, data: bytes) -> None:
-        """Accept the client's bytes from position `at`, waiting for buffer space. Raises OMSRuntimeException 1418 if
-        the position leaves a gap."""
+        """Accept the client's bytes from position `at`, waiting for buffer space.
+
+        Raises OMSRuntimeException (`Code.BAD_PARAMETER`) if
+        the position leaves a gap.
+        """
         async with self._putting:
             new = data[max(0, self._up - at) :]
             if at > self._up:
@@ -60,7 +63,7 @@ class Session:
 
     async def get(self, at: int, wait: float, max_wait: float = MAX_WAIT) -> bytes | None:
         """Return bytes for the client from position `at`: empty after `wait` seconds, None once closed. Raises
-        OMSRuntimeException 1418 unless `at` is the start or the end of the previous response."""
+        OMSRuntimeException (`Code.BAD_PARAMETER`) unless `at` is the start or the end of the previous response."""
         if self._outgoing and at == self._down + len(self._outgoing):
             self._down = at
             self._outgoing = b""
@@ -92,7 +95,7 @@ class Sessions:
         self._open: dict[str, Session] = {}
 
     def begin(self, name: str, extra: dict[str, Any] | None = None) -> Session:
-        """Get or create a session. Raises OMSRuntimeException 1418 for an invalid name."""
+        """Get or create a session. Raises OMSRuntimeException (`Code.BAD_PARAMETER`) for an invalid name."""
         if len(name) != 32 or not set(name) <= set("0123456789abcdef"):
             raise bad_argument("the name of a session is 32 random hexadecimal digits", field="session")
         found = self._open.get(name)

@@ -9,18 +9,19 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Limits per connection, in bytes and seconds."""
 
     max_connections: int = 10_000
-    """Connections of all clients together."""
+    """The maximum number of connections, over all clients."""
     max_frame_bytes: int = 32 << 20
-    """Largest frame, which bounds a list of messages sent in one call."""
+    """The maximum size of a frame. It limits the total size of the messages that are sent in one call."""
     window_bytes: int = 16 << 20
-    """Sends that were not answered yet. Beyond it the server stops reading from the connection."""
+    """The maximum size of the unconfirmed sends. Above it, the server stops reading from the connection."""
     unread_bytes: int = 1 << 20
-    """Answers that the client has not read. Beyond it the client gets no more messages, and its requests wait."""
+    """The maximum size of the unread responses. Above it, the client gets no more messages, and its requests wait."""
     heartbeat: float = 10.0
-    """Idle time before a PING. The connection is closed after three times this without an answer."""
+    """Idle seconds before a PING is sent. The connection is closed after three such intervals without an answer."""
     handshake: float = 5.0
-    """Time in which a new connection must introduce itself (HELLO)."""
+    """Seconds within which a new connection must introduce itself (HELLO)."""
     stuck: float = 60.0
-    """Time after which the connection of a client that does not read is closed."""
+    """Seconds after which a client that does not read its responses is disconnected."""
     busy_poll: float = 0.00025
-    """Time for which the server stays awake after a single request, while that pays off. 0 saves the CPU time."""
+    """Seconds for which the server polls for the next request instead of sleeping, as long as that lowers latency. 0
+    disables polling and saves CPU time."""

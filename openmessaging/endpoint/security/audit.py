@@ -40,7 +40,7 @@ class Audit:
         path: the file to append to, reopened after rotation; None: use the logger.
         now_ms: the wall clock, in ms.
 
-    Raises OMSRuntimeException 1418 if the file cannot be opened.
+    Raises OMSRuntimeException (`Code.BAD_PARAMETER`) if the file cannot be opened.
     """
 
     def __init__(self, path: str | None, now_ms: Callable[[], int]) -> None:

@@ -85,7 +85,7 @@ class Grant(msgspec.Struct, frozen=True):
 
 @cache
 def parse_grant(text: str) -> Grant:
-    """Parse a grant. Raises OMSRuntimeException 1418 with a valid example."""
+    """Parse a grant. Raises OMSRuntimeException (`Code.BAD_PARAMETER`) with a valid example."""
     actions, _, resource = text.partition(" ")
     resource = resource.strip()
     mask = 0

@@ -67,7 +67,10 @@ class OpenResources:
 
 
 class Guard(DriverDefaults):
-    """A driver for one identity. Raises OMSSecurityException 1403 for denied calls, 1401 once the identity ends."""
+    """A driver for one identity.
+
+    Raises OMSSecurityException (`Code.FORBIDDEN`) for denied calls, `Code.UNAUTHORIZED` once the identity ends.
+    """
 
     def __init__(self, driver: Any, identity: Identity, open_resources: OpenResources, audit: Audit) -> None:
         self._driver = driver
@@ -84,7 +87,10 @@ class Guard(DriverDefaults):
     # ---- checking ----------------------------------------------------------------------------------------------------
 
     def need(self, operation: str, action: int, resource: str, *, audited: bool = False) -> None:
-        """Authorize an action on a resource. Raises OMSSecurityException 1403, or the error that ended the identity."""
+        """Authorize an action on a resource.
+
+        Raises OMSSecurityException (`Code.FORBIDDEN`), or the error that ended the identity.
+        """
         identity = self.identity
         if resource in identity.passed[action] and not audited:
             return
@@ -190,7 +196,10 @@ class Guard(DriverDefaults):
         return count
 
     async def admit(self, operation: str, batches: Sequence[OutgoingBatch]) -> None:
-        """Authorize batches and count them. Raises as `need`, and 1502 after a pause if a quota is used up."""
+        """Authorize batches and count them.
+
+        Raises as `need`, and `Code.STORAGE_SERVICE_BUSY` after a pause if a quota is used up.
+        """
         try:
             self._admit(operation, batches)
         except OMSRuntimeException as failure:
@@ -391,7 +400,10 @@ class GuardedMailboxes:
     def open(
         self, address: str, take: OnReply, serves: tuple[str, str] | None, sink: RequestSink | None = None
     ) -> None:
-        """Open a mailbox at an address. Raises OMSSecurityException 1403 if it belongs to another user."""
+        """Open a mailbox at an address.
+
+        Raises OMSSecurityException (`Code.FORBIDDEN`) if it belongs to another user.
+        """
         self.check_serves(serves)
         open_resources, name = self._guard._open_resources, self._guard.identity.name
         owner = open_resources.mailboxes.get(address, (None,))[0]
@@ -431,7 +443,7 @@ class GuardedMailboxes:
 
 
 def forbidden(identity: Identity, action: int, resource: str) -> OMSRuntimeException:
-    """Build the permission error (1403)."""
+    """Build the error for a denied action (`Code.FORBIDDEN`)."""
     word = next((name for name, each in GRANTABLE.items() if each & action), "use")
     where = "anything" if resource is ANYWHERE else resource or "the server"
     pattern = "*" if not resource or resource is ANYWHERE else f"{resource}*" if resource.endswith("://") else resource

@@ -39,7 +39,7 @@ _MAX_ANSWER = 1 << 20
 class Issuer:
     """Verifies the tokens of one issuer.
 
-    Raises OMSRuntimeException 1418 if PyJWT is not installed or a remote URL is not https.
+    Raises OMSRuntimeException (`Code.BAD_PARAMETER`) if PyJWT is not installed or a remote URL is not https.
     """
 
     def __init__(self, config: SecurityConfig, clock: Callable[[], float] = time.monotonic) -> None:
@@ -65,15 +65,18 @@ class Issuer:
             return False
 
     async def claims(self, token: str) -> dict[str, Any]:
-        """Verify a token and return its claims. Raises OMSSecurityException 1401 if it is not valid."""
+        """Verify a token and return its claims.
+
+        Raises OMSSecurityException (`Code.UNAUTHORIZED`) if it is not valid.
+        """
         if len(token) > _MAX_TOKEN:
-            raise error(Code.UNAUTHORIZED, "a JWT that is too long")
+            raise error(Code.UNAUTHORIZED, "the JWT is too long")
         jwt, config = self._jwt, self._config
         header = jwt.get_unverified_header(token)
         key = await self._key(str(header.get("kid", "")))
         algorithm = str(header.get("alg"))
         if algorithm not in ALGORITHMS.get(str(key.get("kty")), ()) or key.get("alg", algorithm) != algorithm:
-            raise error(Code.UNAUTHORIZED, f"a JWT signed by {algorithm}")
+            raise error(Code.UNAUTHORIZED, f"the JWT's algorithm {algorithm} is not accepted for its key")
         try:
             found: dict[str, Any] = jwt.decode(
                 token,
@@ -85,14 +88,17 @@ class Issuer:
                 options={"require": ["exp", "iss", "aud", config.jwt_user]},
             )
         except jwt.PyJWTError as cause:
-            raise error(Code.UNAUTHORIZED, f"a JWT: {cause}") from cause
+            raise error(Code.UNAUTHORIZED, f"invalid JWT: {cause}") from cause
         return found
 
     def user_of(self, claims: dict[str, Any]) -> str:
-        """Return the user name in the claims. Raises OMSSecurityException 1401 if it is not a valid name."""
+        """Return the user name in the claims.
+
+        Raises OMSSecurityException (`Code.UNAUTHORIZED`) if it is not a valid name.
+        """
         name = claims[self._config.jwt_user]
         if not isinstance(name, str) or not name.isprintable() or not 0 < len(name) <= 255:
-            raise error(Code.UNAUTHORIZED, f"a JWT whose claim {self._config.jwt_user} is not a valid name")
+            raise error(Code.UNAUTHORIZED, f"the JWT's claim {self._config.jwt_user} is not a valid name")
         return name
 
     def roles_of(self, claims: dict[str, Any]) -> list[str]:
@@ -115,7 +121,7 @@ class Issuer:
                     logger.error("the keys of %s cannot be read: %r", self._config.jwt_issuer, failure)
             found = self._find(kid)
         if found is None:
-            raise error(Code.UNAUTHORIZED, f"a JWT with the key {kid!r}, which the issuer does not have")
+            raise error(Code.UNAUTHORIZED, f"the JWT names the key {kid!r}, which the issuer does not have")
         return found
 
     def _find(self, kid: str) -> dict[str, Any] | None:
@@ -148,7 +154,8 @@ def _get(url: str) -> bytes:
 
 
 def _check_url(url: str) -> None:
-    """Raise OMSRuntimeException 1418 for plain HTTP to another machine, where keys could be replaced in transit."""
+    """Raise OMSRuntimeException (`Code.BAD_PARAMETER`) for plain HTTP to another machine, where keys could be replaced
+    in transit."""
     parts = urllib.parse.urlsplit(url)
     if parts.scheme == "http" and not is_loopback(parts.hostname or ""):
         raise bad_argument(f"{url}: keys are fetched only over https", next_step="Write https, or name a file")

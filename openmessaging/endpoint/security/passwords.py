@@ -94,7 +94,7 @@ class SignInThrottle:
             del self._until[next(iter(self._until))]
 
     def check(self, address: str, account: str) -> None:
-        """Raise OMSRuntimeException 1503 after too many failures."""
+        """Raise OMSRuntimeException (`Code.SERVICE_NOT_AVAILABLE`) after too many failures."""
         now = self._clock()
         of_account = self._until.get((address, account), 0.0) - FREE * SECONDS
         of_address = self._until.get((address, None), 0.0) - FREE_PER_ADDRESS * SECONDS

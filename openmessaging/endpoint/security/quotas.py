@@ -61,7 +61,8 @@ class Usage:
             self._messages, self._bytes = quota.messages_per_s or 0.0, quota.bytes_per_s or 0.0
 
     def check(self) -> None:
-        """Raises OMSRuntimeException 1502 while a rate or the space is used up: the same send may succeed later."""
+        """Raises OMSRuntimeException (`Code.STORAGE_SERVICE_BUSY`) while a rate or the space is used up: the same send
+        may succeed later."""
         most = self.quota.stored_bytes
         if self.is_full():
             self.refused += 1
@@ -106,7 +107,7 @@ class Usage:
         self.stored += size_bytes
 
     def enter(self) -> None:
-        """Count a new connection. Raises OMSRuntimeException 1503 at the limit."""
+        """Count a new connection. Raises OMSRuntimeException (`Code.SERVICE_NOT_AVAILABLE`) at the limit."""
         most = self.quota.connections
         if most is not None and self.connections >= most:
             self.refused += 1

@@ -97,7 +97,7 @@ class Security:
     def check_listen(self, host: str, tls: TlsConfig | None = None) -> None:
         """Check that the server may listen on `host`. A non-loopback address requires users and TLS.
 
-        Raises OMSRuntimeException 1418 with the next step.
+        Raises OMSRuntimeException (`Code.BAD_PARAMETER`) with the next step.
         """
         if is_loopback(host):
             return
@@ -112,7 +112,7 @@ class Security:
     def tls(self, config: TlsConfig, alpn: Sequence[str] = ()) -> ssl.SSLContext | None:
         """Return a listener's TLS context, which reloads changed certificates, or None without a certificate.
 
-        Raises OMSRuntimeException 1418 for files that cannot be read.
+        Raises OMSRuntimeException (`Code.BAD_PARAMETER`) for files that cannot be read.
         """
         if not config.certificate:
             return None
@@ -135,8 +135,8 @@ class Security:
     async def authenticate(self, credentials: Credentials) -> Identity:
         """Verify credentials and return the client's identity.
 
-        Raises OMSSecurityException 1401, with the same text whatever was wrong, or 1503 while the client's address is
-        throttled.
+        Raises OMSSecurityException (`Code.UNAUTHORIZED`), with the same text whatever was wrong, or
+        `Code.SERVICE_NOT_AVAILABLE` while the client's address is throttled.
         """
         identity = self._recognise(credentials)
         if identity is None:
@@ -181,7 +181,9 @@ class Security:
             raise error(Code.UNAUTHORIZED, "no account and key")
         if not (credentials.secure or credentials.local or self.config.allow_cleartext):
             raise error(
-                Code.UNAUTHORIZED, "a key came without TLS", next_step="Use TLS; and rotate that key, it could be read"
+                Code.UNAUTHORIZED,
+                "a key was sent without TLS",
+                next_step="Use TLS, and rotate that key, because others may have read it",
             )
         number = token_id(key)
         if number is None:
@@ -253,7 +255,7 @@ class Security:
     def on_behalf(self, name: str) -> Identity:
         """Return an identity for background work on behalf of a user. It follows the user's current permissions.
 
-        Raises OMSSecurityException 1401 if the user does not exist.
+        Raises OMSSecurityException (`Code.UNAUTHORIZED`) if the user does not exist.
         """
         if not self.active:
             return Identity(name, "local", everything=True)
@@ -287,7 +289,7 @@ class Security:
     def require(self, identity: Identity, action: Action, resource: str = "", *, operation: str = "") -> None:
         """Authorize an action outside the driver interface. An empty resource means the server.
 
-        Raises OMSSecurityException 1403, or the error that ended the identity.
+        Raises OMSSecurityException (`Code.FORBIDDEN`), or the error that ended the identity.
         """
         if not identity.mask(resource) & action:
             self.audit.denied(identity, operation, action, resource)
@@ -295,8 +297,10 @@ class Security:
         self.audit.allowed(identity, operation, action, resource)
 
     def enter(self, identity: Identity, disconnect: Disconnect) -> None:
-        """Register a connection; `disconnect` is called if the identity ends. Raises OMSRuntimeException 1503 if the
-        connection quota is reached."""
+        """Register a connection; `disconnect` is called if the identity ends.
+
+        Raises OMSRuntimeException (`Code.SERVICE_NOT_AVAILABLE`) if the connection quota is reached.
+        """
         if identity.usage is not None:
             identity.usage.enter()
         identity.open.add(disconnect)
@@ -325,7 +329,7 @@ class Security:
         try:
             read = read_users(self.path)
         except OMSRuntimeException as failure:
-            logger.error("the users stay as they were: %s", failure)
+            logger.error("could not reload the users, keeping the previous ones: %s", failure)
             self.audit.server_event("users-unreadable", reason=failure.reason)
             return
         if read is None and self._users is None:
@@ -347,7 +351,7 @@ class Security:
         user = self.users.users.get(identity.name)
         token = user.tokens.get(identity.token) if user is not None and identity.token else None
         if user is None or user.disabled or not self._still_proven(identity, user):
-            self._end(identity, "the user, the token or the password is gone")
+            self._end(identity, "the user, the token or the password has been removed")
             return
         if token is not None:
             identity.expires_ms = token.expires_ms
@@ -388,7 +392,7 @@ class Security:
                 if tls.reload():
                     self.audit.server_event("certificates-read")
             except OMSRuntimeException as failure:
-                logger.error("the certificates stay as they were: %s", failure)
+                logger.error("could not reload the certificates, keeping the previous ones: %s", failure)
                 self.audit.server_event("certificates-unreadable", reason=failure.reason)
 
     async def watch(self, seconds: float = WATCH_SECONDS) -> None:

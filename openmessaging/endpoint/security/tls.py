@@ -22,7 +22,7 @@ class Tls(ReloadingContext):
         config: the section `[tls]`.
         alpn: protocols that are offered within TLS.
 
-    Raises OMSRuntimeException 1418 for files that cannot be read.
+    Raises OMSRuntimeException (`Code.BAD_PARAMETER`) for files that cannot be read.
     """
 
     def __init__(self, config: TlsConfig, alpn: Sequence[str] = ()) -> None:
@@ -63,7 +63,7 @@ class Tls(ReloadingContext):
 class Authorities(ReloadingContext):
     """The context for dialling other nodes. It trusts the authorities in a file, or without one the system's.
 
-    Raises OMSRuntimeException 1418 for a file that cannot be read.
+    Raises OMSRuntimeException (`Code.BAD_PARAMETER`) for a file that cannot be read.
     """
 
     def __init__(self, path: str) -> None:

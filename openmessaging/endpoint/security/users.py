@@ -80,7 +80,7 @@ class Users(msgspec.Struct):
         return [parse_grant(text) for text in texts]
 
     def by_token(self, number: str, key: str, account: str) -> tuple[str, User, Token]:
-        """Find a token's user, who must match `account` if given. Raises OMSSecurityException 1401."""
+        """Find a token's user, who must match `account` if given. Raises OMSSecurityException (`Code.UNAUTHORIZED`)."""
         for name, user in self.users.items():
             token = user.tokens.get(number)
             if token is not None and account in ("", name) and hmac.compare_digest(token.hash, hash_token(key)):
@@ -88,7 +88,10 @@ class Users(msgspec.Struct):
         raise error(Code.UNAUTHORIZED, "no such token")
 
     def by_subject(self, subject: str, account: str) -> tuple[str, User]:
-        """Find a certificate's user, who must match `account` if given. Raises OMSSecurityException 1401."""
+        """Find a certificate's user, who must match `account` if given.
+
+        Raises OMSSecurityException (`Code.UNAUTHORIZED`).
+        """
         for name, user in self.users.items():
             if user.has_subject(name, subject) and account in ("", name):
                 return name, user
@@ -100,7 +103,7 @@ class Users(msgspec.Struct):
         return next(found, (f"jwt:{named}", User()))
 
     def check(self) -> None:
-        """Raise OMSRuntimeException 1418 for an invalid grant or an unknown role."""
+        """Raise OMSRuntimeException (`Code.BAD_PARAMETER`) for an invalid grant or an unknown role."""
         for role in self.roles.values():
             _check_grants(role.grants)
         for name, user in self.users.items():
@@ -121,7 +124,8 @@ def _check_grants(grants: list[str]) -> None:
 def read_users(path: str) -> Users | None:
     """Read the users file, or return None if it does not exist.
 
-    Raises OMSRuntimeException 1418 if it is unreadable, from a newer version, or writable by other users.
+    Raises OMSRuntimeException (`Code.BAD_PARAMETER`) if it is unreadable, from a newer version, or writable by other
+    users.
     """
     try:
         with open(path, "rb", opener=ownership.open_file) as file:
@@ -132,7 +136,7 @@ def read_users(path: str) -> Users | None:
     except OSError as failure:
         raise bad_argument(f"{path}: {failure.strerror}", field="users") from failure
     if mode & 0o022 and sys.platform != "win32":
-        raise bad_argument(f"{path} can be written by others than its owner", next_step=f"chmod 600 {path}")
+        raise bad_argument(f"{path} can be written by users other than its owner", next_step=f"chmod 600 {path}")
     try:
         users = msgspec.json.decode(data, type=Users)
     except (msgspec.DecodeError, UnicodeDecodeError) as failure:
@@ -146,7 +150,8 @@ def read_users(path: str) -> Users | None:
 def write_users(path: str, users: Users) -> None:
     """Replace the file. Who could read it still can; a new one is for its owner alone.
 
-    Raises OMSRuntimeException as `Users.check`, 1418 for a value that could not be read back, and OSError.
+    Raises OMSRuntimeException as `Users.check`, `Code.BAD_PARAMETER` for a value that could not be read back, and
+    OSError.
     """
     users.check()
     try:

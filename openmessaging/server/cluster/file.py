@@ -33,7 +33,10 @@ class NodeAddresses(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     kafka: str = ""
 
     def checked(self, node: str) -> NodeAddresses:
-        """Return the addresses in full form. Raises OMSRuntimeException 1418 for an invalid name or address."""
+        """Return the addresses in full form.
+
+        Raises OMSRuntimeException (`Code.BAD_PARAMETER`) for an invalid name or address.
+        """
         if not _NAME.fullmatch(node):
             raise _invalid("nodes", f"{node!r:.80} is not a node's name", "Use up to 64 letters, digits, `.`, `-`, `_`")
         return NodeAddresses(
@@ -60,7 +63,7 @@ class ClusterFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     election_timeout: Annotated[float, msgspec.Meta(ge=0.05, le=120)] = ELECTION_TIMEOUT
 
     def addresses_of(self, node: str) -> NodeAddresses:
-        """Return a node's addresses. Raises OMSRuntimeException 1418 if it is not listed."""
+        """Return a node's addresses. Raises OMSRuntimeException (`Code.BAD_PARAMETER`) if it is not listed."""
         if node not in self.nodes:
             reason = f"the cluster file has no [nodes.{node}]" if node else "--node is missing"
             raise bad_argument(reason, next_step=f"Name one of: {', '.join(self.nodes)}", field="node")
@@ -73,7 +76,10 @@ class ClusterFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return ClusterConfig(self.name, peers, self.preferred, self.election_timeout, details)
 
     def applied_to(self, config: Config) -> Config:
-        """Fill in the listen addresses that `config` leaves open. Raises OMSRuntimeException 1418 for a conflict."""
+        """Fill in the listen addresses that `config` leaves open.
+
+        Raises OMSRuntimeException (`Code.BAD_PARAMETER`) for a conflict.
+        """
         own = self.addresses_of(config.cluster.node)
         if config.store.flush != "always":
             raise _invalid("store.flush", "a cluster confirms only what a majority has synced", "Leave the option out")
@@ -115,7 +121,8 @@ class ClusterFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
                 )
 
     def check_peer(self, peer: str, config: Config) -> None:
-        """Raise OMSRuntimeException 1418 if the log would go to or from another machine unprotected."""
+        """Raise OMSRuntimeException (`Code.BAD_PARAMETER`) if the log would go to or from another machine
+        unprotected."""
         if is_loopback(address(peer)[0]):
             return
         if not self.secret_file:
@@ -125,7 +132,10 @@ class ClusterFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             raise _invalid("tls", f"{peer} is not on loopback, and there is no TLS", step)
 
     def secret(self, security: Security) -> bytes | None:
-        """Read the secret with which nodes authenticate each other. Raises OMSRuntimeException 1418."""
+        """Read the secret with which nodes authenticate each other.
+
+        Raises OMSRuntimeException (`Code.BAD_PARAMETER`).
+        """
         path = self.secret_file
         if not path:
             if security.active:
@@ -146,14 +156,17 @@ class ClusterFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     def tls(self, config: Config, security: Security) -> tuple[ssl.SSLContext, Callable[[], ssl.SSLContext]] | None:
         """Return the context for accepting peers, and what gives the one for each dial. Both follow their files.
 
-        Raises OMSRuntimeException 1418.
+        Raises OMSRuntimeException (`Code.BAD_PARAMETER`).
         """
         accepting = security.tls(replace(config.tls, client_authority=""))  # the secret proves who dials
         return None if accepting is None else (accepting, security.authorities(self.authority_file))
 
 
 def read_cluster_file(path: str) -> ClusterFile:
-    """Read and check a cluster file. Paths in it are relative to it. Raises OMSRuntimeException 1418."""
+    """Read and check a cluster file. Paths in it are relative to it.
+
+    Raises OMSRuntimeException (`Code.BAD_PARAMETER`).
+    """
     try:
         text = decoded(Path(path).read_bytes(), path)
     except OSError as cause:
@@ -177,7 +190,7 @@ def read_cluster_file(path: str) -> ClusterFile:
 
 
 def check_distinct(nodes: dict[str, NodeAddresses]) -> None:
-    """Raise OMSRuntimeException 1418 if an address is used twice."""
+    """Raise OMSRuntimeException (`Code.BAD_PARAMETER`) if an address is used twice."""
     used: dict[str, str] = {}
     for node, addresses in nodes.items():
         for kind, text in msgspec.structs.asdict(addresses).items():

@@ -50,7 +50,10 @@ _UNFIT_TO_LEAD = frozenset(("low", "full", "gone", "failed"))
 
 
 class ClusterNode(Node):
-    """Serves a replicated store while it leads. Raises OMSRuntimeException 1418 for an invalid cluster file."""
+    """Serves a replicated store while it leads.
+
+    Raises OMSRuntimeException (`Code.BAD_PARAMETER`) for an invalid cluster file.
+    """
 
     leadership: Leadership
     ledger: LedgerNode
@@ -85,7 +88,10 @@ class ClusterNode(Node):
         ]
 
     def check(self) -> None:
-        """Validate the configuration, and what the nodes prove themselves with. Raises OMSRuntimeException 1418."""
+        """Validate the configuration, and what the nodes prove themselves with.
+
+        Raises OMSRuntimeException (`Code.BAD_PARAMETER`).
+        """
         super().check()
         self.file.secret(self.security)
         self.file.tls(self.config, self.security)
@@ -239,7 +245,7 @@ class ClusterNode(Node):
             for each in nodes.values():
                 self.file.check_peer(each.peer, self.config)
         except OMSRuntimeException as failure:
-            logger.error("the nodes' addresses stay as they were: %s", failure)
+            logger.error("could not reload the nodes' addresses, keeping the previous ones: %s", failure)
             return
         if nodes != self.leadership.listed:
             logger.info("the nodes' addresses were read again from %s", path)

@@ -149,7 +149,7 @@ class Application:
     async def _from_leader(self, cluster: ClusterHost, request: Request, route: Route) -> Response | None:
         """Return the leader's response, also if this node is elected meanwhile; None if the route does without one.
 
-        Raises OMSRuntimeException 1503 without a leader, or the redirect to it.
+        Raises OMSRuntimeException (`Code.SERVICE_NOT_AVAILABLE`) without a leader, or the redirect to it.
         """
         await self.authenticate(request, public=True)
         listener, leadership = self.listener, cluster.leadership
@@ -164,7 +164,10 @@ class Application:
         return None if route.any_node else await listener.app.respond(request)  # that of the new term
 
     async def authenticate(self, request: Request, public: bool) -> None:
-        """Set the request's identity and driver. Raises OMSSecurityException 1401, or 1403 if it is cross-site."""
+        """Set the request's identity and driver.
+
+        Raises OMSSecurityException (`Code.UNAUTHORIZED`), or `Code.FORBIDDEN` if it is cross-site.
+        """
         driver = request.driver = self.node.driver
         security = self.node.security
         if self._checks_certificates and request.peer is None and request.path != envelope.PATH:

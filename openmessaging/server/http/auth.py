@@ -14,7 +14,7 @@ from openmessaging.server.http.protocol.request import Request
 
 
 def credentials_of(request: Request) -> Credentials:
-    """Extract the credentials. Raises OMSSecurityException 1401 for a malformed header."""
+    """Extract the credentials. Raises OMSSecurityException (`Code.UNAUTHORIZED`) for a malformed header."""
     account = key = ""
     scheme, _, value = request.headers.get("authorization", "").partition(" ")
     if scheme.lower() == "bearer":
@@ -30,5 +30,8 @@ def credentials_of(request: Request) -> Credentials:
 
 
 def require(request: Request, action: Action, operation: str) -> None:
-    """Check a server-wide permission, outside the driver's operations. Raises OMSSecurityException 1403."""
+    """Check a server-wide permission, outside the driver's operations.
+
+    Raises OMSSecurityException (`Code.FORBIDDEN`).
+    """
     request.app.node.security.require(request.identity, action, operation=operation)

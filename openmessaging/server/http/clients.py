@@ -89,7 +89,9 @@ class ClientCache:
 
     async def subscription(self, driver: Driver, queue: str, group: str, config: GroupConfig | None) -> Subscription:
         """Return a subscription to a group of a queue (full name). A missing group is created if `config` is given.
-        Raises OMSDestinationException 1404."""
+
+        Raises OMSDestinationException (`Code.DESTINATION_NOT_FOUND`).
+        """
         key = (driver, queue, group)
         entry = self._subscriptions.get(key)
         if entry is None:
@@ -116,7 +118,10 @@ class ClientCache:
         return entry.value
 
     async def serve(self, driver: Driver, queue: str, group: str) -> None:
-        """Register or renew a group as a service of its queue. Raises OMSDestinationException 1404."""
+        """Register or renew a group as a service of its queue.
+
+        Raises OMSDestinationException (`Code.DESTINATION_NOT_FOUND`).
+        """
         key = (driver, queue, group)
         entry = self._services.get(key)
         if entry is None:

@@ -34,7 +34,8 @@ class Origins:
         self._allowed: set[tuple[str | None, str | None, str | None, bool]] = set()
 
     def check(self, method: str, path: str, headers: Mapping[str, str], *, users: bool) -> None:
-        """Raise OMSSecurityException 1403 for a cross-site request or, without `users`, an unknown host."""
+        """Raise OMSSecurityException (`Code.FORBIDDEN`) for a cross-site request or, without `users`, an unknown
+        host."""
         host, origin, site = headers.get("host"), headers.get("origin"), headers.get("sec-fetch-site")
         key = host, origin, site, users
         if key in self._allowed:

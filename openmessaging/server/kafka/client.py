@@ -134,7 +134,10 @@ class Client:
         return Reporting(self, results)
 
     def sign_in(self, identity: Identity) -> None:
-        """Act as a user from now on. Raises OMSRuntimeException 1503 at its quota of connections."""
+        """Act as a user from now on.
+
+        Raises OMSRuntimeException (`Code.SERVICE_NOT_AVAILABLE`) at its quota of connections.
+        """
         self.sign_out()
         self.node.security.enter(identity, self._cut_off)
         self.act_as(identity)

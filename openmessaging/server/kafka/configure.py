@@ -15,12 +15,17 @@ _WILDCARDS = ("0.0.0.0", "::")  # noqa: S104 - compared with, not bound
 
 
 def configure(config: Config, security: Security) -> Callable[[Host], Listener] | None:
-    """Check `[kafka]`, and return what creates the listener; None if it is off. Raises OMSRuntimeException 1418."""
+    """Check `[kafka]`, and return what creates the listener; None if it is off.
+
+    Raises OMSRuntimeException (`Code.BAD_PARAMETER`).
+    """
     if not config.kafka.listen:
         return None
     if "://" in config.kafka.listen:
         step = "Write HOST:PORT. The users and [tls] decide the security protocol"
-        raise bad_argument(f"kafka.listen: {config.kafka.listen} is no address", next_step=step, field="kafka.listen")
+        raise bad_argument(
+            f"kafka.listen: {config.kafka.listen} is not an address", next_step=step, field="kafka.listen"
+        )
     addresses = [listen_address(config, security, each, "kafka.listen") for each in listed(config.kafka.listen)]
     for each in addresses:
         if each[1] and addresses.count(each) > 1:

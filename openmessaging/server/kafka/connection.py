@@ -175,7 +175,7 @@ class Connection(asyncio.Protocol):
         limit = _FIRST_FRAME_BYTES if self._is_stranger() else self._limits.max_frame_bytes
         if size > limit:
             if head.startswith(b"\x16\x03"):
-                raise Hangup("it uses TLS, which this server has not. Change security.protocol, or set [tls]")
+                raise Hangup("it uses TLS, but this server does not. Change security.protocol, or set [tls]")
             raise Hangup(f"it speaks another protocol, or sent a request of {size:,} bytes. The limit is {limit:,}")
         frame = await self._read(size)
         if not frame.startswith(_PRODUCE):

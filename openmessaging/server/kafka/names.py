@@ -26,7 +26,7 @@ def queue_name(state: State, topic: str) -> str:
     if (known := state.topics.get(topic)) is not None:
         return known.name
     if not _is_topic(topic):
-        reason = f"{topic[:300]!r} is no topic's name: use up to 249 letters, digits, '.', '_' and '-'"
+        reason = f"{topic[:300]!r} is not a valid topic name: use up to 249 letters, digits, '.', '_' and '-'"
         raise KafkaError(Error.INVALID_TOPIC_EXCEPTION, reason)
     literal = f"{DEFAULT_NAMESPACE}://{topic}"
     if literal in state.queues or "__" not in topic:

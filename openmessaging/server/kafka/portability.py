@@ -46,7 +46,9 @@ def check_name(client: Client, topic: str) -> None:
     plain = topic.replace(".", "_")
     for other in list(client.topics.engine.topics) if "_" in plain else ():
         if other.replace(".", "_") == plain:
-            reason = f"Kafka refuses the topic {topic} beside {other}, since '.' and '_' collide. Choose another name"
+            reason = (
+                f"Kafka refuses the topic {topic} when {other} exists, since '.' and '_' collide. Choose another name"
+            )
             _object(client, Error.INVALID_TOPIC_EXCEPTION, reason)
 
 

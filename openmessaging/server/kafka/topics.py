@@ -71,7 +71,10 @@ class Topics(TopicAccess):
         return self.runner.failure is None and self.engine.durable < self.runner.storage.max_index()
 
     async def confirm(self) -> None:
-        """Wait until a majority has confirmed that this node still leads. Callers share a round. Raises 1503, 1504."""
+        """Wait until a majority has confirmed that this node still leads. Callers share a round.
+
+        Raises `Code.SERVICE_NOT_AVAILABLE`, `Code.FLUSH_TO_DISK_TIMED_OUT`.
+        """
         if not self.runner.replicated:
             return
         self._asked = number = self._asked + 1

@@ -215,7 +215,7 @@ def test_a_file_that_cannot_be_read_changes_nothing(path: Path, caplog: pytest.L
     security = security_of(path)
     path.write_text("{")
     security.refresh()
-    assert "the users stay as they were" in caplog.text
+    assert "could not reload the users" in caplog.text
     assert known(security, key=token).name == "alice"
 
 

@@ -116,7 +116,7 @@ def test_files_that_are_not_whole_yet_change_nothing(
     files.key.write_text("half")
     refresh(server)
     refresh(server)
-    assert caplog.text.count("the certificates stay as they were") == 1
+    assert caplog.text.count("could not reload the certificates") == 1
     assert serial(connect(server, files.client())) == before
     files.renew()
     refresh(server)

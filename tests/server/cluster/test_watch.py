@@ -143,7 +143,7 @@ def test_a_link_between_followers_is_checked_at_the_address_in_the_file_as_it_is
         assert all(get(nodes, name, "/readyz").is_success for name in "abc")
         until(lambda: f"node {other} cannot be reached" in caplog.text)
         wrong.write_text("[nodes")
-        until(lambda: "addresses stay as they were" in caplog.text)
+        until(lambda: "could not reload the nodes' addresses" in caplog.text)
     nodes.cli()(*WHOLE)
 
 

@@ -124,7 +124,9 @@ async def receive(request: Request) -> Response:
     queue, group, app = queue_of(request), group_of(request), request.app
     mode = form_of(request.headers, plain_type=JSON)
     if mode not in (None, Mode.BATCHED) and options.max_messages != 1:
-        raise bad_argument("this mode holds one event", next_step=f"Accept {BATCHED_TYPE}", field="maxMessages")
+        raise bad_argument(
+            "this content mode can return only one event", next_step=f"Accept {BATCHED_TYPE}", field="maxMessages"
+        )
     wait = min(options.wait, app.limits.max_wait)
     for again in (True, False):
         subscription = await app.clients.subscription(request.driver, queue, group, options.group or GroupConfig())
@@ -153,7 +155,7 @@ async def receive(request: Request) -> Response:
 
 
 def views_of(deliveries: Sequence[Delivery], form: BodyForm, *, binary: bool) -> list[MessageView]:
-    """Messages with their receipts. Raises OMSRuntimeException 1501 for damaged bytes."""
+    """Messages with their receipts. Raises OMSRuntimeException (`Code.STORAGE_SERVICE_ERROR`) for damaged bytes."""
     views: list[MessageView] = []
     origin: DeliveryOrigin | None = None
     for delivery in deliveries:
@@ -272,7 +274,10 @@ def _settle_lease(
 
 
 def receipt_of(text: str, queue: str) -> MessageReceipt:
-    """Parse a receipt. Raises OMSRuntimeException 1418 if it is invalid or not for `queue` (full name)."""
+    """Parse a receipt.
+
+    Raises OMSRuntimeException (`Code.BAD_PARAMETER`) if it is invalid or not for `queue` (full name).
+    """
     receipt = MessageReceipt.parse(text)
     if receipt.queue != queue:
         raise bad_receipt(f"the receipt belongs to {receipt.queue!r:.300}", next_step="Use it with that queue")

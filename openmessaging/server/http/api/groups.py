@@ -99,7 +99,7 @@ def view_of(info: GroupInfo) -> GroupView:
 
 
 def group_of(request: Request) -> str:
-    """The group in the path. Raises OMSRuntimeException 1418."""
+    """The group in the path. Raises OMSRuntimeException (`Code.BAD_PARAMETER`)."""
     return check_name(request.params["group"], "group")
 
 

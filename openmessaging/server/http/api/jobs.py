@@ -129,7 +129,10 @@ async def describe(request: Request) -> Response:
         return respond(request, view_of(shown, queue.group, reasons))
     except OverflowError as cause:
         raise HttpError(
-            406, Code.BAD_REQUEST, "the job has too large a number for MessagePack", next_step="Accept JSON"
+            406,
+            Code.BAD_REQUEST,
+            "the job contains a number that is too large for MessagePack",
+            next_step="Accept JSON",
         ) from cause
 
 

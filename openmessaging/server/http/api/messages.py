@@ -124,7 +124,11 @@ class MessageView(msgspec.Struct, rename="camel", omit_defaults=True, gc=False):
 
 
 def to_message(new: NewMessage, queue: str) -> Message:
-    """Build a message for a queue. Raises OMSMessageFormatException 1400, 1411, 1412."""
+    """Build a message for a queue.
+
+    Raises OMSMessageFormatException (`Code.BAD_REQUEST`), `Code.MESSAGE_ATTRIBUTES_TOO_LARGE`,
+    `Code.MESSAGE_HEADER_TOO_LARGE`.
+    """
     record = Record(body_of(new))
     message = Message(record, queue)
     if _is_plain(new):
@@ -171,7 +175,7 @@ def _is_plain(new: NewMessage) -> bool:
 
 
 def body_of(new: NewMessage) -> bytes:
-    """The bytes of a body. Raises OMSMessageFormatException 1400 when it is given twice."""
+    """The bytes of a body. Raises OMSMessageFormatException (`Code.BAD_REQUEST`) when it is given twice."""
     if type(new.text) is str and new.json is UNSET and new.data is UNSET:
         return _text(new.text)
 
@@ -187,7 +191,7 @@ def body_of(new: NewMessage) -> bytes:
         bodies.append(bytes(new.json))
 
     if len(bodies) > 1:
-        raise bad_format("text", "only one of text, json and data is the body", next_step="Leave the others out")
+        raise bad_format("text", "give only one of text, json and data as the body", next_step="Leave the others out")
     return bodies[0] if bodies else b""
 
 
@@ -199,9 +203,12 @@ def _text(text: str) -> bytes:
 
 
 def to_messages(new: Sequence[NewMessage], queue: str) -> list[Message]:
-    """The messages for a queue, in their order. Raises as `to_message`, and 1418 for none or too many."""
+    """The messages for a queue, in their order.
+
+    Raises as `to_message`, and `Code.BAD_PARAMETER` for none or too many.
+    """
     if not 0 < len(new) <= MAX_MESSAGES:
-        raise bad_argument(f"{len(new):,} messages, the limits are 1 and {MAX_MESSAGES:,}", field="messages")
+        raise bad_argument(f"{len(new):,} messages; send from 1 to {MAX_MESSAGES:,}", field="messages")
     return [to_message(each, queue) for each in new]
 
 

@@ -24,7 +24,7 @@ class InNamespace(msgspec.Struct, forbid_unknown_fields=True):
 
 
 def queue_of(request: Request) -> str:
-    """The full name of the queue in the path. Raises OMSRuntimeException 1418."""
+    """The full name of the queue in the path. Raises OMSRuntimeException (`Code.BAD_PARAMETER`)."""
     namespace: str = getattr(request.query, "namespace", DEFAULT_NAMESPACE)
     return full_name(request.params["queue"], namespace)
 

@@ -70,7 +70,10 @@ class QueueReader:
         return ",".join(f"{partition}:{offset}" for partition, offset in sorted(offsets.items()))
 
     async def begin(self, start: str, after: str | None) -> None:
-        """Resolve the start position. Raises OMSRuntimeException 1404, 1418."""
+        """Resolve the start position.
+
+        Raises OMSRuntimeException (`Code.DESTINATION_NOT_FOUND`), `Code.BAD_PARAMETER`.
+        """
         offsets = (await self._driver.describe_queue(self._name)).offsets
         if self._only is not None and self._only >= len(offsets):
             raise bad_argument(f"{self._name} has no partition {self._only}", field="partition")

@@ -134,7 +134,10 @@ async def _push(heap: list[tuple[int, int, Message]], number: int, reader: _Reve
 
 
 async def _readers(driver: Driver, queue: str, query: SearchQuery) -> list[_ReverseReader]:
-    """Create a reader per partition, including priority partitions. Raises 1404, 1418."""
+    """Create a reader per partition, including priority partitions.
+
+    Raises `Code.DESTINATION_NOT_FOUND`, `Code.BAD_PARAMETER`.
+    """
     info = await driver.describe_queue(queue)
     before = _positions(query.before, len(info.offsets)) if query.before else None
     readers: list[_ReverseReader] = []
@@ -157,7 +160,7 @@ def _positions(text: str, count: int) -> list[int]:
 
 
 def _predicate(query: SearchQuery) -> Predicate:
-    """Build the predicate for a query. Raises 1418 for an invalid condition."""
+    """Build the predicate for a query. Raises `Code.BAD_PARAMETER` for an invalid condition."""
     tests: list[Predicate] = []
     if query.key:
         tests.append(lambda message: message.message_key == query.key)

@@ -217,7 +217,9 @@ def _check_sizes(records: list[Record], limit: int) -> None:
 async def _send_many(request: Request, messages: list[Message]) -> SentMessageList:
     if "idempotency-key" in request.headers:
         step = "Send the messages one by one, each with a key of its own"
-        raise bad_argument("an idempotency key is for one message", next_step=step, field="idempotency-key")
+        raise bad_argument(
+            "an idempotency key can only be used with a single message", next_step=step, field="idempotency-key"
+        )
     driver = request.driver
     packer = request.app.clients.packer(request.client, driver)
     add_trace_context(messages, request)
@@ -245,9 +247,12 @@ async def _send_records(request: Request) -> SentBatch:
     except (msgspec.DecodeError, UnicodeError) as cause:
         raise error(Code.BAD_REQUEST, f"invalid records: {cause}", field="body") from cause
     if not 0 < len(records) <= MAX_MESSAGES:
-        raise bad_argument(f"{len(records):,} messages, the limits are 1 and {MAX_MESSAGES:,}", field="body")
+        raise bad_argument(f"{len(records):,} messages; send from 1 to {MAX_MESSAGES:,}", field="body")
     if any(record.message_key is not None or record.properties or record.headers for record in records):
-        raise bad_argument("records with keys, properties or headers", next_step="Send them as JSON or MessagePack")
+        raise bad_argument(
+            "this format does not accept records with keys, properties or headers",
+            next_step="Send them as JSON or MessagePack",
+        )
     _check_sizes(records, driver.max_body_bytes)
     name = queue_of(request)
     packer = request.app.clients.packer(request.client, driver)
@@ -265,7 +270,7 @@ async def _send_batch(request: Request) -> SentBatch:
 
 
 def read_documents(data: bytes, kind: str) -> NewMessage | NewMessages:
-    """One message or many. Raises OMSMessageFormatException 1400."""
+    """One message or many. Raises OMSMessageFormatException (`Code.BAD_REQUEST`)."""
     body_type = NewMessages if _LIST.match(data) else NewMessage
     try:
         document: NewMessage | NewMessages = decode(data, kind, body_type)

@@ -79,7 +79,7 @@ async def settle(request: Request) -> Response:
                 raise bad_format(fields.DELAY, "it is required", next_step="Give the new duration of the lease")
             subscription.extend(lease, delay)
         case _:
-            raise bad_format(fields.SETTLE, f"ack, nack, reject or extend wanted, not {shown(verb)}")
+            raise bad_format(fields.SETTLE, f"must be ack, nack, reject or extend, not {shown(verb)}")
     await subscription.flush()
     return Response(200, [NEVER_CACHED])
 

@@ -34,8 +34,11 @@ class Kind(Enum):
 
 
 def kind_of(headers: Mapping[str, str]) -> Kind:
-    """Determine the requested operation. Raises OMSMessageFormatException 1400 if there is none or more than one;
-    OMSUnsupportException 1101 for an unsupported version."""
+    """Determine the requested operation.
+
+    Raises OMSMessageFormatException (`Code.BAD_REQUEST`) if there is none or more than one;
+    OMSUnsupportException (`Code.UNSUPPORTED_VERSION`) for an unsupported version.
+    """
     check_version(headers.get(VERSION_FIELD), VERSION_FIELD)
     producing = DESTINATION in headers or headers.get("content-type", "").lower().startswith("application/cloudevents")
     producing = producing or ("ce-omsdestination" in headers)
@@ -53,13 +56,17 @@ def kind_of(headers: Mapping[str, str]) -> Kind:
 
 
 def text(headers: Mapping[str, str], name: str) -> str | None:
-    """Decode a header; None if it is missing or empty. Raises OMSMessageFormatException 1400."""
+    """Decode a header; None if it is missing or empty. Raises OMSMessageFormatException (`Code.BAD_REQUEST`)."""
     raw = headers.get(name)
     return decode(name, raw.strip()) or None if raw is not None else None
 
 
 def group(headers: Mapping[str, str]) -> str:
-    """The consumer group. Raises OMSMessageFormatException 1400 when it is missing, OMSRuntimeException 1418."""
+    """The consumer group.
+
+    Raises OMSMessageFormatException (`Code.BAD_REQUEST`) when it is missing, OMSRuntimeException
+    (`Code.BAD_PARAMETER`).
+    """
     name = text(headers, CONSUMER)
     if name is None:
         raise bad_format(CONSUMER, "it is required", next_step="Name the consumer group")
@@ -75,18 +82,18 @@ def source(headers: Mapping[str, str]) -> str:
 
 
 def flag(headers: Mapping[str, str], name: str) -> bool:
-    """Parse a boolean header, false by default. Raises OMSMessageFormatException 1400."""
+    """Parse a boolean header, false by default. Raises OMSMessageFormatException (`Code.BAD_REQUEST`)."""
     found = (text(headers, name) or "false").lower()
     if found not in ("true", "false"):
-        raise bad_format(name, f"true or false wanted, not {shown(found)}")
+        raise bad_format(name, f"must be true or false, not {shown(found)}")
     return found == "true"
 
 
 def seconds(headers: Mapping[str, str], name: str) -> float | None:
-    """Parse a header in milliseconds and return seconds. Raises OMSMessageFormatException 1400."""
+    """Parse a header in milliseconds and return seconds. Raises OMSMessageFormatException (`Code.BAD_REQUEST`)."""
     found = text(headers, name)
     if found is None:
         return None
     if not found.isascii() or not found.isdigit() or len(found) > 10 or int(found) > MAX_WAIT_MS:
-        raise bad_format(name, f"milliseconds from 0 to {MAX_WAIT_MS} wanted, not {shown(found)}")
+        raise bad_format(name, f"must be from 0 to {MAX_WAIT_MS} milliseconds, not {shown(found)}")
     return int(found) / 1000

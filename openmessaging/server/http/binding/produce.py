@@ -70,7 +70,7 @@ async def produce(request: Request) -> Response:
 async def read_events(request: Request, mode: Mode, destination: str | None) -> list[Message]:
     """Convert the request's CloudEvents to messages. `destination` is the queue named by the request, if any.
 
-    Raises OMSMessageFormatException 1400 naming what is wrong, 1413.
+    Raises OMSMessageFormatException (`Code.BAD_REQUEST`) naming what is wrong, `Code.MESSAGE_BODY_TOO_LARGE`.
     """
     body = await request.read_body()
     conflict = next((name for name in request.headers if is_message_field(name) and name != DESTINATION), None)

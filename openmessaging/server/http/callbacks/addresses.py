@@ -58,7 +58,11 @@ class Rules:
         self._plain_http = plain_http
 
     def target(self, url: str) -> Target:
-        """Parse a URL. Raises OMSRuntimeException 1418 if it is invalid, OMSSecurityException 1403 if not allowed."""
+        """Parse a URL.
+
+        Raises OMSRuntimeException (`Code.BAD_PARAMETER`) if it is invalid, OMSSecurityException (`Code.FORBIDDEN`) if
+        not allowed.
+        """
         found = _parsed(url)
         if found.scheme == "http" and not self._plain_http:
             raise error(Code.FORBIDDEN, "callbacks go to https only", next_step="Serve the URL with TLS", field=FIELD)
@@ -77,7 +81,7 @@ class Rules:
     def check(self, addresses: Sequence[str]) -> list[Address]:
         """Check that all addresses of a host are allowed; its owner could switch between them at any time.
 
-        Raises OMSSecurityException 1403 without revealing the address.
+        Raises OMSSecurityException (`Code.FORBIDDEN`) without revealing the address.
         """
         found = [ipaddress.ip_address(text) for text in addresses]
         if not found or not all(self._may_be_reached(each) for each in found):

@@ -57,7 +57,7 @@ class Callbacks:
         return list(self._running.values())
 
     def find(self, queue: str, group: str) -> Callback:
-        """Return a group's callback. Raises OMSDestinationException 1404."""
+        """Return a group's callback. Raises OMSDestinationException (`Code.DESTINATION_NOT_FOUND`)."""
         found = self._running.get(f"{group}/{queue}")
         if found is None:
             raise error(
@@ -73,8 +73,9 @@ class Callbacks:
     async def register(self, registration: Registration) -> None:
         """Verify the URL, create a missing group, store the registration and start posting, in place of any other.
 
-        Raises OMSRuntimeException 1418 for an invalid URL or a failed handshake; OMSSecurityException 1403 for a
-        forbidden URL; 1401 for a user known only by an external token; 1415 if there are too many callbacks.
+        Raises OMSRuntimeException (`Code.BAD_PARAMETER`) for an invalid URL or a failed handshake; OMSSecurityException
+        (`Code.FORBIDDEN`) for a forbidden URL; `Code.UNAUTHORIZED` for a user known only by an external token;
+        `Code.MAXIMUM_OF_TOPICS_REACHED` if there are too many callbacks.
         """
         self._poster.rules.target(registration.url)
         driver = self._driver_of(registration.user)
@@ -89,7 +90,10 @@ class Callbacks:
             await self._replace(registration)
 
     async def pause(self, queue: str, group: str, paused: bool) -> None:
-        """Pause or resume durably. Resuming ends any back-off. Raises OMSDestinationException 1404."""
+        """Pause or resume durably. Resuming ends any back-off.
+
+        Raises OMSDestinationException (`Code.DESTINATION_NOT_FOUND`).
+        """
         async with self._changing:
             registration = msgspec.structs.replace(self.find(queue, group).registration, paused=paused)
             await self._registry.put(registration)
@@ -181,7 +185,7 @@ def _handshake_failed(reason: str) -> OMSRuntimeException:
 
 
 def rules_of(config: CallbacksSection) -> Rules:
-    """Validate the configuration and build the allowlist. Raises OMSRuntimeException 1418."""
+    """Validate the configuration and build the allowlist. Raises OMSRuntimeException (`Code.BAD_PARAMETER`)."""
     try:
         rules = Rules(config.hosts, config.networks, config.plain_http)
     except ValueError as cause:
@@ -189,7 +193,9 @@ def rules_of(config: CallbacksSection) -> Rules:
     names = [key.id for key in config.keys]
     if config.hosts and not names:
         step = "Add [[callbacks.keys]] with id and secret, so that receivers know who calls"
-        raise bad_argument("callbacks.keys: there are hosts and no key", next_step=step, field="callbacks.keys")
+        raise bad_argument(
+            "callbacks.keys: hosts are allowed, but no signing key is set", next_step=step, field="callbacks.keys"
+        )
     for key in config.keys:
         if not re.fullmatch(r"[A-Za-z0-9_-]+", key.id) or names.count(key.id) > 1:
             raise bad_argument(f"callbacks.keys: {key.id!r} is an invalid or duplicate id", field="callbacks.keys")

@@ -135,7 +135,10 @@ async def delete(request: Request) -> None:
 
 def _authorized_group(request: Request) -> tuple[str, str]:
     """Return the path's queue and group. Requires the permission to receive, because a callback URL may contain a
-    secret. Raises OMSSecurityException 1403."""
+    secret.
+
+    Raises OMSSecurityException (`Code.FORBIDDEN`).
+    """
     queue, group = queue_of(request), group_of(request)
     security = request.app.node.security
     security.require(request.identity, Action.RECEIVE, f"{queue}/{group}", operation="callback")

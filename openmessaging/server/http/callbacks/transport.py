@@ -57,7 +57,7 @@ class CheckedNetwork(httpcore.AsyncNetworkBackend):
         local_address: str | None = None,
         socket_options: Iterable[Any] | None = None,
     ) -> httpcore.AsyncNetworkStream:
-        """Connect. Raises OMSSecurityException 1403, httpcore.ConnectError."""
+        """Connect. Raises OMSSecurityException (`Code.FORBIDDEN`), httpcore.ConnectError."""
         try:
             addresses = self._rules.check(await self._resolve(host, port))
         except OSError as cause:
@@ -100,8 +100,11 @@ class CallbackClient:
         )
 
     async def post(self, url: str, fields: list[tuple[str, str]], body: bytes) -> Answer:
-        """Post once. Raises OMSRuntimeException: 1403 for a forbidden URL or address, 1410 on timeout, 1503 for a
-        network or protocol error."""
+        """Post once.
+
+        Raises OMSRuntimeException: `Code.FORBIDDEN` for a forbidden URL or address, `Code.REQUEST_TIMEOUT` on timeout,
+        `Code.SERVICE_NOT_AVAILABLE` for a network or protocol error.
+        """
         self.rules.target(url)
         began = time.perf_counter()
         try:

@@ -32,7 +32,10 @@ class ConnectCluster:
         self._probe: asyncio.Task[bool] | None = None
 
     async def client(self) -> Connect:
-        """The control client, which checks no permissions. Raises OMSRuntimeException 1503 if it cannot connect."""
+        """The control client, which checks no permissions.
+
+        Raises OMSRuntimeException (`Code.SERVICE_NOT_AVAILABLE`) if it cannot connect.
+        """
         from openmessaging.connectors.worker import Connect
 
         try:
@@ -71,14 +74,17 @@ class ConnectCluster:
 
 
 async def as_viewer(request: Request) -> Connect:
-    """The client, for reading the status. Raises OMSSecurityException 1403 without `look *` or `admin *`."""
+    """The client, for reading the status.
+
+    Raises OMSSecurityException (`Code.FORBIDDEN`) without `look *` or `admin *`.
+    """
     if not request.identity.mask("") & (Action.LOOK | Action.ADMIN):  # keeps permitted polls out of the audit log
         require(request, Action.LOOK, "see pipelines")
     return await request.app.connect.client()
 
 
 async def as_admin(request: Request) -> Connect:
-    """The client, for everything else. Raises OMSSecurityException 1403 without `admin *`."""
+    """The client, for everything else. Raises OMSSecurityException (`Code.FORBIDDEN`) without `admin *`."""
     require(request, Action.ADMIN, f"{request.method} {request.path:.200}")
     return await request.app.connect.client()
 

@@ -52,7 +52,9 @@ async def apply(request: Request) -> Response:
     from openmessaging.server.http.connect import definitions
 
     if request.input.setdefault("name", name) != name:
-        raise bad_argument("the body has another name than the path", next_step="Leave it out", field="name")
+        raise bad_argument(
+            "the name in the body differs from the name in the path", next_step="Leave it out", field="name"
+        )
     pipeline, faults, _ = await asyncio.to_thread(definitions.check, request.input)
     if faults:
         raise bad_argument("\n".join(map(str, faults)), field="body")

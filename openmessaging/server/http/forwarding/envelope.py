@@ -55,7 +55,7 @@ def seal(secret: bytes, envelope: Envelope) -> str:
 
 
 def unseal(secret: bytes, sealed: str) -> Envelope:
-    """Decode an envelope. Raises OMSSecurityException 1403 unless it was signed with this secret."""
+    """Decode an envelope. Raises OMSSecurityException (`Code.FORBIDDEN`) unless it was signed with this secret."""
     signature, _, text = sealed.partition(".")
     if not hmac.compare_digest(signature.encode(), _signature(secret, text).encode()):
         raise not_from_a_node()

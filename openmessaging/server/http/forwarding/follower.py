@@ -95,7 +95,8 @@ class Forwarder:
         """Make attempts until a leader takes the request. Returns None if this node leads by then.
 
         With `any_node`, this node can answer too, so it returns None instead of waiting. Otherwise it raises
-        OMSRuntimeException 1503 when an election should be over, or the redirect to a leader that it cannot reach.
+        OMSRuntimeException (`Code.SERVICE_NOT_AVAILABLE`) when an election should be over, or the redirect to a leader
+        that it cannot reach.
         """
         leadership, clock = self._leadership, asyncio.get_running_loop().time
         deadline = math.inf

@@ -8,7 +8,10 @@ from openmessaging.server.http.protocol.router import Route
 
 
 def unwrapped(outer: Request) -> Request:
-    """Return the client's request. Raises OMSSecurityException 1403, or HttpError 421 if it is for another leader."""
+    """Return the client's request.
+
+    Raises OMSSecurityException (`Code.FORBIDDEN`), or HttpError 421 if it is for another leader.
+    """
     node = outer.app.node
     if node.cluster is None:
         raise envelope.not_from_a_node()

@@ -81,7 +81,11 @@ class Upstream:
             raise _refusal(answer.status)
 
     async def exchange(self, request: Request) -> Response:
-        """Pass a request on. Raises NotTaken; the body's error; OMSTimeOutException 1504 if the outcome is unknown."""
+        """Pass a request on.
+
+        Raises NotTaken; the body's error; OMSTimeOutException (`Code.FLUSH_TO_DISK_TIMED_OUT`) if the outcome is
+        unknown.
+        """
         body, length = request.body, request.headers.get("content-length", "")
         whole = body.complete or (length.isdecimal() and int(length) <= _WHOLE_BYTES)
         body.check()

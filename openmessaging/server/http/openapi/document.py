@@ -147,7 +147,18 @@ def _path_parameter(name: str) -> dict[str, Any]:
 
 
 def _responses(route: Route, schemas: Schemas) -> dict[str, Any]:
-    responses: dict[str, Any] = {}
+    """Describe all responses of a route, by status."""
+    success = _success(route, schemas)
+    responses = {str(route.status): success, **_failures(route, schemas)}
+
+    for status in route.other_statuses:
+        content = {} if status == 204 else success
+        responses[str(status)] = {**content, "description": _PHRASES[status]}
+    return responses
+
+
+def _success(route: Route, schemas: Schemas) -> dict[str, Any]:
+    """Describe the usual response of a route: its body in each media type, and its headers."""
     done: dict[str, Any] = {"description": _PHRASES[route.status]}
     if route.answer is not None or route.answer_media:
         types = {JSON: route.answer, MSGPACK: route.answer} if route.answer is not None else {}
@@ -156,11 +167,16 @@ def _responses(route: Route, schemas: Schemas) -> dict[str, Any]:
             for kind, wanted in {**types, **route.answer_media}.items()
             if kind not in _UNLISTED_RESPONSES
         }
+
     if route.answer_headers:
         done["headers"] = {
             name: {"description": about, "schema": {"type": "string"}} for name, about in route.answer_headers.items()
         }
-    responses[str(route.status)] = done
+    return done
+
+
+def _failures(route: Route, schemas: Schemas) -> dict[str, Any]:
+    """Describe the error responses of a route, by status. Each names the error codes that lead to it."""
     reasons: dict[int, list[int]] = {status: [] for status in _COMMON}
     if route.input is not None or route.media:
         reasons[415] = []
@@ -168,14 +184,14 @@ def _responses(route: Route, schemas: Schemas) -> dict[str, Any]:
         reasons[406] = []
     for code in route.errors:
         reasons.setdefault(STATUS.get(code, code), []).append(code)
+
+    responses: dict[str, Any] = {}
     for status in sorted(reasons):
         codes = [f"{code} {CODES[code]}" for code in reasons[status] if code in CODES]
         if codes or status not in (*_COMMON, 406, 415):
             responses[str(status)] = _failure(", ".join(codes) or _PHRASES[status], schemas)
         else:
             responses[str(status)] = {"$ref": f"#/components/responses/{status}"}
-    for status in route.other_statuses:
-        responses[str(status)] = {**({} if status == 204 else done), "description": _PHRASES[status]}
     return responses
 
 

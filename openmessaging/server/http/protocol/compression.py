@@ -16,12 +16,15 @@ _WINDOW_BYTES = 8 << 20
 
 
 class UnsupportedMedia(OMSRuntimeException):
-    """An unsupported content type or encoding: status 415, code 1400."""
+    """An unsupported content type or encoding: status 415, with `Code.BAD_REQUEST`."""
 
 
 def decoded(encoding: str, data: bytes, limit: int) -> bytes:
-    """Decompress a body. Raises OMSMessageFormatException 1413 beyond `limit` bytes, OMSRuntimeException 1400 for
-    corrupt data, UnsupportedMedia for an unknown encoding."""
+    """Decompress a body.
+
+    Raises OMSMessageFormatException (`Code.MESSAGE_BODY_TOO_LARGE`) beyond `limit` bytes, OMSRuntimeException
+    (`Code.BAD_REQUEST`) for corrupt data, UnsupportedMedia for an unknown encoding.
+    """
     names = [name.strip().lower() for name in encoding.split(",")]
     if names in (["identity"], [""]):
         return data

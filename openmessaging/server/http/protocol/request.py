@@ -96,7 +96,11 @@ class Body:
         return self._more
 
     async def read(self, limit: int) -> bytes:
-        """Read the whole body. Raises OMSMessageFormatException 1413 beyond `limit` bytes, OMSTimeOutException 1410."""
+        """Read the whole body.
+
+        Raises OMSMessageFormatException (`Code.MESSAGE_BODY_TOO_LARGE`) beyond `limit` bytes, OMSTimeOutException
+        (`Code.REQUEST_TIMEOUT`).
+        """
         if limit < self.limit:
             self.limit = limit
             if self.size > limit:
@@ -209,7 +213,7 @@ class Request:
         return preferred(self.headers.get("accept", "")) == MSGPACK
 
     def query_pairs(self) -> list[tuple[str, str]]:
-        """The names and values of the query, decoded. Raises OMSRuntimeException 1418."""
+        """The names and values of the query, decoded. Raises OMSRuntimeException (`Code.BAD_PARAMETER`)."""
         try:
             return parse_qsl(
                 self.query_string, keep_blank_values=True, errors="strict", max_num_fields=MAX_QUERY_FIELDS
@@ -218,7 +222,10 @@ class Request:
             raise bad_argument(f"the query cannot be read: {cause}", field="query") from cause
 
     def query_fields(self) -> dict[str, str]:
-        """The fields of the query, decoded. Raises OMSRuntimeException 1418 for one that is given twice."""
+        """The fields of the query, decoded.
+
+        Raises OMSRuntimeException (`Code.BAD_PARAMETER`) for one that is given twice.
+        """
         fields: dict[str, str] = {}
         if self.query_string:
             for name, value in self.query_pairs():
@@ -230,8 +237,8 @@ class Request:
     async def read_body(self, limit: int | None = None) -> bytes:
         """The body, decompressed as its Content-Encoding says, at most `limit` bytes before and after.
 
-        Raises OMSMessageFormatException 1413 over the limit; OMSRuntimeException 1418 for damaged bytes, 1410;
-        UnsupportedMedia for an unknown encoding.
+        Raises OMSMessageFormatException (`Code.MESSAGE_BODY_TOO_LARGE`) over the limit; OMSRuntimeException
+        (`Code.BAD_PARAMETER`) for damaged bytes, `Code.REQUEST_TIMEOUT`; UnsupportedMedia for an unknown encoding.
         """
         limit = self.app.limits.max_body_bytes if limit is None else limit
         data = await self.body.read(limit)

@@ -215,7 +215,7 @@ async def _input(route: Route, request: Request) -> Any:
 
 
 def converted(fields: dict[str, str], wanted: type[Query]) -> Query:
-    """The fields of a query as a type. Raises OMSRuntimeException 1418."""
+    """The fields of a query as a type. Raises OMSRuntimeException (`Code.BAD_PARAMETER`)."""
     # In a query `null` is ordinary text, but `strict=False` would convert it to None.
     nulls = {name: fields.pop(name) for name in list(fields) if fields[name].lower() == "null"}
     try:

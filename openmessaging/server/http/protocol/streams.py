@@ -73,7 +73,8 @@ async def run_duplex(
 class UserStream:
     """A streamed body that counts as one of its user's connections and ends when access is revoked.
 
-    The constructor raises OMSRuntimeException 1503 if the user's connection quota is exceeded.
+    The constructor raises OMSRuntimeException (`Code.SERVICE_NOT_AVAILABLE`) if the user's connection quota is
+    exceeded.
     """
 
     def __init__(self, security: Security, identity: Identity, pieces: AsyncGenerator[bytes, None]) -> None:

@@ -183,7 +183,7 @@ class WebSocket(FlowControl):
             reason = f"there is no WebSocket endpoint at {request.path:.200}"
             raise HttpError(400, Code.BAD_REQUEST, reason, kind=ErrorKind.NOT_FOUND)
         if headers.get("sec-websocket-version") != "13" or "sec-websocket-key" not in headers:
-            reason = "no handshake of WebSocket version 13"
+            reason = "the request is not a WebSocket handshake of version 13"
             raise HttpError(
                 426, Code.BAD_REQUEST, reason, headers=[("sec-websocket-version", "13"), ("upgrade", "websocket")]
             )
@@ -192,7 +192,9 @@ class WebSocket(FlowControl):
         offered = [each.strip() for each in headers.get("sec-websocket-protocol", "").split(",")]
         self.subprotocol = next((each for each in route.subprotocols if each in offered), None)
         if route.subprotocols and offered != [""] and self.subprotocol is None:
-            raise error(Code.BAD_REQUEST, f"none of the subprotocols is {', '.join(route.subprotocols)}")
+            raise error(
+                Code.BAD_REQUEST, f"the request must offer one of these subprotocols: {', '.join(route.subprotocols)}"
+            )
         self._max_message_bytes = route.max_message_bytes
         digest = hashlib.sha1(headers["sec-websocket-key"].encode() + _GUID, usedforsecurity=False).digest()
         answer = [
@@ -209,7 +211,10 @@ class WebSocket(FlowControl):
         return route
 
     def _enter(self) -> None:
-        """Count against the user's connection quota, unless the tunnelled protocol authenticates. Raises 1503."""
+        """Count against the user's connection quota, unless the tunnelled protocol authenticates.
+
+        Raises `Code.SERVICE_NOT_AVAILABLE`.
+        """
         request = self.request
         if request.identity is not None:
             self._listener.app.node.security.enter(request.identity, self._cut_off)

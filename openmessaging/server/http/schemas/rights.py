@@ -27,7 +27,7 @@ def visible(request: Request, subject: str) -> bool:
 
 
 def require(request: Request, action: Action, subject: str) -> str:
-    """Return the subject if the client may read it (LOOK), add to it (SEND) or MANAGE it. Raises 1403."""
+    """Return the subject if the client may read it (LOOK), add to it (SEND) or MANAGE it. Raises `Code.FORBIDDEN`."""
     if action is Action.LOOK and visible(request, subject):
         return subject  # reads stay out of the audit log
     resource = resource_of(subject)
@@ -41,7 +41,10 @@ def require(request: Request, action: Action, subject: str) -> str:
 
 
 def visible_uses(request: Request, state: State, schema_id: SchemaId) -> list[tuple[str, Version]]:
-    """The versions with a schema that the client may read. Raises 1403 or RegistryError if there is none."""
+    """The versions with a schema that the client may read.
+
+    Raises `Code.FORBIDDEN` or RegistryError if there is none.
+    """
     found = [(name, version) for name, version in state.uses(schema_id) if visible(request, name)]
     if not found:
         reason = f"{request.identity.name} has no right to look at a subject of the schema {schema_id}"
