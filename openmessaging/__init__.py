@@ -7,8 +7,11 @@
         async for message in mq.receive("orders", group="kitchen"):
             await message.ack()
 
-Less common names are in parts: `admin`, `errors`, `formats`, `interceptors`, `jobs`, `routing`, `rpc`, `testing` and
-`transactions`. `openmessaging.blocking` has the same names for threads. Everything here is loaded on first use.
+`connect` sends and receives messages. `App` runs background jobs and listeners.
+
+Less common names are in the submodules `admin`, `errors`, `formats`, `interceptors`, `jobs`, `routing`, `rpc`,
+`testing` and `transactions`. `openmessaging.blocking` has the same API for programs without asyncio. Each name is
+imported on first use, which keeps `import openmessaging` fast.
 """
 
 from __future__ import annotations
@@ -100,7 +103,7 @@ _TOP_LEVEL = {
     "Table": "runtime.aio.consuming.table",
     "connect": "runtime.aio.access_point",
 }
-# These belong to the parts. 0.1.0 had them here, so they stay importable from here, with `import *` too.
+# These belong to the submodules. Version 0.1.0 had them here, so they stay importable from here, also with `import *`.
 _WHERE = _TOP_LEVEL | {
     "CloudEvent": "model.cloud_event",
     "Codec": "model.codec",

@@ -5,8 +5,8 @@
     with oms.connect("./orders") as mq:
         mq.send("orders", b"two pizzas", key="alice")
 
-An access point also works without `with`: it opens on first use, `close()` ends it. Producers and consumers may be used
-from many threads at once. On the embedded store every call goes straight through: there is no event loop.
+An access point also works without `with`. It opens on first use, and `close()` closes it. Many threads may share a
+producer or a consumer. On the embedded store, every call runs directly in the caller's thread, without an event loop.
 """
 
 from __future__ import annotations

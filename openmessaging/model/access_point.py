@@ -171,7 +171,7 @@ def url_text(where: UrlLike) -> str:
 def resolve(where: UrlLike) -> AccessPoint:
     """Parse a directory, a short URL (`redis://localhost:6379`) or a URL of the standard, whose region may be missing.
 
-    Raises OMSRuntimeException 10001 with what is wrong and, where it can be guessed, the corrected URL.
+    Raises `Code.ACCESS_POINT_URL_ILLEGAL` with what is wrong and, where it can be guessed, the corrected URL.
     """
     text = url_text(where)
     if not isinstance(text, str) or not text.strip() or text.startswith(("oms:embedded:", "oms:memory:")):
@@ -201,11 +201,11 @@ def parse_without_leaks(parser: Callable[[str], AccessPoint], text: str) -> Acce
 def parse(url: str) -> AccessPoint:
     """Parse a URL in the form of the standard.
 
-    Raises OMSRuntimeException 10001 saying what is wrong, with a right example.
+    Raises `Code.ACCESS_POINT_URL_ILLEGAL` saying what is wrong, with a right example.
     """
     if not isinstance(url, str):  # Its repr may show a password.
         step = "Give a string, a path, or a URL object of pydantic, SQLAlchemy or yarl"
-        raise illegal_url(type(url).__name__, "it is not a text", step=step)
+        raise illegal_url(type(url).__name__, "it is not a string", step=step)
     return parse_without_leaks(_parse_standard, url)
 
 
@@ -213,8 +213,8 @@ def _parse_standard(url: str) -> AccessPoint:
     if any(mark < " " or mark == "\x7f" for mark in url):
         if url.startswith("oms:embedded://"):
             step = "Write the path with `/`: in strings of Python and TOML, a backslash begins an escape such as `\\t`"
-            raise illegal_url(repr(url), "the path holds control characters", step=step, example=EMBEDDED_EXAMPLE)
-        raise illegal_url(repr(url), "it holds control characters")
+            raise illegal_url(repr(url), "the path contains control characters", step=step, example=EMBEDDED_EXAMPLE)
+        raise illegal_url(repr(url), "it contains control characters")
     if not url.startswith("oms:"):
         raise illegal_url(
             url,
@@ -239,7 +239,8 @@ def _parse_standard(url: str) -> AccessPoint:
 def check_version(implementation: str, specification: str) -> None:
     """Check that a driver fits the standard: versions are X.Y.Z[-pre], major and minor must be equal.
 
-    Raises OMSRuntimeException 10002 for a version that is invalid, 10003 for one that does not fit.
+    Raises `Code.IMPLEMENTATION_VERSION_ILLEGAL` for a version that is invalid,
+    `Code.IMPLEMENTATION_VERSION_NOT_COMPATIBLE` for one that does not fit.
     """
     ours, theirs = _version(specification), _version(implementation)
     if ours != theirs:
@@ -362,7 +363,7 @@ def _version(text: str) -> tuple[int, int]:
         raise error(
             Code.IMPLEMENTATION_VERSION_ILLEGAL,
             f"implementation version [{text}] illegal",
-            next_step="It is written X.Y.Z, as 1.0.0",
+            next_step="Write it as X.Y.Z, such as 1.0.0",
         )
     return int(parts[0]), int(parts[1])
 
@@ -390,18 +391,18 @@ def _corrected(url: str) -> str | None:
 
 def illegal_url(url: str, what: str, *, step: str = "", example: str = SERVER_EXAMPLE) -> OMSRuntimeException:
     """Build the error for an invalid URL, with the URL that was probably meant or else an example."""
-    right = f"A right one is `{_corrected(url) or example}`"
+    right = f"A valid URL is `{_corrected(url) or example}`"
     return bad_url(url, what, next_step=f"{step}. {right}" if step else right)
 
 
 def operation_timeout(attributes: Mapping[str, Any]) -> float:
-    """The attribute OPERATION_TIMEOUT (ms) in seconds. Raises OMSRuntimeException 1418 unless it is positive."""
+    """The attribute OPERATION_TIMEOUT (ms) in seconds. Raises `Code.BAD_PARAMETER` unless it is positive."""
     timeout_ms = attributes.get("OPERATION_TIMEOUT", DEFAULT_TIMEOUT_MS)
     try:
         seconds = float(timeout_ms) / 1000
     except (TypeError, ValueError):
         seconds = 0.0
     if not seconds > 0:
-        step = "Give a number of milliseconds over 0"
+        step = "Give a positive number of milliseconds"
         raise bad_argument(f"OPERATION_TIMEOUT: {timeout_ms!r}", next_step=step, field="OPERATION_TIMEOUT")
     return min(seconds, FOREVER)

@@ -1,4 +1,8 @@
-"""The batch: messages of one producer for one partition, encoded once and moved as opaque bytes ever after.
+"""The format of a batch, which holds messages from one producer for one partition.
+
+The producer encodes a batch once. From then on, the server and the store move it as opaque bytes, and only the consumer
+decodes it. `encode` and `decode` are the general paths, and `encode_one` and `decode_one` are fast paths for a single
+message.
 
     0        4        8    9    10       12       16               24       28            36      40             48
     | length | CRC-32C| ver|attr| shared | count  | born ms        | last   | producer id | epoch | first sequence |
@@ -6,12 +10,15 @@
     | shared: MessagePack map of headers that all messages have (bornHost)                                         |
     | records: MessagePack array, perhaps compressed                                                               |
 
-Integers are big-endian. `length` counts the bytes after the first eight; the CRC covers the same bytes. A record is the
-array [data, messageKey, properties, headers]. The id of message i is born ms (48 bits), producer id (40 bits) and first
-sequence + i (40 bits) as 32 hexadecimal digits, unless its headers hold a `messageId`: so ids sort by time.
+Integers are big-endian. `length` counts the bytes after the first eight, and the CRC covers the same bytes. A record is
+the array `[data, messageKey, properties, headers]`.
 
-The store writes a batch's location (base offset, store time, leader epoch) before these bytes, see
-`openmessaging.broker.entry`: the producer's bytes and their CRC never change.
+Message ids are computed rather than stored. The id of message `i` consists of the born time in milliseconds (48 bits),
+the producer id (40 bits) and the first sequence number plus `i` (40 bits), written as 32 hexadecimal digits. Ids
+therefore sort by time. A `messageId` in the headers of a record takes precedence.
+
+The store writes the location of a batch (base offset, store time and leader epoch) in front of these bytes, so the
+producer's bytes and their CRC never change. See `openmessaging.broker.entry`.
 """
 
 from __future__ import annotations
@@ -80,7 +87,9 @@ _decode_records = msgspec.msgpack.Decoder(list[Record]).decode
 _decode_sparse = msgspec.msgpack.Decoder(list[Record | None]).decode
 _split = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
 _decode_shared = msgspec.msgpack.Decoder(dict[str, Any]).decode
-_pack_after_crc, _pack_prefix, _unpack_header = _AFTER_CRC.pack, _PREFIX.pack, HEADER.unpack_from
+_pack_after_crc = _AFTER_CRC.pack
+_pack_prefix = _PREFIX.pack
+_unpack_header = HEADER.unpack_from
 _crc = google_crc32c.value
 _extend = google_crc32c.extend
 
@@ -94,12 +103,13 @@ class Batch(msgspec.Struct, gc=False, eq=False):
 
     @property
     def size(self) -> int:
-        """Bytes of the whole batch."""
+        """The size of the whole batch in bytes."""
         return len(self.head) + len(self.payload)
 
     def decoded(self) -> tuple[BatchHeader, dict[str, Any], list[Record]]:
-        """As `decode`, of a batch that was made or checked in this process."""
-        header, payload = BatchHeader(*_unpack_header(self.head)), self.payload
+        """Decode the batch without checking its CRC, because this process has made or checked it."""
+        header = BatchHeader(*_unpack_header(self.head))
+        payload = self.payload
         if header.attributes & COMPRESSION_MASK:
             payload = decompress(header.attributes & COMPRESSION_MASK, payload, MAX_DECODED_BYTES)
         return DecodedBatch(header, self.head, self.payload, payload).read(_decode_records, _decode_sparse, HOLE)
@@ -126,43 +136,44 @@ class BatchHeader(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def size(self) -> int:
-        """Bytes of the whole batch."""
+        """The size of the whole batch in bytes."""
         return self.length + 8
 
     def message_id(self, position: int) -> str:
-        """The id that the header gives the message at a position."""
+        """Compute the id of the message at a position."""
         return make_id(self.born_ms, self.producer_id, self.first_sequence + position)
 
     def message_ids(self) -> list[str]:
-        """The ids that the header gives all messages, in their order."""
+        """Compute the ids of all messages, in order."""
         ids = [make_id(self.born_ms, self.producer_id, self.first_sequence)]
-        while (made := len(ids)) < self.count:  # 256 ids in a row differ only in their last byte
+        while (made := len(ids)) < self.count:  # Up to 256 ids in a row differ only in their last byte.
             sequence = self.first_sequence + made
-            stem, low = make_id(self.born_ms, self.producer_id, sequence)[:-2], sequence & 0xFF
+            stem = make_id(self.born_ms, self.producer_id, sequence)[:-2]
+            low = sequence & 0xFF
             ids += [stem + digits for digits in _HEX_BYTES[low : low + self.count - made]]
         return ids
 
     @property
     def first_id(self) -> int:
-        """The id that the header gives the first message, as a number; those of the others follow."""
+        """The id of the first message, as a number. The other messages have the following numbers."""
         return int(self.message_id(0), 16)
 
 
 def unknown_header(count: int, born_ms: int = 0) -> BatchHeader:
-    """A placeholder header for an unreadable batch."""
+    """Return a placeholder header for a batch that cannot be read."""
     return BatchHeader(0, 0, FORMAT, 0, 0, count, born_ms, 0, 0, 0, 0)
 
 
 def make_id(born_ms: int, producer_id: int, sequence: int) -> str:
-    """A message id: 12 hexadecimal digits of time, 10 of the producer, 10 of its sequence."""
+    """Build a message id from 12 hexadecimal digits of time, 10 of the producer id and 10 of the sequence number."""
     number = (born_ms & 0xFFFFFFFFFFFF) << 80 | (producer_id & 0xFFFFFFFFFF) << 40 | sequence & 0xFFFFFFFFFF
     return number.to_bytes(16, "big").hex()
 
 
 def encode_shared(headers: dict[str, Any]) -> bytes:
-    """The headers that all messages of a producer share, encoded once for all its batches.
+    """Encode the headers that all messages of a producer share. This is done once for all its batches.
 
-    Raises OMSMessageFormatException 1412 when they take more than `MAX_SHARED_BYTES`.
+    Raises `Code.MESSAGE_HEADER_TOO_LARGE` if they take more than `MAX_SHARED_BYTES`.
     """
     shared = _encode(headers)
     if len(shared) > MAX_SHARED_BYTES:
@@ -187,34 +198,37 @@ def encode(
 
     The compression bits of `attributes` choose an algorithm.
 
-    Raises OMSRuntimeException 1418 for no messages or more than `MAX_MESSAGES`; OMSUnsupportException when the
+    Raises `Code.BAD_PARAMETER` for no messages or more than `MAX_MESSAGES`; OMSUnsupportException when the
     compression's package is not installed.
     """
     count = len(records)
     if not 0 < count <= MAX_MESSAGES:
         raise bad_argument(f"a batch of {count:,} messages, the limits are 1 and {MAX_MESSAGES:,}", field="records")
+
     payload = _encode(records)
     if attributes & COMPRESSION_MASK:
         payload = compress(attributes & COMPRESSION_MASK, payload)
-    after = (
-        _AFTER_CRC.pack(
-            FORMAT, attributes, len(shared), count, born_ms, last_delta_ms, producer_id, producer_epoch, first_sequence
-        )
-        + shared
+
+    # The length and the CRC cover everything after them, so they are computed last.
+    fields = _AFTER_CRC.pack(
+        FORMAT, attributes, len(shared), count, born_ms, last_delta_ms, producer_id, producer_epoch, first_sequence
     )
-    head = _PREFIX.pack(len(after) + len(payload), _extend(_crc(after), payload)) + after
-    return Batch(head, payload, count)
+    after_crc = fields + shared
+    length = len(after_crc) + len(payload)
+    crc = _extend(_crc(after_crc), payload)
+    return Batch(_PREFIX.pack(length, crc) + after_crc, payload, count)
 
 
 def encode_one(record: Record, attributes: int, shared: bytes, born_ms: int, producer_id: int, sequence: int) -> Batch:
     """Encode one record as an uncompressed batch, for a producer without an epoch: the fast path of `encode`."""
     payload = _encode((record,))
-    after = _pack_after_crc(FORMAT, attributes, len(shared), 1, born_ms, 0, producer_id, 0, sequence) + shared
-    return Batch(_pack_prefix(len(after) + len(payload), _extend(_crc(after), payload)) + after, payload, 1)
+    after_crc = _pack_after_crc(FORMAT, attributes, len(shared), 1, born_ms, 0, producer_id, 0, sequence) + shared
+    prefix = _pack_prefix(len(after_crc) + len(payload), _extend(_crc(after_crc), payload))
+    return Batch(prefix + after_crc, payload, 1)
 
 
 def size_of(record: Record) -> int:
-    """Bytes that a record takes in a batch that is not compressed."""
+    """Return the number of bytes that a record takes in an uncompressed batch."""
     return len(record.data) + len(_encode((record.message_key, record.properties, record.headers))) + 5
 
 
@@ -228,7 +242,9 @@ def attributes_of(records: Sequence[Record]) -> int:
     # List comprehensions are faster than generators here.
     keyed = KEYED if [True for record in records if record.message_key is not None] else 0
     marked = [record for record in records if record.headers and "qos" in record.headers]
-    return keyed | AT_MOST_ONCE if marked and any(map(is_at_most_once, marked)) else keyed
+    if marked and any(map(is_at_most_once, marked)):
+        return keyed | AT_MOST_ONCE
+    return keyed
 
 
 _NOTHING_SHARED = encode_shared({})
@@ -255,12 +271,14 @@ def with_own(header: BatchHeader, shared: dict[str, Any], record: Record, positi
 
 
 def parse_header(data: bytes | memoryview, at: int = 0, newest: int = FORMAT) -> BatchHeader:
-    """Parse the fixed header at a position in a buffer, checking every length against the buffer.
+    """Parse the fixed header at a position in a buffer, and check every length against the buffer.
 
-    Raises OMSRuntimeException: 1101 for a format beyond `newest`, 1501 for bytes that are not a batch.
+    Raises `Code.UNSUPPORTED_VERSION` for a format beyond `newest`, and `ErrorKind.DAMAGED` for bytes that are not a
+    batch.
     """
     if len(data) - at < HEADER.size:
         raise damaged("it ends inside the header")
+
     header = BatchHeader(*HEADER.unpack_from(data, at))
     if not FORMAT <= header.version <= newest:
         raise OMSRuntimeException(
@@ -295,9 +313,12 @@ def decode_one(data: bytes) -> tuple[BatchHeader, dict[str, Any], list[Record]] 
             return None
         if header.length + 8 != len(data) or header.crc != _crc(data[8:]):
             return None
+
         at = _HEADER_BYTES + header.shared_bytes
         records = _decode_records(data[at:])
-        return (header, _decode_shared(data[_HEADER_BYTES:at]), records) if len(records) == 1 else None
+        if len(records) != 1:
+            return None
+        return header, _decode_shared(data[_HEADER_BYTES:at]), records
     except (struct.error, msgspec.DecodeError, UnicodeDecodeError, RecursionError):
         return None
 
@@ -318,15 +339,15 @@ class DecodedBatch(msgspec.Struct, gc=False):
         return Batch(self.head, bytes(self.stored), self.header.count)
 
     def decoded(self) -> tuple[BatchHeader, dict[str, Any], list[Record]]:
-        """Header, shared headers and records, HOLE where a message is gone. Raises OMSRuntimeException 1501."""
+        """Return the header, the shared headers and the records, with HOLE for removed messages. Raises as `read`."""
         return self.read(_decode_records, _decode_sparse, HOLE)
 
     def read(
         self, records: Decode[list[Kind]], sparse: Decode[list[Kind | None]], hole: Kind
     ) -> tuple[BatchHeader, dict[str, Any], list[Kind]]:
-        """Header, shared headers, and the records as decoders give them, `hole` where a message is gone.
+        """Like `decoded`, but with the caller's decoders for the records, and `hole` for removed messages.
 
-        Raises OMSRuntimeException 1501.
+        Raises `ErrorKind.DAMAGED` if the records cannot be decoded.
         """
         try:
             shared = _decode_shared(self.head[HEADER.size :])
@@ -336,22 +357,28 @@ class DecodedBatch(msgspec.Struct, gc=False):
                 found = records(self.payload)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as cause:
             raise damaged(str(cause)) from cause
+
         if len(found) != self.header.count:
             raise damaged(f"it holds {len(found)} messages, not {self.header.count}")
         return self.header, shared, found
 
 
 def opened(data: bytes | memoryview, *, check: bool = True) -> DecodedBatch:
-    """Validate and decompress the batch at the start of `data`.
+    """Validate and decompress the batch at the start of `data`. With `check`, also verify its CRC.
 
-    `check` verifies the CRC. Raises OMSRuntimeException: 1101 for a newer format, 1501 for damaged bytes, 1400 (an
-    OMSUnsupportException) when the compression's package is missing. Never allocates more than `MAX_DECODED_BYTES`.
+    This never allocates more than `MAX_DECODED_BYTES`.
+
+    Raises:
+        OMSRuntimeException: The bytes are damaged (`ErrorKind.DAMAGED`).
+        OMSRuntimeException: The batch has a newer format (`ErrorKind.UNSUPPORTED`).
+        OMSUnsupportException: The package for its compression is not installed (`ErrorKind.UNSUPPORTED`).
     """
     header = parse_header(data)
     at = HEADER.size + header.shared_bytes
     head = bytes(data[:at])
+
     stored: bytes | memoryview
-    if type(data) is bytes and _COPY_BYTES < len(data) == header.size:
+    if type(data) is bytes and _COPY_BYTES < len(data) == header.size:  # A large batch is not copied.
         stored = memoryview(data)[at:]
         whole = not check or is_whole(data)
     else:
@@ -359,13 +386,15 @@ def opened(data: bytes | memoryview, *, check: bool = True) -> DecodedBatch:
         whole = not check or _extend(_crc(head[8:]), stored) == header.crc
     if not whole:
         raise damaged("its CRC does not match")
-    if kind := header.attributes & COMPRESSION_MASK:
-        return DecodedBatch(header, head, stored, decompress(kind, bytes(stored), MAX_DECODED_BYTES))
+
+    compression = header.attributes & COMPRESSION_MASK
+    if compression:
+        return DecodedBatch(header, head, stored, decompress(compression, bytes(stored), MAX_DECODED_BYTES))
     return DecodedBatch(header, head, stored, stored)
 
 
 def is_whole(data: bytes) -> bool:
-    """Whether the bytes are exactly one batch with a matching CRC."""
+    """Return whether the bytes are exactly one batch with a matching CRC."""
     size = len(data)
     if size > _COPY_BYTES:
         return _PREFIX.unpack_from(data) == (size - 8, _extend(_crc_before(data[:8]), data))
@@ -378,8 +407,11 @@ _CRC_UNDO = {step >> 24: (step << 8 ^ byte) & 0xFFFFFFFF for byte, step in enume
 
 
 def _crc_before(prefix: bytes) -> int:
-    """The CRC that `prefix` extends to 0. Starting from it skips the prefix without a copy of the rest, which the CRC
-    library would need because it takes no memoryview."""
+    """Return the CRC that `prefix` extends to 0.
+
+    Starting from this value cancels out the prefix, so the rest of the bytes need not be copied. The CRC library would
+    otherwise need that copy, because it does not take a memoryview.
+    """
     register = 0xFFFFFFFF
     for byte in reversed(prefix):
         register = (register << 8 & 0xFFFFFFFF) ^ _CRC_UNDO[register >> 24] ^ byte
@@ -396,7 +428,10 @@ def thin(data: bytes, kept: Sequence[int]) -> Batch:
     left: list[Record | None] = [None] * (last - first + 1)
     for place in kept:
         left[place - first] = records[place]
-    attributes = header.attributes & ~SPARSE | (SPARSE if len(kept) < len(left) else 0)
+
+    attributes = header.attributes & ~SPARSE
+    if len(kept) < len(left):
+        attributes |= SPARSE
     return _encode_part(data, header, left, first, attributes)
 
 
@@ -427,11 +462,17 @@ class Parts:
 
         Each batch has at most `max_bytes`, or one message. Ids and times are unchanged.
         """
-        header, records = self._header, self._records
+        header = self._header
+        records = self._records
         while first < last:
-            end, size = first + 1, len(memoryview(records[first]))
-            while end < last and (size := size + len(memoryview(records[end]))) <= max_bytes:
+            end = first + 1
+            size = len(memoryview(records[first]))
+            while end < last:
+                size += len(memoryview(records[end]))
+                if size > max_bytes:
+                    break
                 end += 1
+
             yield first, _encode_part(self._head, header, records[first:end], first, header.attributes)
             first = end
 

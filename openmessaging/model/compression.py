@@ -21,16 +21,18 @@ _PIECE_BYTES = 256 << 10
 
 
 def kind_of(name: str) -> int:
-    """The compression bits of a name (`none`, `zstd`, `lz4`); raises OMSRuntimeException 1418 for any other."""
+    """The compression bits of a name (`none`, `zstd`, `lz4`); raises `Code.BAD_PARAMETER` for any other."""
     if name not in KINDS:
-        raise bad_argument(f"no compression {name!r}", next_step=f"Known are {', '.join(KINDS)}", field="compression")
+        raise bad_argument(
+            f"unknown compression {name!r}", next_step=f"Use one of {', '.join(KINDS)}", field="compression"
+        )
     return KINDS[name]
 
 
 def compress(kind: int, data: bytes) -> bytes:
     """Compress as one frame that states its content size.
 
-    Raises OMSUnsupportException 1400 for a missing package or an unknown kind.
+    Raises OMSUnsupportException for a missing package or an unknown kind.
     """
     if kind == ZSTD:
         result: bytes = import_zstandard().ZstdCompressor().compress(data)
@@ -44,8 +46,8 @@ def compress(kind: int, data: bytes) -> bytes:
 def decompress(kind: int, data: bytes, limit: int) -> bytes:
     """Decompress one frame to at most `limit` bytes, allocating little more than what comes out.
 
-    Raises OMSRuntimeException 1501 for damaged data, a frame that ends early, or one that exceeds the limit;
-    OMSUnsupportException 1400 for a missing package or an unknown kind.
+    Raises `Code.STORAGE_SERVICE_ERROR` for damaged data, a frame that ends early, or one that exceeds the limit;
+    OMSUnsupportException for a missing package or an unknown kind.
     """
     if kind == ZSTD:
         return _decompress_zstd(data, limit)
@@ -95,7 +97,7 @@ def _decompress_lz4(data: bytes, limit: int) -> bytes:
 
 
 def import_zstandard() -> Any:
-    """The library for zstd. Raises OMSUnsupportException 1400."""
+    """The library for zstd. Raises OMSUnsupportException."""
     try:
         import zstandard
     except ImportError as cause:
@@ -104,7 +106,7 @@ def import_zstandard() -> Any:
 
 
 def import_lz4() -> Any:
-    """The library for lz4 frames. Raises OMSUnsupportException 1400."""
+    """The library for lz4 frames. Raises OMSUnsupportException."""
     try:
         import lz4.frame
     except ImportError as cause:
@@ -113,7 +115,7 @@ def import_lz4() -> Any:
 
 
 def import_cramjam() -> Any:
-    """The library for snappy, which only Kafka's batches use. Raises OMSUnsupportException 1400."""
+    """The library for snappy, which only Kafka's batches use. Raises OMSUnsupportException."""
     try:
         import cramjam
     except ImportError as cause:

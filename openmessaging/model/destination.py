@@ -23,7 +23,7 @@ _BETWEEN = "://"
 def full_name(text: str, namespace: str = DEFAULT_NAMESPACE) -> str:
     """The full name `<namespace>://<queue>` of a queue given by full or bare name; `namespace` is the current one.
 
-    Raises OMSRuntimeException 1418 for an invalid name.
+    Raises `Code.BAD_PARAMETER` for an invalid name.
     """
     return _BETWEEN.join(split_name(text, namespace))
 
@@ -31,7 +31,7 @@ def full_name(text: str, namespace: str = DEFAULT_NAMESPACE) -> str:
 def split_name(text: str, namespace: str = DEFAULT_NAMESPACE) -> tuple[str, str]:
     """Namespace and queue of a full or bare queue name; `namespace` is the current one.
 
-    Raises OMSRuntimeException 1418 for an invalid name.
+    Raises `Code.BAD_PARAMETER` for an invalid name.
     """
     if type(text) is not str:
         text = _plain(text, "queue")
@@ -42,7 +42,9 @@ def split_name(text: str, namespace: str = DEFAULT_NAMESPACE) -> tuple[str, str]
 
 def check_namespace(text: str) -> str:
     """A namespace's name: like `check_name`, and without a colon, which ends it in a full name and follows the region
-    in a URL. Raises OMSRuntimeException 1418.
+    in a URL.
+
+    Raises `Code.BAD_PARAMETER`.
     """
     if type(text) is not str:
         text = _plain(text, "namespace")
@@ -55,7 +57,7 @@ def check_name(text: str, kind: str) -> str:
     """A name of a queue, namespace or consumer group (`kind` says which, for the error).
 
     Not empty, at most `MAX_NAME_BYTES` of UTF-8 (more for a dead-letter queue), printable, no blank at either end,
-    neither `/` nor `\\`, not `.` or `..`: so no name can be taken for a path. Raises OMSRuntimeException 1418 with the
+    neither `/` nor `\\`, not `.` or `..`: so no name can be taken for a path. Raises `Code.BAD_PARAMETER` with the
     kind as its field.
     """
     if type(text) is not str:
@@ -73,11 +75,11 @@ def why_invalid(text: str, max_bytes: int = MAX_NAME_BYTES) -> str | None:
     if not text:
         return "it is empty"
     if not text.isprintable():
-        return "it holds characters that are not printable"
+        return "it contains characters that are not printable"
     if "/" in text or "\\" in text or text in (".", ".."):
         return "it looks like a path"
     if text[0] == " " or text[-1] == " ":
-        return "it begins or ends with a blank"
+        return "it begins or ends with a space"
     if len(text) * 4 > max_bytes and len(text.encode()) > max_bytes:
         return f"it has {len(text.encode()):,} bytes, the limit is {max_bytes}"
     return None
@@ -86,13 +88,13 @@ def why_invalid(text: str, max_bytes: int = MAX_NAME_BYTES) -> str | None:
 def _plain(given: object, kind: str) -> str:
     text: str = as_str(given)
     if text is WRONG:
-        raise _invalid(kind, given, f"it is {with_article(type(given))}, not a str")
+        raise _invalid(kind, given, f"it is {with_article(type(given))}, not a string")
     return text
 
 
 def _invalid(kind: str, text: object, why: str) -> OMSRuntimeException:
     return bad_argument(
-        f"{kind} {shown(text)} is no valid name: {why}", next_step="A right one is `orders`", field=kind
+        f"{kind} {shown(text)} is not a valid name: {why}", next_step="Use a name such as `orders`", field=kind
     )
 
 

@@ -1,6 +1,7 @@
-"""The codes of the standard's errors, and the kinds of error that a program can tell apart.
+"""The standard's error codes, and the kinds of error that a program can tell apart.
 
-One code covers several causes: 1418 is a bad argument as well as an expired lease. A kind is one cause.
+One code covers several causes: `Code.BAD_PARAMETER` is used for a bad argument and for an expired lease. A kind names a
+single cause.
 """
 
 from __future__ import annotations
@@ -9,7 +10,10 @@ from enum import IntEnum, StrEnum
 
 
 class Code(IntEnum):
-    """An error code of the standard. It equals its number."""
+    """An error code of the OpenMessaging standard. Each member compares equal to its number.
+
+    One code can cover several causes. To handle a specific cause, compare the exception's `kind` instead.
+    """
 
     UNSUPPORTED_VERSION = 1101
     SUCCESS = 1200
@@ -51,64 +55,68 @@ CODES: dict[int, str] = {code.value: code.name.lower().replace("_", " ") for cod
 
 
 class ErrorKind(StrEnum):
-    """The cause of an error. It equals its name in lower case. Later versions may add kinds."""
+    """The cause of an error, which is the `kind` of every `OMSRuntimeException`.
+
+    Each member compares equal to its name in lower case, such as `"not_found"`. Later versions may add kinds.
+    """
 
     BAD_ARGUMENT = "bad_argument"
-    """An argument, a setting or a request is wrong. `reason` names it, and mostly `field` too."""
+    """An argument, a setting or a request is invalid. The error's `reason` names it, and usually so does its `field`.
+    """
     BAD_MESSAGE = "bad_message"
-    """A message's body, header or property cannot be accepted or decoded."""
+    """The body, a header field or a property of a message is invalid or cannot be decoded."""
     TOO_LARGE = "too_large"
-    """A message, or a list of them, is over a size limit."""
+    """A message, or a list of messages, exceeds a size limit."""
     UNSUPPORTED = "unsupported"
-    """The system, or its version, lacks the feature."""
+    """The system, or this version of it, does not support the feature."""
     UNAUTHORIZED = "unauthorized"
-    """The account or its key was not accepted."""
+    """Authentication failed: the system did not accept the account or its key."""
     FORBIDDEN = "forbidden"
-    """The user lacks a permission."""
+    """The user does not have permission for the operation."""
     NOT_FOUND = "not_found"
     """A queue, group, namespace or other resource does not exist."""
     ALREADY_EXISTS = "already_exists"
-    """A resource of that name exists."""
+    """A queue, namespace or other resource with that name already exists."""
     NO_MESSAGE = "no_message"
-    """No message was there to receive."""
+    """There is no message to receive or read."""
     OUT_OF_RANGE = "out_of_range"
     """An index or position is outside the log."""
     LEASE_EXPIRED = "lease_expired"
-    """The lease no longer holds the message, which is delivered again unless it was settled."""
+    """The consumer's lease on the message has ended. The message is delivered again, unless it was already settled."""
     REBALANCED = "rebalanced"
-    """The partition went to another consumer of the group, which gets the message again."""
+    """The partition has moved to another consumer of the group, which receives the message again."""
     SNAPSHOT_EXPIRED = "snapshot_expired"
-    """A table view or a backup was not read for too long; begin again."""
+    """The snapshot of a table or a backup has expired, because it was not read for too long. Start again."""
     FENCED = "fenced"
-    """A newer producer or consumer has taken over the name."""
+    """A newer producer or consumer with the same name has replaced this one."""
     TRANSACTION_STATE = "transaction_state"
-    """The transaction has ended, or is unknown."""
+    """The transaction has already ended, or is unknown."""
     LIMIT_REACHED = "limit_reached"
-    """There are too many queues, namespaces or connections."""
+    """The maximum number of queues, namespaces or connections has been reached."""
     QUOTA_EXCEEDED = "quota_exceeded"
-    """The user is over a quota of rate, storage or connections."""
+    """The user has exceeded a quota for rate, storage or connections."""
     BUSY = "busy"
-    """The system or the producer's buffer is overloaded; try later."""
+    """The system is overloaded, or the producer's buffer is full. Try again later."""
     TIMEOUT = "timeout"
-    """No answer came in time. The call may have taken effect."""
+    """No answer arrived in time. The call may still have taken effect."""
     NOT_LEADER = "not_leader"
-    """This node does not lead its cluster, or no leader was found."""
+    """This node is not the leader of its cluster, or no leader was found."""
     NO_SERVICE = "no_service"
-    """No service answers requests to the queue."""
+    """No running service answers requests to the queue."""
     CLOSED = "closed"
-    """The access point, producer, consumer or store is closed or not started."""
+    """The access point, producer, consumer or store is closed, or was not started."""
     LOCKED = "locked"
-    """Another process or connection has the store or queue to itself."""
+    """Another process or connection has exclusive use of the store or the queue."""
     UNAVAILABLE = "unavailable"
-    """The system cannot be reached or is stopping; try later."""
+    """The system cannot be reached, or is shutting down. Try again later."""
     CANNOT_CONNECT = "cannot_connect"
-    """The access point could not be opened; `__cause__` may say more."""
+    """The connection could not be opened. The exception's `__cause__` may have details."""
     BAD_URL = "bad_url"
-    """The URL is not that of an access point."""
+    """The connection URL is invalid."""
     DISK_FULL = "disk_full"
     """The store's disk has no space left."""
     DAMAGED = "damaged"
-    """Stored or transferred data failed its check."""
+    """Stored or transferred data is corrupt: it failed an integrity check."""
     STORAGE_FAILED = "storage_failed"
     """Reading or writing the store failed."""
     INTERNAL = "internal"

@@ -1,12 +1,12 @@
 """The exceptions of the standard.
 
-    OMSRuntimeException                 root; `code` is a `Code`, `kind` an `ErrorKind`
-    ├── OMSSecurityException            no authority (1401, 1403)
-    ├── OMSMessageFormatException       a message or an attribute that cannot be accepted (1402, 1411-1413, 1400)
-    ├── OMSTimeOutException             no answer in time (1410, 1504)
-    ├── OMSDestinationException         queue or namespace missing or already exists (1404-1407)
-    ├── OMSTransactionException         a transaction used against its state (1400)
-    └── OMSUnsupportException           optional feature that this driver does not provide (1101, 1400)
+    OMSRuntimeException                 the base class; `code` is a `Code`, and `kind` an `ErrorKind`
+    ├── OMSSecurityException            authentication failed, or a permission is missing
+    ├── OMSMessageFormatException       a message is invalid or too large
+    ├── OMSTimeOutException             no answer arrived in time
+    ├── OMSDestinationException         a queue or namespace is missing, or already exists
+    ├── OMSTransactionException         the state of a transaction does not allow the call
+    └── OMSUnsupportException           the system lacks an optional feature
 
 Source: runtime interface 1.0.0, "exceptions"; code table of the HTTP binding. The class per code is this project's.
 """
@@ -33,14 +33,26 @@ INDEFINITE = frozenset({Code.REQUEST_TIMEOUT, Code.FLUSH_TO_DISK_TIMED_OUT})
 
 
 class OMSRuntimeException(Exception):
-    """Base class of all exceptions of this library.
+    """The base class of this library's exceptions.
+
+    To handle one specific cause, check `kind`:
+
+    ```python
+    try:
+        await message.ack()
+    except oms.errors.OMSRuntimeException as error:
+        if error.kind != oms.errors.ErrorKind.LEASE_EXPIRED:
+            raise
+    ```
+
+    Each argument is also an attribute of the exception.
 
     Args:
-        code: the number of a `Code`.
-        reason: what was wrong, with the value or the name.
-        next_step: what to do about it, a short sentence.
-        field: the header, property or parameter that was wrong, if one was.
-        kind: the cause, for programs. By default it follows from the code, the class and the field.
+        code: The standard's error code, a `Code` or its number.
+        reason: What was wrong, including the offending value or name.
+        next_step: A short sentence that says what to do about it. Default: empty.
+        field: The name of the header field, property or parameter that was wrong. Default: None.
+        kind: The cause of the error. Default: it follows from the code, the class and the field.
     """
 
     def __init__(
@@ -62,48 +74,54 @@ class OMSRuntimeException(Exception):
 
     @classmethod
     def standard_class(cls) -> type[OMSRuntimeException]:
-        """This class, or the nearest of its bases that the standard has."""
+        """Return this class if the standard defines it, or else its nearest base class that the standard defines."""
         return next(each for each in cls.__mro__ if each.__module__ == __name__)
 
     def located(self, place: str) -> Self:
-        """Return a copy of the error with a location before its reason."""
+        """Return a copy of the error whose reason starts with the place where it happened."""
         copy = type(self)(self.code, f"{place}: {self.reason}", next_step=self.next_step, field=self.field)
         copy.kind = self.kind  # users' subclasses may not take it as an argument
         return copy
 
     @property
     def retryable(self) -> bool:
-        """Whether the same call may succeed later."""
+        """Whether the same call may succeed if you try it again later."""
         return self.code in RETRYABLE
 
     @property
     def indefinite(self) -> bool:
-        """Whether the call may have taken effect although it failed."""
+        """Whether the call may have taken effect despite the error, as after a timeout."""
         return self.code in INDEFINITE
 
 
 class OMSSecurityException(OMSRuntimeException):
-    """Authentication failed, or the user lacks permission."""
+    """Authentication failed (`ErrorKind.UNAUTHORIZED`), or the user lacks a permission (`ErrorKind.FORBIDDEN`)."""
 
 
 class OMSMessageFormatException(OMSRuntimeException):
-    """A message, header or property that the standard or this provider does not accept; `field` names it."""
+    """A message is invalid (`ErrorKind.BAD_MESSAGE`) or too large (`ErrorKind.TOO_LARGE`).
+
+    The attribute `field` names the header field or property, or is `data` for the body.
+    """
 
 
 class OMSTimeOutException(OMSRuntimeException, TimeoutError):
-    """No answer came within the timeout. It is also the built-in `TimeoutError`, and therefore an `OSError`."""
+    """No answer arrived within the timeout (`ErrorKind.TIMEOUT`). The call may still have taken effect.
+
+    This is also a built-in `TimeoutError`, and therefore an `OSError`.
+    """
 
 
 class OMSDestinationException(OMSRuntimeException):
-    """A queue or namespace is missing, or already exists."""
+    """A queue or other resource is missing (`ErrorKind.NOT_FOUND`) or already exists (`ErrorKind.ALREADY_EXISTS`)."""
 
 
 class OMSTransactionException(OMSRuntimeException):
-    """The transaction has already ended, or is unknown."""
+    """The transaction has already ended, or is unknown (`ErrorKind.TRANSACTION_STATE`)."""
 
 
 class OMSUnsupportException(OMSRuntimeException):
-    """The messaging system behind the URL lacks the feature."""
+    """The messaging system does not support the feature (`ErrorKind.UNSUPPORTED`)."""
 
 
 _CLASSES: dict[int, type[OMSRuntimeException]] = {
@@ -141,35 +159,35 @@ def bad_receipt(reason: str, *, next_step: str) -> OMSRuntimeException:
 
 
 def bad_url(url: str, reason: str, *, next_step: str) -> OMSRuntimeException:
-    """The error (10001) for a wrong URL."""
+    """Build the error for an invalid URL."""
     return error(Code.ACCESS_POINT_URL_ILLEGAL, f"[{url}] {reason}", next_step=next_step)
 
 
 def closed_error(reason: str, *, next_step: str) -> OMSRuntimeException:
-    """The error (1503) for using something that is closed or not started."""
+    """Build the error for using something that is closed or not started."""
     return error(Code.SERVICE_NOT_AVAILABLE, reason, next_step=next_step, kind=ErrorKind.CLOSED)
 
 
 def bad_format(field: str, reason: str, *, next_step: str = "") -> OMSMessageFormatException:
-    """A format error (1400) that names the field."""
+    """Build the error for an invalid field of a message."""
     return OMSMessageFormatException(Code.BAD_REQUEST, f"{field}: {reason}", next_step=next_step, field=field)
 
 
 def unsupported(feature: str, *, next_step: str = "") -> OMSUnsupportException:
-    """An unsupported optional feature (1400, the class tells it apart)."""
+    """Build the error for an unsupported feature. It has no code of its own, so its class identifies it."""
     return OMSUnsupportException(
         Code.BAD_REQUEST, f"{feature} is not supported here", next_step=next_step, field=feature
     )
 
 
 def transaction_error(reason: str, *, next_step: str = "") -> OMSTransactionException:
-    """The error (1400) for a call that the transaction's state does not allow."""
+    """Build the error for a call that the state of the transaction does not allow."""
     return OMSTransactionException(Code.BAD_REQUEST, reason, next_step=next_step)
 
 
 @contextmanager
 def unless_exists() -> Iterator[None]:
-    """Leave the block quietly if the queue, group or route that it creates exists already (1406)."""
+    """Leave the block quietly if the queue, group or route that it creates already exists."""
     try:
         yield
     except OMSRuntimeException as failure:

@@ -92,12 +92,14 @@ PROVIDER_FIELDS = frozenset(field.name for field in _TABLE if field.provider)
 
 
 def check_header(name: str, value: Any) -> Any:
-    """Validate the value of a header field (standard name) and return it; None means unset.
+    """Validate the value of a header field, given by its standard name, and return it. None means unset.
 
     A priority outside 1 to 10 reads as unset, as the standard says.
 
-    Raises OMSMessageFormatException naming the field: 1400 for an unknown name, a wrong type, an empty or unprintable
-    String, a number outside its range or a destination left out; 1412 for a String over `MAX_STRING_BYTES`.
+    Raises:
+        OMSMessageFormatException: The name is unknown, the type is wrong, a string is empty or not printable, a number
+            is out of range, or the destination is missing (`ErrorKind.BAD_MESSAGE`).
+        OMSMessageFormatException: A string exceeds `MAX_STRING_BYTES` (`ErrorKind.TOO_LARGE`).
     """
     if type(value) is str and name in _STRINGS and 0 < len(value) <= _SHORT and value.isprintable():
         return value  # most values: every message that is created comes through here
@@ -114,7 +116,7 @@ def check_header(name: str, value: Any) -> Any:
         return _check_string(name, value)
     if type(value) is not int:
         if isinstance(value, bool) or not isinstance(value, int):
-            raise bad_format(name, f"{field.kind} wanted, not {type(value).__name__} {shown(value)}")
+            raise bad_format(name, f"must be an integer, not {type(value).__name__} {shown(value)}")
         value = int(value)
     if field.low <= value <= field.high:
         return value
@@ -152,21 +154,21 @@ def read_field(name: str, value: Any) -> tuple[str, Any]:
     if value is None:
         return "qos", None
     if type(value) is not int or value not in (0, 1):
-        raise bad_format(name, f"0 (persistent) or 1 (not persistent) wanted, not {shown(value)}", next_step="Use qos")
+        raise bad_format(name, f"must be 0 (persistent) or 1 (not persistent), not {shown(value)}", next_step="Use qos")
     return "qos", value
 
 
 def _check_string(name: str, value: Any) -> str:
     if type(value) is not str:
         if not isinstance(value, str):
-            raise bad_format(name, f"String wanted, not {type(value).__name__} {shown(value)}")
+            raise bad_format(name, f"must be a string, not {type(value).__name__} {shown(value)}")
         value = str.__str__(value)
     text: str = value
     if not text:
         raise bad_format(name, "it is empty", next_step="Leave it unset instead")
     # A key may be any bytes: those of Java's numbers and of schema registries begin with zeros.
     if not text.isprintable() and (name != "messageKey" or _NOT_IN_KEYS.search(text)):
-        raise bad_format(name, f"{shown(text)} holds characters that are not printable")
+        raise bad_format(name, f"{shown(text)} contains characters that are not printable")
     if len(text) > _SHORT and len(text.encode()) > MAX_STRING_BYTES:
         raise OMSMessageFormatException(
             Code.MESSAGE_HEADER_TOO_LARGE,

@@ -30,11 +30,16 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 class KeyValue(dict[str, PropertyValue]):
-    """A dict of message properties: non-empty printable names to str, bytes, bool, int (64 bit) or float.
+    """A dict of message properties, which checks each name and value when you set it.
 
-    Storing anything else raises OMSMessageFormatException 1400 naming the property. It also has the standard's typed
-    accessors: `put_x` can be chained; `get_x` returns the default for a missing name, and raises the same error if the
-    value has another type or is out of range.
+    A name is a printable string that is not empty. A value is a string, bytes, a boolean, a 64-bit integer or a float.
+
+    It also has the standard's typed accessors. The `put_…` methods return the dict, so you can chain them. The `get_…`
+    methods return their default if the name is missing.
+
+    Raises:
+        OMSMessageFormatException: You set an invalid name or value, or a `get_…` method finds a value that has another
+            type or is out of range (`ErrorKind.BAD_MESSAGE`). The error names the property.
     """
 
     __slots__ = ()
@@ -50,7 +55,7 @@ class KeyValue(dict[str, PropertyValue]):
     def update(  # type: ignore[override]
         self, entries: Mapping[str, PropertyValue] | Iterable[tuple[str, PropertyValue]] = (), /, **named: PropertyValue
     ) -> None:
-        """Add all entries, or none if one is invalid."""
+        """Add all the entries. If one of them is invalid, none is added."""
         checked = {check_name(name): check_value(name, value) for name, value in dict(entries, **named).items()}
         super().update(checked)
 
@@ -65,76 +70,76 @@ class KeyValue(dict[str, PropertyValue]):
         return self
 
     def copy(self) -> KeyValue:
-        """A copy, checked like this one."""
+        """Return a copy, which also checks its names and values."""
         return KeyValue(self)
 
     def contains_key(self, name: str) -> bool:
-        """Whether the property exists."""
+        """Return whether a property exists."""
         return name in self
 
     def key_set(self) -> KeysView[str]:
-        """The names, a live view."""
+        """Return a live view of the names."""
         return self.keys()
 
     def put_boolean(self, name: str, value: bool) -> Self:
-        """Put true or false."""
+        """Set a property to a boolean."""
         return self._put(name, _typed(name, value, bool))
 
     def put_short(self, name: str, value: int) -> Self:
-        """Put an integer of 16 bits."""
+        """Set a property to a 16-bit integer."""
         return self._put(name, _whole(name, value, SHORT_MAX))
 
     def put_int(self, name: str, value: int) -> Self:
-        """Put an integer of 32 bits."""
+        """Set a property to a 32-bit integer."""
         return self._put(name, _whole(name, value, INT_MAX))
 
     def put_long(self, name: str, value: int) -> Self:
-        """Put an integer of 64 bits."""
+        """Set a property to a 64-bit integer."""
         return self._put(name, _whole(name, value, LONG_MAX))
 
     def put_float(self, name: str, value: float) -> Self:
-        """Put a 32-bit float. The value is rounded; one out of range is refused."""
+        """Set a property to a 32-bit float. The value is rounded, and refused if it is out of range."""
         return self._put(name, _as_binary32(name, _as_double(name, value)))
 
     def put_double(self, name: str, value: float) -> Self:
-        """Put a 64-bit float. An int is accepted if it converts exactly."""
+        """Set a property to a 64-bit float. An integer is accepted if it converts exactly."""
         return self._put(name, _as_double(name, value))
 
     def put_string(self, name: str, value: str) -> Self:
-        """Put a string."""
+        """Set a property to a string."""
         return self._put(name, _typed(name, value, str))
 
     def put_binary(self, name: str, value: bytes) -> Self:
-        """Put bytes."""
+        """Set a property to bytes."""
         return self._put(name, _typed(name, value, bytes))
 
     def get_boolean(self, name: str, default: bool = False) -> bool:
-        """Get a bool."""
+        """Return a boolean property."""
         return _typed(name, self[name], bool) if name in self else default
 
     def get_short(self, name: str, default: int = 0) -> int:
-        """Get an integer that fits 16 bits."""
+        """Return an integer property that fits in 16 bits."""
         return _whole(name, self[name], SHORT_MAX) if name in self else default
 
     def get_int(self, name: str, default: int = 0) -> int:
-        """Get an integer that fits 32 bits."""
+        """Return an integer property that fits in 32 bits."""
         return _whole(name, self[name], INT_MAX) if name in self else default
 
     def get_long(self, name: str, default: int = 0) -> int:
-        """Get an integer."""
+        """Return an integer property."""
         return _whole(name, self[name], LONG_MAX) if name in self else default
 
     def get_float(self, name: str, default: float = 0.0) -> float:
-        """Get a float that is exactly representable in 32 bits."""
+        """Return a float property that 32 bits can represent exactly."""
         if name not in self:
             return default
         value: float = _typed(name, self[name], float)
         if value == value and _as_binary32(name, value) != value:
-            raise bad_format(name, f"{value!r} is not a binary32 number", next_step="Read it with get_double")
+            raise bad_format(name, f"{value!r} is not exactly a 32-bit float", next_step="Read it with get_double")
         return value
 
     def get_double(self, name: str, default: float = 0.0) -> float:
-        """Get a float."""
+        """Return a float property."""
         return _typed(name, self[name], float) if name in self else default
 
     @overload
@@ -142,7 +147,7 @@ class KeyValue(dict[str, PropertyValue]):
     @overload
     def get_string(self, name: str, default: str) -> str: ...
     def get_string(self, name: str, default: str | None = None) -> str | None:
-        """Get a string."""
+        """Return a string property."""
         return _typed(name, self[name], str) if name in self else default
 
     @overload
@@ -150,7 +155,7 @@ class KeyValue(dict[str, PropertyValue]):
     @overload
     def get_binary(self, name: str, default: bytes) -> bytes: ...
     def get_binary(self, name: str, default: bytes | None = None) -> bytes | None:
-        """Get bytes."""
+        """Return a property that holds bytes."""
         return _typed(name, self[name], bytes) if name in self else default
 
     def _put(self, name: str, value: PropertyValue) -> Self:
@@ -159,10 +164,10 @@ class KeyValue(dict[str, PropertyValue]):
 
 
 def check_name(name: Any) -> str:
-    """A property name; raises OMSMessageFormatException 1400 unless it is a non-empty printable str."""
+    """A property name; raises OMSMessageFormatException unless it is a non-empty printable str."""
     if type(name) is not str:
         if not isinstance(name, str):
-            raise bad_format(shown(name), f"a property name is a str, not {type(name).__name__}")
+            raise bad_format(shown(name), f"a property name must be a string, not {type(name).__name__}")
         name = str.__str__(name)
     checked: str = name
     if not checked or not checked.isprintable():
@@ -173,25 +178,25 @@ def check_name(name: Any) -> str:
 def check_value(name: str, value: Any) -> Any:
     """Validate a property value. Subclasses of the allowed types become the plain type, as a receiver would see them.
 
-    Raises OMSMessageFormatException 1400 naming the property.
+    Raises OMSMessageFormatException naming the property.
     """
     if type(value) not in _PLAIN:
         value = _plain(name, value)
     if type(value) is int:
         if not LONG_MIN <= value <= LONG_MAX:
-            raise bad_format(name, f"{shown(value)} does not fit 64 bits", next_step="Put it as a str")
+            raise bad_format(name, f"{shown(value)} does not fit in 64 bits", next_step="Store it as a string")
     elif type(value) is str and not value.isascii():
         try:
             value.encode()
         except UnicodeEncodeError as cause:
-            raise bad_format(name, "the text holds half a surrogate pair", next_step="Put it as bytes") from cause
+            raise bad_format(name, "the string contains a lone surrogate", next_step="Store it as bytes") from cause
     return value
 
 
 def check_size(properties: Mapping[str, PropertyValue]) -> None:
     """Check the limits of all properties of a message, as the sender does.
 
-    Raises OMSMessageFormatException 1411 for a name over `MAX_NAME_BYTES` of UTF-8, or more than
+    Raises `Code.MESSAGE_ATTRIBUTES_TOO_LARGE` for a name over `MAX_NAME_BYTES` of UTF-8, or more than
     `MAX_PROPERTIES_BYTES` of MessagePack for all together.
     """
     for name in properties:
@@ -204,7 +209,10 @@ def check_size(properties: Mapping[str, PropertyValue]) -> None:
 
 def _too_large(field: str, reason: str) -> OMSMessageFormatException:
     return OMSMessageFormatException(
-        Code.MESSAGE_ATTRIBUTES_TOO_LARGE, f"{shown(field)}: {reason}", next_step="Use the body", field=field
+        Code.MESSAGE_ATTRIBUTES_TOO_LARGE,
+        f"{shown(field)}: {reason}",
+        next_step="Put large values in the body",
+        field=field,
     )
 
 
@@ -212,18 +220,18 @@ def _plain(name: str, value: Any) -> PropertyValue:
     plain: PropertyValue = bytes(value) if isinstance(value, bytes | bytearray | memoryview) else unwrapped(value)
     if type(plain) in _PLAIN:
         return plain
-    raise bad_format(name, f"a property is str, bytes, bool, int or float, not {type(value).__name__}")
+    raise bad_format(name, f"a property must be str, bytes, bool, int or float, not {type(value).__name__}")
 
 
 def _typed(name: str, value: Any, kind: type) -> Any:
     if isinstance(value, kind):
         return value
-    raise bad_format(name, f"{kind.__name__} wanted, not {type(value).__name__} {shown(value)}")
+    raise bad_format(name, f"must be {kind.__name__}, not {type(value).__name__} {shown(value)}")
 
 
 def _whole(name: str, value: Any, high: int) -> int:
     if isinstance(value, bool) or not isinstance(value, int):
-        raise bad_format(name, f"int wanted, not {type(value).__name__} {shown(value)}")
+        raise bad_format(name, f"must be int, not {type(value).__name__} {shown(value)}")
     if not -high - 1 <= value <= high:
         raise bad_format(name, f"{shown(value)} is outside {-high - 1} to {high}")
     return value
@@ -234,7 +242,7 @@ def _as_double(name: str, value: Any) -> float:
         return value
     whole = _whole(name, value, LONG_MAX)
     if float(whole) != whole:
-        raise bad_format(name, f"{whole} is not a binary64 number", next_step="Use put_long")
+        raise bad_format(name, f"{whole} is not exactly a 64-bit float", next_step="Use put_long")
     return float(whole)
 
 
@@ -242,5 +250,5 @@ def _as_binary32(name: str, value: float) -> float:
     try:
         result: float = _FLOAT.unpack(_FLOAT.pack(value))[0]
     except OverflowError as cause:
-        raise bad_format(name, f"{value!r} is beyond binary32", next_step="Use put_double") from cause
+        raise bad_format(name, f"{value!r} is too large for a 32-bit float", next_step="Use put_double") from cause
     return result

@@ -53,27 +53,37 @@ class Origin(Protocol):
 # gc=False: messages are in no reference cycles, and tracking them costs as much as creating them.
 @explains_attributes("message")
 class Message(msgspec.Struct, eq=False, gc=False):
-    """One message. Create it with `producer.create_message`, or read it from a consumer.
+    """A message, which has a body, an optional key, your own properties and the standard's header fields.
 
-    Body, key and properties may be changed until it is sent. Fields the provider sets (`message_id`,
-    `born_timestamp`, `born_host`, `store_timestamp`, `delivery_count`, `partition` and `offset` on receive) are None
-    before that; a sender's own value is ignored, as the standard says.
+    Create one with `Producer.create_message`, or receive one from a consumer. You can change the body, the key and the
+    properties until it is sent.
+
+    ```python
+    message = producer.create_message("orders", {"item": "pizza"}, key="alice")
+    message.properties["source"] = "web"
+    await producer.send(message)
+    ```
+
+    The library and the broker set `message_id`, `born_timestamp`, `born_host`, `store_timestamp`, `delivery_count` and
+    `offset`. These fields are None until the message is sent or received. As the standard requires, a sender's own
+    values for them are ignored.
     """
 
     record: Record
     destination: str
+    """The queue of the message. For a received message, this is the full name, including the namespace."""
     origin: Origin | None = None
     position: int = 0
-    """Index in its batch or delivery."""
+    """The index of the message in its batch or delivery."""
 
     @property
     def version(self) -> str:
-        """Version of the standard."""
+        """The version of the OpenMessaging standard that the message follows."""
         return VERSION
 
     @property
     def data(self) -> bytes:
-        """The body."""
+        """The body, as bytes. You can assign any value that `send` takes as a body."""
         return self.record.data
 
     @data.setter
@@ -84,28 +94,32 @@ class Message(msgspec.Struct, eq=False, gc=False):
 
     @property
     def body(self) -> bytes:
-        """The body; `data` is its name in the standard."""
+        """The body, as bytes. The standard calls it `data`."""
         return self.record.data
 
     @property
     def key(self) -> str | None:
-        """The key; `message_key` is its name in the standard."""
+        """The key, or None if the message has none. The standard calls it `message_key`."""
         return self.record.message_key
 
     @property
     def key_bytes(self) -> bytes | None:
-        """The key as bytes, exactly as they were sent: for keys that are not text, such as Java's numbers."""
+        """The key as the exact bytes that were sent. Use this for binary keys, such as Java's serialised numbers."""
         key = self.record.message_key
         return None if key is None else bytes_of_key(key)
 
     @property
     def queue(self) -> str:
-        """The name of the queue without its namespace; `destination` of a received message has both."""
+        """The name of the queue, without its namespace."""
         return self.destination.rpartition("://")[2]
 
     @property
     def text(self) -> str:
-        """The body as text. Raises OMSMessageFormatException 1400 when it is not UTF-8."""
+        """The body, decoded as UTF-8.
+
+        Raises:
+            OMSMessageFormatException: The body is not valid UTF-8 (`ErrorKind.BAD_MESSAGE`).
+        """
         try:
             return self.record.data.decode()
         except UnicodeDecodeError as cause:
@@ -116,9 +130,19 @@ class Message(msgspec.Struct, eq=False, gc=False):
     @overload
     def json(self, kind: type[T]) -> T: ...
     def json(self, kind: Any = Any) -> Any:
-        """The body parsed as JSON, and validated as `kind` if given: a dataclass, Struct, pydantic model, `list[int]`.
+        """Parse the body as JSON.
 
-        Raises OMSMessageFormatException 1400 when it is not JSON, or with the field that does not fit.
+        ```python
+        order = message.json(Order)
+        ```
+
+        Args:
+            kind: The type to validate and convert the body to, such as a dataclass, a Struct, a pydantic model or
+                `list[int]`. Default: return plain dicts, lists and values.
+
+        Raises:
+            OMSMessageFormatException: The body is not JSON, or does not match `kind` (`ErrorKind.BAD_MESSAGE`). The
+                error names the field that does not match.
         """
         try:
             body, properties = self.record.data, self.record.properties
@@ -136,7 +160,10 @@ class Message(msgspec.Struct, eq=False, gc=False):
 
     @property
     def properties(self) -> KeyValue:
-        """Your own fields: a mapping from str to str, bytes, bool, int (64 bit) or float; checked when set."""
+        """Your own fields, as a dict that checks each value when you set it.
+
+        Names are strings. A value is a string, bytes, a boolean, a 64-bit integer or a float.
+        """
         found = self.record.properties
         if type(found) is not KeyValue:
             checked = KeyValue()
@@ -147,17 +174,17 @@ class Message(msgspec.Struct, eq=False, gc=False):
 
     @property
     def header(self) -> Header:
-        """The required system fields, as a view."""
+        """A view of the standard's required header fields, such as `born_timestamp` and `qos`."""
         return Header(self)
 
     @property
     def extension_header(self) -> ExtensionHeader:
-        """The optional system fields, as a view."""
+        """A view of the standard's optional header fields, such as `priority` and `correlation_id`."""
         return ExtensionHeader(self)
 
     @property
     def message_id(self) -> str | None:
-        """A unique id that sorts by time; None until sent."""
+        """The unique id of the message, or None until it is sent. Ids sort by time."""
         value: str | None = self.get_header("messageId")
         return value
 
@@ -172,26 +199,26 @@ class Message(msgspec.Struct, eq=False, gc=False):
 
     @property
     def delivery_count(self) -> int | None:
-        """How many times it was delivered, this time included; None on the sending side."""
+        """The number of deliveries so far, which is 1 the first time. It is None on the sending side."""
         value: int | None = self.get_header("deliveryCount")
         return value
 
     @property
     def partition(self) -> int | None:
-        """The partition it is stored in, or should be sent to."""
+        """The partition that the message is stored in, or should be sent to."""
         value: int | None = self.get_header("partition")
         return value
 
     @property
     def offset(self) -> int | None:
-        """Its offset in the partition; None until received."""
+        """The offset of the message in its partition, or None until it is received."""
         value: int | None = self.get_header("offset")
         return value
 
     def get_header(self, name: str) -> Any:
-        """Return a header field by its standard name (`correlationId`), or None if unset.
+        """Return a header field by its name in the standard, such as `correlationId`, or None if it is not set.
 
-        Values set by the library or broker take precedence over the sender's.
+        Values that the library or the broker has set take precedence over the sender's.
         """
         if type(name) is not str:
             name = convert(name, str, "name")
@@ -207,11 +234,14 @@ class Message(msgspec.Struct, eq=False, gc=False):
         return headers.get(name) if headers else None
 
     def set_header(self, name: str, value: Any) -> None:
-        """Set a header field by its standard name; None removes it.
+        """Set a header field by its name in the standard, such as `correlationId`. The value None removes it.
 
-        Raises OMSMessageFormatException (1400) naming the field for an unknown name, a wrong type or a value outside
-        its range. A priority outside 1 to 10 and every value for a field that the provider sets (`PROVIDER_FIELDS`) is
-        ignored, as the standard says.
+        As the standard requires, this ignores a priority outside 1 to 10, and any value for a field that the library or
+        the broker sets.
+
+        Raises:
+            OMSMessageFormatException: The name is unknown, or the value has the wrong type or is out of range
+                (`ErrorKind.BAD_MESSAGE`).
         """
         if type(name) is not str:
             name = convert(name, str, "name")
@@ -245,7 +275,7 @@ class Message(msgspec.Struct, eq=False, gc=False):
 def as_body(value: object) -> bytes:
     """The bytes of a body: bytes as they are, text as UTF-8, other values as JSON.
 
-    Raises OMSMessageFormatException 1400 for None, a message, and a value that JSON cannot hold.
+    Raises OMSMessageFormatException for None, a message, and a value that JSON cannot hold.
     """
     if isinstance(value, (bytes, bytearray, memoryview)):
         return bytes(value)
@@ -256,7 +286,7 @@ def as_body(value: object) -> bytes:
     try:
         return value.encode() if isinstance(value, str) else _JSON.encode(value)
     except (TypeError, ValueError, RecursionError, msgspec.EncodeError) as cause:
-        step = "Give bytes, text, or a value for JSON: a dict, list, dataclass, Struct or pydantic model"
+        step = "Give bytes, a string, or a value for JSON: a dict, list, dataclass, Struct or pydantic model"
         raise bad_format("data", f"the body cannot be encoded: {cause}", next_step=step) from None
 
 

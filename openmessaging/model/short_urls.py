@@ -74,7 +74,7 @@ class Dialect:
 
 
 def resolve_text(text: str, dialect: Dialect | None = None, attributes: Mapping[str, Any] | None = None) -> AccessPoint:
-    """Parse a directory or a URL of any form. Raises OMSRuntimeException 10001, without the password."""
+    """Parse a directory or a URL of any form. Raises `Code.ACCESS_POINT_URL_ILLEGAL`, without the password."""
     return parse_without_leaks(lambda each: _resolve(each, dialect or Dialect(), attributes or {}), text)
 
 
@@ -103,7 +103,7 @@ def _split(text: str) -> ServerUrl:
     """Split a server's URL, or a list of URLs that differ only in their hosts."""
     shown = hide_password(text)
     if any(mark < " " for mark in text):
-        raise illegal_url(repr(shown), "it holds control characters")
+        raise illegal_url(repr(shown), "it contains control characters")
 
     addresses, _, query = text.partition("?")
     first, *others = (_split_one(each, query, shown) for each in _NEXT_URL.split(addresses))

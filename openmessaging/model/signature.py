@@ -46,17 +46,18 @@ def sign(keys: Mapping[str, str], fields: Iterable[tuple[str, str]], body: bytes
 def verify_callback(
     fields: Iterable[tuple[str, str]], body: bytes, keys: Mapping[str, str], now: float, window: float = WINDOW
 ) -> None:
-    """Verify the signature and timestamp of an HTTP callback.
+    """Verify the signature and the timestamp of an HTTP callback (a webhook).
 
     Args:
-        fields: the request's headers as (name, value) pairs.
-        body: the raw request body.
-        keys: secrets by key id, as in the server's `[callbacks]`.
-        now: the current time, `time.time()`.
-        window: the allowed clock difference in seconds. A replay within it passes, so deduplicate by message id if
-            needed, as with any at-least-once delivery.
+        fields: The headers of the request, as (name, value) pairs.
+        body: The raw body of the request.
+        keys: The secrets by key id, as in the server's `[callbacks]` section.
+        now: The current time, from `time.time()`.
+        window: How many seconds the timestamp may differ from `now`. A replay within this window passes, so deduplicate
+            by message id if that matters. Default: 300.
 
-    Raises OMSSecurityException 1401 if verification fails.
+    Raises:
+        OMSSecurityException: The signature or the timestamp is not valid (`ErrorKind.UNAUTHORIZED`).
     """
     pairs = list(fields)
     given = {name.lower(): value.strip() for name, value in pairs}
@@ -65,7 +66,7 @@ def verify_callback(
         raise _refused("a field is given twice")
     timestamp = given.get(TIMESTAMP, "")
     if not timestamp.isascii() or not timestamp.isdigit() or len(timestamp) > 12:
-        raise _refused(f"{TIMESTAMP} is missing or no time")
+        raise _refused(f"{TIMESTAMP} is missing or is not a timestamp")
     if abs(now - int(timestamp)) > window:
         raise _refused(f"it is {now - int(timestamp):.0f} s old, the limit is {window:.0f} s")
     data = signed_bytes(pairs, body)

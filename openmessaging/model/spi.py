@@ -1,14 +1,17 @@
 """The driver interface (SPI) between the client library and a messaging system.
 
-`CoreDriver` and `Subscription` are required. Each optional capability has a protocol of its own, and `Driver` combines
-them all. A driver lists what it supports in `capabilities`; its other methods raise OMSUnsupportException.
-`openmessaging.drivers.partial.PartialDriver` is a base class that does so by default.
+A driver only translates calls for its system. Batching, interceptors, lifecycle, retries and the asyncio and blocking
+APIs are all built on top of it.
 
-The members of `DriverDefaults`, `SubscriptionDefaults` and `FactoryDefaults` may be left out: the runtime fills them in
-(`openmessaging.drivers.interface`). A driver needs nothing that is not declared here or in `rpc.py`.
+Every driver implements `CoreDriver` and `Subscription`. Each optional capability has its own protocol, and `Driver`
+combines them all. A driver lists what it supports in `capabilities`, and its other methods raise OMSUnsupportException.
+The base class `openmessaging.drivers.partial.PartialDriver` does that by default.
 
-A driver only translates. Batching, interceptors, lifecycle, retries and the asyncio and blocking APIs are built on top
-of it. Durations in calls are seconds, header fields are milliseconds.
+A driver may leave out the members of `DriverDefaults`, `SubscriptionDefaults` and `FactoryDefaults`, because the
+runtime fills them in (`openmessaging.drivers.interface`). It needs nothing that is not declared here or in `rpc.py`.
+
+Durations in calls are in seconds, and header fields are in milliseconds. The docstrings name errors by their `Code`,
+and `openmessaging.model.errors.error` builds the exception for a code.
 
 `scripts/unasync.py` generates `blocking_spi.py` from the protocols in this file.
 """
@@ -44,9 +47,14 @@ if TYPE_CHECKING:
 
 
 class Capability(StrEnum):
-    """Features that a messaging system may have. `connect(url, requires=[…])` names those that a program needs."""
+    """A feature that a messaging system may have.
+
+    `AccessPoint.capabilities` lists those of a connection. To fail at start-up if one is missing, name it in
+    `connect(url, requires=[…])`.
+    """
 
     KEY_ORDER = "key-order"
+    """A group can handle the messages of each key in order, and different keys in parallel."""
     KEEP = "keep"
     """A queue keeps undelivered and unacknowledged messages for consumers that connect later."""
     SHARE = "share"
@@ -56,34 +64,51 @@ class Capability(StrEnum):
     DURABLE_ACK = "durable-ack"
     """Flushed acknowledgements survive a server crash."""
     LEASE = "lease"
+    """A received message is hidden from its group for a while, and is delivered again unless it is acknowledged."""
     EXTEND_LEASE = "extend-lease"
+    """A consumer can extend the lease of a message."""
     NACK_DELAY = "nack-delay"
+    """A failed message can wait for a delay before it is delivered again."""
     DEAD_LETTER = "dead-letter"
+    """A message that is rejected, or fails too often, moves to a dead-letter queue."""
     SEEK = "seek"
+    """A group can be moved to another offset or time."""
     BROWSE = "browse"
+    """Stored messages can be read by offset or time, without a group."""
     BROADCAST = "broadcast"
+    """A consumer can receive every message through a private group."""
     ATOMIC_BATCH = "atomic-batch"
+    """A list of messages is stored completely or not at all, even across queues and partitions."""
     ADMIN = "admin"
+    """Namespaces, queues and groups can be listed and managed."""
     PEEK = "peek"
+    """The next messages of a group can be read without consuming them."""
     COPY = "copy"
+    """Messages can be copied to another queue, and an interrupted copy can be resumed."""
     REDRIVE = "redrive"
+    """Dead letters can be moved back to their queue."""
     TABLE = "table"
+    """A queue can be read as a table of the newest message for each key."""
     TRANSACTIONS = "transactions"
     """Sends and acknowledgements take effect together, or not at all."""
     PREPARE = "prepare"
     """A prepared message is invisible until it is committed. If no decision arrives, its producer is asked."""
     UNIQUE = "unique"
-    """Batches are stored once, by a named producer's numbers or by a key within a window."""
+    """Duplicate sends are stored once, based on a named producer's sequence numbers or on a key within a window."""
     PRIORITY = "priority"
+    """Messages with a higher priority are delivered first."""
     MAILBOX = "mailbox"
+    """The system has mailboxes for replies, which request and reply uses."""
     DELAY = "delay"
     """Messages are delivered later, to the millisecond, and never before."""
     RECALL = "recall"
     """Delayed messages can be listed, cancelled and rescheduled until they are due."""
     EXPIRY = "expiry"
+    """A message can expire, and is then not delivered."""
     SCHEDULE = "schedule"
     """Messages are sent by the system itself, at intervals or by cron."""
     FILTER = "filter"
+    """A group or a queue can have an SQL condition that messages must match."""
     ROUTING = "routing"
     """Routes lead from a queue through operators to other queues. Those without functions run in the broker."""
     BACKUP = "backup"
@@ -97,14 +122,14 @@ class Capability(StrEnum):
 
 
 class Durability(StrEnum):
-    """How safe a message was when its send returned."""
+    """How safely a message was stored when its send returned."""
 
     MEMORY = "memory"
-    """In the memory of one process, or written to the operating system but not synced."""
+    """The message was in the memory of one process, or written to the operating system but not yet synced."""
     FSYNC = "fsync"
-    """Synced to one disk."""
+    """The message was synced to one disk."""
     QUORUM = "quorum"
-    """Synced by a majority of replicas."""
+    """A majority of the replicas had synced the message."""
 
 
 class Unique(msgspec.Struct, frozen=True, gc=False):
@@ -185,59 +210,68 @@ class SubscriptionSpec(msgspec.Struct, frozen=True):
 
 
 class QueueInfo(msgspec.Struct, frozen=True):
-    """State of a queue: what `describe_queue` returns."""
+    """The state of a queue, as `describe_queue` returns it."""
 
     name: str
-    """Full name."""
+    """The full name of the queue."""
     partitions: int
+    """The number of partitions."""
     messages: int
-    """Messages that can still be read, over all partitions."""
+    """The number of messages that can still be read, in all partitions."""
     offsets: list[tuple[int, int]]
-    """(first, next) offset of each partition, followed by those of the priority partitions."""
+    """The first and the next offset of each partition, followed by those of the priority partitions."""
     groups: list[str]
+    """The names of the queue's consumer groups."""
     config: dict[str, Any]
+    """The settings of the queue, by name."""
     lanes: list[tuple[int, int]] = []
-    """(partition, priority) of each priority partition. These are numbered after the ordinary partitions."""
+    """The partition and the priority of each priority partition. These are numbered after the ordinary partitions."""
     delayed: int = 0
-    """Messages that are not due yet."""
+    """The number of delayed messages that are not due yet."""
     expired: int = 0
-    """Messages that expired before delivery, over all groups."""
+    """The number of messages that expired before delivery, in all groups."""
     held_back: list[tuple[int, int]] = []
-    """(partition, messages) for those that cannot be read until a Kafka producer ends its transaction on our store."""
+    """Pairs of a partition and its number of messages that cannot be read until a Kafka producer ends its transaction.
+    This applies only to this library's own store.
+    """
 
     @property
     def priority_partitions(self) -> list[tuple[int, int]]:
-        """(partition, priority) of each priority partition: the field `lanes`."""
+        """The partition and the priority of each priority partition. This is the same as `lanes`."""
         return self.lanes
 
 
 class GroupInfo(msgspec.Struct, frozen=True):
-    """State of a consumer group: what `describe_group` returns."""
+    """The state of a consumer group, as `describe_group` returns it."""
 
     name: str
+    """The name of the group."""
     queue: str
+    """The full name of the queue that the group consumes."""
     lag: int
-    """Messages that the group has not acknowledged yet, those in flight included."""
+    """The number of messages that the group has not acknowledged yet, including those in flight."""
     in_flight: int
-    """Messages that consumers have received and not acknowledged yet."""
+    """The number of messages that consumers have received but not acknowledged yet."""
     retrying: int
-    """Messages that wait for their next attempt."""
+    """The number of messages that are waiting for their next attempt."""
     floors: list[int]
     """For each partition and priority partition, the offset below which all messages are acknowledged."""
     dead_letter_queue: str
+    """The queue that gets the group's dead letters."""
     oldest_ms: int | None
-    """Store time of the oldest message that is not acknowledged; None without lag."""
+    """When the oldest unacknowledged message was stored, in milliseconds since the epoch. None if there is no lag."""
     config: GroupConfig
+    """The settings of the group."""
     expired: int = 0
-    """Messages that expired before delivery."""
+    """The number of messages that expired before delivery."""
     paused: bool = False
     """Whether deliveries are stopped until the group is resumed."""
     rate_limit: float | None = None
-    """Messages per second that its consumers get together; None: no limit."""
+    """The messages per second that all its consumers may receive together, or None for no limit."""
 
     @property
     def committed_offsets(self) -> list[int]:
-        """For each partition, the offset below which all messages are acknowledged: the field `floors`."""
+        """For each partition, the offset below which all messages are acknowledged. This is the same as `floors`."""
         return self.floors
 
 
@@ -251,14 +285,20 @@ class DriverDefaults(Protocol):
     enabled_by: Mapping[Capability, str] = MappingProxyType({})
     """For each capability that is off by default, the URL option that turns it on, such as `priorities=true`."""
     in_process: bool = False
-    """Whether the store is in this process. Then `submit` has passed a batch on when it returns, and `fetch` needs no
-    timeout around it."""
+    """Whether the store is in this process.
+
+    If it is, `submit` has handed over the batch by the time it returns, and `fetch` needs no timeout around it.
+    """
     shares_commits: bool = False
-    """Whether `commit` is slow, and concurrent calls share its cost and keep their order. A listener then goes on to
-    its next message while the result of the last is committed."""
+    """Whether `commit` is slow, but concurrent calls share its cost and keep their order.
+
+    A listener then starts on its next message while the result of the previous one is being committed.
+    """
     fences: bool = False
-    """Whether `open_producer` works without UNIQUE: the commits of a name's earlier producers then fail with 1409, but
-    nothing is deduplicated."""
+    """Whether `open_producer` works without UNIQUE.
+
+    Commits by earlier producers with the same name then fail with `ErrorKind.FENCED`, but nothing is deduplicated.
+    """
     compacts: bool = False
     """Whether queues take the setting `compact`, even without TABLE."""
     job_table: object = None
@@ -266,8 +306,11 @@ class DriverDefaults(Protocol):
     state_driver: Any = None
     """The driver of the second system that the attribute STATE_URL names. The runtime sets it, and drivers do not."""
     clients_send_schedules: bool = False
-    """Whether the driver has SCHEDULE although the system only stores schedules. Their messages are sent by the clients
-    that have changed a schedule, by workers of tasks, and with `emulate="schedule"` by all that have a consumer."""
+    """Whether the system only stores schedules, and clients send their messages. The driver still has SCHEDULE.
+
+    The senders are the clients that have changed a schedule, and the workers of tasks. With `emulate="schedule"`, every
+    client that has a consumer sends them too.
+    """
 
     def recent_partition_count(self, destination: str) -> int | None:  # noqa: ARG002 - the default knows none
         """Return a queue's number of partitions if it is cached, else None. Thread-safe, and never waits."""
@@ -305,17 +348,27 @@ class SubscriptionDefaults(Protocol):
     extends_anywhere: bool = False
     """Whether `extend` works from another thread while the event loop is blocked."""
     in_flight_tracker: InFlightTracker | None = None
-    """Is told which messages the application has started on. Without one, all fetched messages count as delivered."""
+    """The tracker that is told which messages the application has started on.
+
+    Without one, all fetched messages count as delivered.
+    """
     reported: Callable[[], Any] | None = None
-    """Waits until what the tracker was told would survive this process: a coroutine function, or a plain one in a
-    blocking subscription. None if there is nothing to wait for."""
+    """A function that waits until the tracker's state would survive this process, or None if no wait is needed.
+
+    It is a coroutine function, or a plain function in a blocking subscription.
+    """
     probe: Callable[[], Any] | None = None
-    """Raises 1503 or 1410, or does not return, while the system cannot deliver to this subscription. It is called every
-    few seconds, beside a waiting `fetch`, and may be cancelled. Of the same form as `reported`; None if only failing
-    fetches tell."""
+    """A health check of the same form as `reported`, or None if only failing fetches reveal an outage.
+
+    While the system cannot deliver to this subscription, the probe raises `Code.SERVICE_NOT_AVAILABLE` or
+    `Code.REQUEST_TIMEOUT`, or does not return. It is called every few seconds while a `fetch` waits, and may be
+    cancelled.
+    """
     ready_since: float = 0.0
-    """The `time.monotonic()` from which timeouts of receives count: when it had joined its group, the present until
-    then. The driver bounds how long that takes."""
+    """The `time.monotonic()` at which the subscription joined its group. Timeouts of receives count from then.
+
+    Until it has joined, this is the current time. The driver limits how long joining takes.
+    """
     delivery_limit: int | None = None
     """The number of deliveries after which the system itself dead-letters a message, whatever the group allows."""
     is_adapter: bool = False
@@ -351,12 +404,16 @@ class CoreDriver(DriverDefaults, Protocol):
         """Store batches, atomically with ATOMIC_BATCH. Each placement reports the durability reached."""
 
     def submit(self, batch: OutgoingBatch, done: Done) -> None:
-        """Queue a batch for sending, in order, without waiting. `done` is called later, in this event loop, when `send`
-        would have returned or raised."""
+        """Queue a batch for sending, in order and without waiting.
+
+        `done` is called later in this event loop, when `send` would have returned or raised.
+        """
 
     def send_now(self, batch: OutgoingBatch) -> Placement | None:
-        """Store a batch synchronously if that is faster than an event-loop iteration and needs no waiting. Otherwise do
-        nothing and return None. Raises as `send`."""
+        """Store a batch synchronously, if that needs no waiting and is faster than an event-loop iteration.
+
+        Otherwise do nothing and return None. Raises as `send`.
+        """
 
     def soon(self, callback: Callable[[], object]) -> None:
         """Run `callback` at the end of this event-loop iteration, just before submitted batches are sent.
@@ -365,16 +422,20 @@ class CoreDriver(DriverDefaults, Protocol):
         """
 
     def partition_count(self, destination: str) -> int | Awaitable[int]:
-        """Return a queue's number of partitions, creating the queue if auto-creation is on. Raises 1404.
+        """Return a queue's number of partitions, creating the queue if auto-creation is on.
 
-        Return `openmessaging.model.keys.Partitions` to place keys as the system's own clients do.
+        Return `openmessaging.model.keys.Partitions` to place keys as the system's own clients do. Raises
+        `Code.DESTINATION_NOT_FOUND` if the queue is missing.
         """
 
     async def subscribe(self, spec: SubscriptionSpec) -> Subscription:
-        """Join a consumer group, creating it if needed. Raises 1404 if the queue is missing and cannot be created."""
+        """Join a consumer group, creating it if needed.
+
+        Raises `Code.DESTINATION_NOT_FOUND` if the queue is missing and cannot be created.
+        """
 
     async def close(self) -> None:
-        """Close the driver. Confirmed operations are safe; pending ones fail with 1503."""
+        """Close the driver. Confirmed operations are safe; pending ones fail with `Code.SERVICE_NOT_AVAILABLE`."""
 
 
 class Subscription(SubscriptionDefaults, Protocol):
@@ -389,7 +450,7 @@ class Subscription(SubscriptionDefaults, Protocol):
     def ack(self, lease_id: int, offsets: Sequence[int] | None) -> None:
         """Acknowledge offsets of a lease (None: all that remain): in memory at once, on disk with the next sync.
 
-        Raises OMSRuntimeException 1418 if the lease has expired or belongs to another group.
+        Raises `Code.BAD_PARAMETER` if the lease has expired or belongs to another group.
         """
 
     def nack(self, lease_id: int, offsets: Sequence[int] | None, delay: float | None, reason: str) -> None:
@@ -412,13 +473,15 @@ class Subscription(SubscriptionDefaults, Protocol):
 
         The move is atomic, keeps message ids, and is durable on return. Messages of unknown origin, or already redriven
         `max_redrives` times, stay leased and are returned. With GROUP_REDRIVE and no `target`, only the group that
-        failed on a message gets it again, unless its queue is compacted. Raises as `ack`, and 1404. Needs REDRIVE.
+        failed on a message gets it again, unless its queue is compacted. Raises as `ack`, and
+        `Code.DESTINATION_NOT_FOUND`. Needs REDRIVE.
         """
 
     async def flush(self) -> None:
         """Wait until all settlements so far are durable.
 
-        Raises 1418, once, listing settlements that arrived too late if `ack` could not detect that itself.
+        Raises `Code.BAD_PARAMETER`, once, listing settlements that arrived too late if `ack` could not detect that
+        itself.
         """
 
     async def close(self) -> None:
@@ -429,34 +492,43 @@ class Administration(Protocol):
     """Management of namespaces, queues and consumer groups (ADMIN)."""
 
     async def create_namespace(self, name: str) -> None:
-        """Create a namespace. Raises 1407 if it exists."""
+        """Create a namespace. Raises `Code.NAMESPACE_ALREADY_EXISTS` if it exists."""
 
     async def delete_namespace(self, name: str) -> None:
-        """Delete a namespace. Raises 1405 if it is missing, 1400 if it has queues."""
+        """Delete a namespace.
+
+        Raises `Code.NAMESPACE_NOT_FOUND` if it is missing, `Code.BAD_REQUEST` if it has queues.
+        """
 
     async def list_namespaces(self) -> list[str]:
         """Return the names of all namespaces, sorted."""
 
     async def create_queue(self, name: str, partitions: int, config: dict[str, Any]) -> None:
-        """Create a queue. Raises 1406 if it exists, 1405 if its namespace is missing."""
+        """Create a queue.
+
+        Raises `Code.DESTINATION_ALREADY_EXISTS` if it exists, `Code.NAMESPACE_NOT_FOUND` if its namespace is missing.
+        """
 
     async def update_queue(self, name: str, config: dict[str, Any]) -> None:
-        """Change a queue's settings. Raises 1404 if it is missing."""
+        """Change a queue's settings. Raises `Code.DESTINATION_NOT_FOUND` if it is missing."""
 
     async def delete_queue(self, name: str) -> None:
-        """Delete a queue. Raises 1404 if it is missing."""
+        """Delete a queue. Raises `Code.DESTINATION_NOT_FOUND` if it is missing."""
 
     async def purge_queue(self, name: str) -> int:
-        """Delete all messages of a queue and return their number. Raises 1404 if it is missing."""
+        """Delete all messages of a queue and return their number.
+
+        Raises `Code.DESTINATION_NOT_FOUND` if it is missing.
+        """
 
     async def list_queues(self, namespace: str) -> list[str]:
-        """Return the full names of a namespace's queues, sorted. Raises 1405 if it is missing."""
+        """Return the full names of a namespace's queues, sorted. Raises `Code.NAMESPACE_NOT_FOUND` if it is missing."""
 
     async def describe_queue(self, name: str) -> QueueInfo:
-        """Return a queue's state. Raises 1404 if it is missing."""
+        """Return a queue's state. Raises `Code.DESTINATION_NOT_FOUND` if it is missing."""
 
     async def describe_queues(self, namespace: str) -> list[QueueInfo]:
-        """Describe all queues of a namespace, sorted by name, in one call. Raises 1405.
+        """Describe all queues of a namespace, sorted by name, in one call. Raises `Code.NAMESPACE_NOT_FOUND`.
 
         Optional even with ADMIN: after OMSUnsupportException the runtime describes the queues one by one.
         """
@@ -465,10 +537,10 @@ class Administration(Protocol):
         """Describe all groups, or those of one queue."""
 
     async def describe_group(self, queue: str, group: str) -> GroupInfo:
-        """Return a group's state. Raises 1404 if it is missing."""
+        """Return a group's state. Raises `Code.DESTINATION_NOT_FOUND` if it is missing."""
 
     async def delete_group(self, queue: str, group: str) -> None:
-        """Delete a group. Raises 1404 if it is missing."""
+        """Delete a group. Raises `Code.DESTINATION_NOT_FOUND` if it is missing."""
 
 
 class Browsing(Protocol):
@@ -484,8 +556,8 @@ class Browsing(Protocol):
     ) -> Page:
         """Read as `read`, after checking the `history` of the reader's last page. With 0 messages it only checks.
 
-        Optional even with BROWSE. Raises 1418 with the field `history` if offsets that the reader has passed may now be
-        those of other messages, as in a queue that was made again or a store that was restored.
+        Optional even with BROWSE. Raises `Code.BAD_PARAMETER` with the field `history` if offsets that the reader has
+        passed may now be those of other messages, as in a queue that was made again or a store that was restored.
         """
 
     async def read_before(self, destination: str, partition: int, offset: int) -> Delivery | None:
@@ -507,7 +579,10 @@ class Pausing(Protocol):
     """Stopping a group's deliveries (PAUSE)."""
 
     async def pause_group(self, queue: str, group: str, paused: bool) -> GroupInfo:
-        """Pause a group, or resume it. Open leases go on, and `subscribe` never changes this. Raises 1404."""
+        """Pause a group, or resume it. Open leases go on, and `subscribe` never changes this.
+
+        Raises `Code.DESTINATION_NOT_FOUND`.
+        """
 
 
 class RateLimits(Protocol):
@@ -516,7 +591,8 @@ class RateLimits(Protocol):
     async def limit_group(self, queue: str, group: str, rate_limit: float | None) -> GroupInfo:
         """Limit a group to a number of deliveries per second (None: no limit). `subscribe` never changes this.
 
-        Raises 1404, and 1418 for less than one a year or more than a million a second.
+        Raises `Code.DESTINATION_NOT_FOUND`, and `Code.BAD_PARAMETER` for less than one a year or more than a million a
+        second.
         """
 
 
@@ -526,7 +602,7 @@ class Transactions(Protocol):
     async def commit(self, batches: Sequence[OutgoingBatch], settlements: Sequence[Settlement]) -> list[Placement]:
         """Store batches and acknowledge messages atomically, even across a crash. Returns as `send`.
 
-        Raises as `send`, and OMSRuntimeException 1418 if a lease has expired, no longer contains an offset, or belongs
+        Raises as `send`, and `Code.BAD_PARAMETER` if a lease has expired, no longer contains an offset, or belongs
         to another system.
         """
 
@@ -535,7 +611,7 @@ class NamedProducers(Protocol):
     """Idempotent producers (UNIQUE)."""
 
     async def open_producer(self, name: str) -> ProducerEpoch:
-        """Open a named producer. Earlier producers of that name get error 1409 from now on."""
+        """Open a named producer. From then on, earlier producers with that name fail with `ErrorKind.FENCED`."""
 
 
 class PreparedMessages(Protocol):
@@ -544,7 +620,7 @@ class PreparedMessages(Protocol):
     async def prepare(self, preparation: Preparation) -> None:
         """Store a message that stays invisible until it is committed.
 
-        Raises as `send`, and OMSRuntimeException 1502 if too many transactions are undecided.
+        Raises as `send`, and `Code.STORAGE_SERVICE_BUSY` if too many transactions are undecided.
         """
 
     async def end_transaction(self, transaction_id: str, commit: bool) -> Placement | None:
@@ -566,14 +642,14 @@ class DelayedMessages(Protocol):
     async def cancel_delayed(self, destination: str, message_id: str) -> bool:
         """Cancel a delayed message; return False if it is too late.
 
-        Raises 1404 for a missing queue, 1418 for an invalid id.
+        Raises `Code.DESTINATION_NOT_FOUND` for a missing queue, `Code.BAD_PARAMETER` for an invalid id.
         """
 
     async def reschedule_delayed(self, destination: str, message_id: str, due_ms: int) -> bool:
         """Change a delayed message's due time (ms since the epoch). Returns and raises as `cancel_delayed`."""
 
     async def list_delayed(self, destination: str, maximum: int) -> list[DelayedInfo]:
-        """Return up to `maximum` messages of a queue that are not due yet. Raises 1404."""
+        """Return up to `maximum` messages of a queue that are not due yet. Raises `Code.DESTINATION_NOT_FOUND`."""
 
     async def find_delayed(self, destination: str, message_id: str) -> DelayedInfo | None:
         """Return a message that is not due yet by its id, or None. Optional even with RECALL. Raises as
@@ -584,7 +660,10 @@ class Peeking(Protocol):
     """Previewing a group's next messages (PEEK)."""
 
     async def peek(self, queue: str, group: str, max_messages: int, max_bytes: int) -> list[Delivery]:
-        """Return the messages the group would fetch next, without leasing them (lease_id 0). Raises 1404."""
+        """Return the messages the group would fetch next, without leasing them (lease_id 0).
+
+        Raises `Code.DESTINATION_NOT_FOUND`.
+        """
 
 
 class Copies(Protocol):
@@ -595,27 +674,30 @@ class Copies(Protocol):
     ) -> CopyInfo:
         """Start or resume a named copy of one offset range per partition. With `keep`, it stays listed when complete.
 
-        Raises 1404, and 1418 if a different copy has that name.
+        Raises `Code.DESTINATION_NOT_FOUND`, and `Code.BAD_PARAMETER` if a different copy has that name.
         """
 
     async def advance_copy(self, name: str, max_messages: int) -> CopyInfo:
-        """Copy about `max_messages` more messages and wait until they are durable. Raises 1404, 1418."""
+        """Copy about `max_messages` more messages and wait until they are durable.
+
+        Raises `Code.DESTINATION_NOT_FOUND` or `Code.BAD_PARAMETER`.
+        """
 
     async def list_copies(self) -> list[CopyInfo]:
         """Return the copies in progress and the completed ones that were kept."""
 
     async def end_copy(self, name: str) -> None:
-        """Abort a copy, or forget a completed one. Raises 1404."""
+        """Abort a copy, or forget a completed one. Raises `Code.DESTINATION_NOT_FOUND`."""
 
 
 class Tables(Protocol):
     """Snapshots for reading a queue as a table (TABLE)."""
 
     async def open_view(self, destination: str) -> TableView:
-        """Open a snapshot of a queue. Raises 1404."""
+        """Open a snapshot of a queue. Raises `Code.DESTINATION_NOT_FOUND`."""
 
     async def renew_view(self, view_id: int) -> None:
-        """Keep a view open. Raises 1418 if it was unused for a minute."""
+        """Keep a view open. Raises `Code.BAD_PARAMETER` if it was unused for a minute."""
 
     async def close_view(self, view_id: int) -> None:
         """Close a view. Idempotent."""
@@ -631,49 +713,55 @@ class Routes(Protocol):
     async def create_route(self, route: Route, start: str) -> None:
         """Create a route that reads from `start`, as a group does. Missing queues are created on first use.
 
-        Raises 1406 if it exists; 1404, 1405 or 1416 for its queues; 1418 for an invalid operator or a cycle.
+        Raises `Code.DESTINATION_ALREADY_EXISTS` if the route exists, and `Code.BAD_PARAMETER` for an invalid operator
+        or a cycle. Raises `Code.DESTINATION_NOT_FOUND`, `Code.NAMESPACE_NOT_FOUND` or `Code.MAXIMUM_OF_QUEUES_REACHED`
+        for its queues.
         """
 
     async def delete_route(self, name: str) -> None:
-        """Remove a route with its group. Raises 1404 when missing."""
+        """Remove a route with its group. Raises `Code.DESTINATION_NOT_FOUND` when missing."""
 
     async def pause_route(self, name: str, paused: bool) -> RouteInfo:
-        """Pause a route, or resume it where it stopped. Raises 1404 if it is missing."""
+        """Pause a route, or resume it where it stopped. Raises `Code.DESTINATION_NOT_FOUND` if it is missing."""
 
     def seen_by_route(self, name: str, digests: list[bytes]) -> list[int | None] | Awaitable[list[int | None]]:
         """Look up digests in a route's deduplication state; return each one's store time (ms) or None.
 
-        Used by clients that run a route with functions. Raises 1404 if the route is missing.
+        Used by clients that run a route with functions. Raises `Code.DESTINATION_NOT_FOUND` if the route is missing.
         """
 
     async def list_routes(self, namespace: str) -> list[RouteInfo]:
         """Describe the routes of a namespace, sorted by name."""
 
     async def describe_route(self, name: str) -> RouteInfo:
-        """Return a route's state. Raises 1404 if it is missing."""
+        """Return a route's state. Raises `Code.DESTINATION_NOT_FOUND` if it is missing."""
 
     async def explain_route(self, queue: str, message: bytes) -> list[Explanation]:
-        """Dry-run a message (an encoded batch of one) through a queue's routes. Raises 1404."""
+        """Dry-run a message (an encoded batch of one) through a queue's routes. Raises `Code.DESTINATION_NOT_FOUND`."""
 
 
 class Schedules(Protocol):
     """Recurring messages (SCHEDULE)."""
 
     async def create_schedule(self, spec: ScheduleSpec, replace: bool) -> ScheduleInfo:
-        """Create a schedule, and its queue on first use. An existing schedule of that name is an error, unless
-        `replace` is set: then it is updated if it differs. Raises 1404, 1405, 1413, 1416, 1418."""
+        """Create a schedule, and its queue on first use. With `replace`, update an existing schedule if it differs.
+
+        Raises `Code.BAD_PARAMETER` for an invalid definition, or for a name in use without `replace`. Raises
+        `Code.MESSAGE_BODY_TOO_LARGE` for the message, and `Code.DESTINATION_NOT_FOUND`, `Code.NAMESPACE_NOT_FOUND` or
+        `Code.MAXIMUM_OF_QUEUES_REACHED` for the queue.
+        """
 
     async def list_schedules(self) -> list[ScheduleInfo]:
         """Describe all schedules, including finished ones, sorted by name."""
 
     async def read_schedule(self, name: str) -> ScheduleSpec:
-        """Return a schedule's definition, with its message. Raises 1404."""
+        """Return a schedule's definition, with its message. Raises `Code.DESTINATION_NOT_FOUND`."""
 
     async def pause_schedule(self, name: str, paused: bool) -> ScheduleInfo:
-        """Pause a schedule, or resume it with the next occurrence from now. Raises 1404."""
+        """Pause a schedule, or resume it with the next occurrence from now. Raises `Code.DESTINATION_NOT_FOUND`."""
 
     async def delete_schedule(self, name: str) -> None:
-        """Delete a schedule, but not the messages it has sent. Raises 1404."""
+        """Delete a schedule, but not the messages it has sent. Raises `Code.DESTINATION_NOT_FOUND`."""
 
 
 class Backups(Protocol):
@@ -685,7 +773,7 @@ class Backups(Protocol):
     async def read_backup(self, backup_id: int, base_position: int, at: int, size: int) -> bytes:
         """Read up to 4 MiB, from byte `at`, of the segment at `base_position` or of the state (`backup.STATE`).
 
-        Raises 1418 if the range is out of bounds or the backup has not been read for a minute.
+        Raises `Code.BAD_PARAMETER` if the range is out of bounds or the backup has not been read for a minute.
         """
 
     async def end_backup(self, backup_id: int) -> None:
@@ -716,12 +804,17 @@ class QueueUpkeep(Protocol):
     """Two optional methods of a driver with ADMIN. Each is used if the driver has it, so neither has a default."""
 
     async def outline_queue(self, name: str) -> QueueInfo:
-        """A cheaper `describe_queue`, for frequent calls. `partitions`, `offsets` and `config` must be right; counts
-        may be estimates, and a queue that keeps its messages may leave out `groups`. Raises 1404."""
+        """Describe a queue more cheaply than `describe_queue`, for frequent calls.
+
+        `partitions`, `offsets` and `config` must be exact. Counts may be estimates, and a queue that keeps its messages
+        may leave out `groups`. Raises `Code.DESTINATION_NOT_FOUND`.
+        """
 
     async def trim_before(self, queue: str, offset: int) -> None:
-        """Delete the messages before an offset, in a queue of one partition. Emulations shorten the queues of their
-        state with it; without it they set `retention_bytes`."""
+        """Delete the messages before an offset, in a queue with one partition.
+
+        Emulations use this to shorten the queues that hold their state. Without it, they set `retention_bytes`.
+        """
 
 
 class FactoryDefaults:
@@ -731,7 +824,7 @@ class FactoryDefaults:
         """Parse a URL whose scheme is `NAME`, `NAME+…` or `oms:NAME`, or return None for the standard's rules.
 
         Fill in default ports. A password goes into `account_key`, and `url` must parse to the same without it. This
-        does not connect. Raises OMSRuntimeException 10001 with advice, and without the password.
+        does not connect. Raises `Code.ACCESS_POINT_URL_ILLEGAL` with advice, and without the password.
         """
         return None
 
@@ -744,7 +837,7 @@ class DriverFactory(Protocol):
     """Opens drivers. Entry points in the group `openmessaging.drivers` refer to one. See also `FactoryDefaults`."""
 
     async def open(self, access_point: AccessPoint, attributes: dict[str, Any]) -> Driver:
-        """Open the system. Raises OMSRuntimeException 10000 (with the cause) when it cannot."""
+        """Open the system. Raises `Code.CANNOT_BUILD_AN_ACCESS_POINT` (with the cause) when it cannot."""
 
 
 EMULATIONS = frozenset(
@@ -776,8 +869,9 @@ def next_step_for(capability: Capability, enabled_by: Mapping[Capability, str] |
     """Return the next step to suggest when a capability is missing; `enabled_by` is the driver's."""
     if enabled_by and capability in enabled_by:
         return f"Add {enabled_by[capability]} to the URL"
+
     other = f"use a system that has {capability.value!r}, such as the embedded store (a directory) or `oms serve`"
-    if capability in (Capability.PAUSE, Capability.RATE_LIMIT):  # a server of 0.1.0 or 0.2.0 lacks them too
+    if capability in (Capability.PAUSE, Capability.RATE_LIMIT):  # A server of 0.1.0 or 0.2.0 lacks them too.
         return f"Use a system that has {capability.value!r}: an up-to-date `oms serve`, the embedded store, or Redis"
     if capability in EMULATIONS:
         name = capability.value
@@ -786,12 +880,17 @@ def next_step_for(capability: Capability, enabled_by: Mapping[Capability, str] |
 
 
 def capabilities_of(names: Iterable[str], argument: str) -> frozenset[Capability]:
-    """Parse capability names. Raises OMSRuntimeException 1418 for an unknown one."""
+    """Parse capability names. Raises `Code.BAD_PARAMETER` for an unknown one."""
+    if isinstance(names, str):
+        names = (names,)
+
     found = set()
-    for name in (names,) if isinstance(names, str) else names:
+    for name in names:
         try:
             found.add(Capability(name))
         except ValueError:
             known = ", ".join(["all", *sorted(EMULATIONS)] if argument == "emulate" else sorted(Capability))
-            raise bad_argument(f"{argument}: {name!r}", next_step=f"There are: {known}", field=argument) from None
+            raise bad_argument(
+                f"{argument}: unknown capability {name!r}", next_step=f"Use one of {known}", field=argument
+            ) from None
     return frozenset(found)

@@ -29,7 +29,7 @@ NEVER = 0
 
 
 def seconds(given: Seconds, field: str) -> float:
-    """Convert a duration to seconds. Raises OMSRuntimeException 1418, naming the field, for anything else."""
+    """Convert a duration to seconds. Raises `Code.BAD_PARAMETER`, naming the field, for anything else."""
     if (type(given) is float and not isnan(given)) or (type(given) is int and 0 <= given <= sys.maxsize):
         return given
     length: float = convert(given, Seconds, field)
@@ -43,7 +43,7 @@ def wait_seconds(given: Seconds, field: str) -> float:
 
 
 def check_nack_delay(delay: float | None) -> None:
-    """Raise OMSRuntimeException 1418 for a delay that is negative or over a year."""
+    """Raise `Code.BAD_PARAMETER` for a delay that is negative or over a year."""
     if delay is not None and not 0 <= delay <= MAX_SECONDS:
         raise bad_argument(f"delay: {delay!r} is not from 0 to a year, in seconds", field="delay")
 
@@ -62,17 +62,20 @@ class AbsoluteTiming(Timing, gc=False):
 
 
 class DelayedInfo(msgspec.Struct, frozen=True):
-    """A delayed message that is not due yet: an item of `list_delayed`."""
+    """A delayed message that is not due yet, as `list_delayed` returns it."""
 
     message_id: str
+    """The id of the message, with which you can cancel or reschedule it."""
     queue: str
-    """Full name of the queue it is meant for."""
+    """The full name of the queue that it will be delivered from."""
     partition: int
+    """The partition of the message."""
     due_ms: int
-    """When it is delivered, ms since the epoch."""
+    """When the message is due, in milliseconds since the epoch."""
     message_key: str | None
+    """The key of the message, if it has one."""
     size_bytes: int
-    """Size of its body."""
+    """The size of its body."""
 
 
 def due_ms(born_ms: int, headers: Mapping[str, Any]) -> int:
@@ -95,7 +98,7 @@ def pack_times(times: Sequence[int]) -> bytes:
 
 
 def unpack_times(data: bytes, count: int) -> Sequence[int]:
-    """The inverse of `pack_times`. Raises OMSRuntimeException 1418 unless there are `count` times."""
+    """The inverse of `pack_times`. Raises `Code.BAD_PARAMETER` unless there are `count` times."""
     if len(data) != 8 * count:
         raise bad_argument(f"{len(data)} bytes of times for {count} messages", field="dues")
     times = array("q", data)

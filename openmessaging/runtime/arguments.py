@@ -18,7 +18,7 @@ NO_BODY = object()
 
 
 def message_of(given: object) -> Message:
-    """One message. Raises OMSMessageFormatException 1400 for anything else."""
+    """One message. Raises OMSMessageFormatException for anything else."""
     if isinstance(given, Message) and isinstance(given.record, Record):
         return given
     raise no_message(given)
@@ -39,27 +39,27 @@ def messages_of(given: Message | Iterable[Message]) -> Sequence[Message]:
 
 
 def queue_of(given: object) -> str:
-    """Validate the queue of `send(queue, body, …)`. Raises OMSMessageFormatException 1400 unless it is a string."""
+    """Validate the queue of `send(queue, body, …)`. Raises OMSMessageFormatException unless it is a string."""
     queue: str = given if type(given) is str else as_str(given)
     if queue is not WRONG:
         return queue
     step = "Write send('orders', body, key=…), or send(message) with nothing else"
-    raise bad_format("destination", f"the name of a queue is wanted, not {type(given).__name__}", next_step=step)
+    raise bad_format("destination", f"the queue name must be a string, not {type(given).__name__}", next_step=step)
 
 
 def no_message(given: object) -> OMSMessageFormatException:
     """The error for an argument that is not a message."""
     if given is None:
-        step = "Does the function that makes it end without `return`?"
-        return bad_format("message", "None was given where a message belongs", next_step=step)
+        step = "Check that the function that creates the message has a `return`"
+        return bad_format("message", "expected a message, but got None", next_step=step)
     step = "Write send('orders', body), or make one with producer.create_message('orders', body)"
     if isinstance(given, Message):
         return bad_format("message", "Message(…) does not take a queue and a body", next_step=step)
-    return bad_format("message", f"a message is wanted, not {type(given).__name__}", next_step=step)
+    return bad_format("message", f"expected a message, but got {type(given).__name__}", next_step=step)
 
 
 def either(field: str, given: T, alias: str, by_alias: T, default: object = None) -> T:
-    """The value of an argument that has two names. Raises OMSRuntimeException 1418 if they are given two values."""
+    """The value of an argument that has two names. Raises `Code.BAD_PARAMETER` if they are given two values."""
     if by_alias == default:
         return given
     if given not in (default, by_alias):
@@ -70,13 +70,15 @@ def either(field: str, given: T, alias: str, by_alias: T, default: object = None
 
 
 def backoff_of(given: Backoff | None, field: str) -> Backoff:
-    """Convert a back-off; None gives the default. Raises OMSRuntimeException 1418."""
+    """Convert a back-off; None gives the default. Raises `Code.BAD_PARAMETER`."""
     return convert(given, Backoff | None, field) or Backoff()
 
 
 def count_of(given: int, field: str, least: int = 0) -> int:
-    """Convert a `Limit`. Raises OMSRuntimeException 1418 unless it is at least `least`."""
+    """Convert a `Limit`. Raises `Code.BAD_PARAMETER` unless it is at least `least`."""
     count: int = given if type(given) is int and given <= sys.maxsize else convert(given, Limit, field)
     if count < least:
-        raise bad_argument(f"{field}: {given!r} is not at least {least}", next_step="Give a larger number", field=field)
+        raise bad_argument(
+            f"{field}: must be at least {least}, not {given!r}", next_step="Give a larger number", field=field
+        )
     return count

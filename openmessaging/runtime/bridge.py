@@ -79,7 +79,7 @@ def open_bridged(factory: DriverFactory, access_point: AccessPoint, attributes: 
 
 
 class Timed(TimedCall):
-    """A send method callable from any thread. Raises OMSTimeOutException 1410 after `timeout` seconds."""
+    """A send method callable from any thread. Raises OMSTimeOutException after `timeout` seconds."""
 
     def __init__(self, method: Callable[..., Any], timeout: float) -> None:
         self._method = method
@@ -205,7 +205,7 @@ def _flush_the_rest() -> None:
     failures = [failure for each in done if (failure := each.exception()) is not None]
     if late or failures:
         why = failures[0] if failures else f"no answer within {LAST:g} s"
-        logger.warning("acknowledgements may be lost, and their messages come again: %s", why)
+        logger.warning("acknowledgements may be lost, and their messages may be delivered again: %s", why)
 
 
 def _start(function: Callable[..., Any], *arguments: Any) -> Future[Any]:

@@ -136,7 +136,7 @@ class Abandoned:
             "%s is cancelled but still runs, and a thread cannot be killed. Its result is ignored%s. "
             "Give its waits a timeout, check `%s`, and do not swallow CancelledError",
             subject,
-            ", and a retry may run beside it" if timed_out else "",
+            ", and a retry may run at the same time" if timed_out else "",
             flag,
         )
         if self.is_full():

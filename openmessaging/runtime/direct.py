@@ -60,7 +60,7 @@ def call_direct(access_point: AccessPoint, operation: str, *arguments: Any, wait
     """Call a read-only operation on the server and return its result. Thread-safe.
 
     Returns `NOT_DIRECT` if no connection is free, if it breaks, or if the store is in this process. Raises the
-    operation's errors, and OMSTimeOutException 1410 after the operation timeout plus `wait` seconds.
+    operation's errors, and OMSTimeOutException after the operation timeout plus `wait` seconds.
     """
     timeout = access_point.operation_timeout + wait
     session = _session_for_call(access_point, timeout)

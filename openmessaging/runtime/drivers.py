@@ -63,7 +63,10 @@ _VARIABLE = re.compile(r"\$[{(A-Za-z_]|%[A-Za-z_]\w{2,}%|^%\w+%|%\(\w+\)s|\{\{")
 
 
 def resolve(where: UrlLike, attributes: Mapping[str, Any] | None = None) -> AccessPoint:
-    """Parse a directory or URL, by its driver's rules or else the common ones. Raises OMSRuntimeException 10001."""
+    """Parse a directory or URL, by its driver's rules or else the common ones.
+
+    Raises `Code.ACCESS_POINT_URL_ILLEGAL`.
+    """
     url = url_text(where)
     if not isinstance(url, str):
         return standard.resolve(url)
@@ -81,7 +84,7 @@ def resolve(where: UrlLike, attributes: Mapping[str, Any] | None = None) -> Acce
 
 
 def _refuse_unexpanded(url: str) -> None:
-    """Raise OMSRuntimeException 10001 for a variable or a quoted value, unless a directory has that name."""
+    """Raise `Code.ACCESS_POINT_URL_ILLEGAL` for a variable or a quoted value, unless a directory has that name."""
     path = url.removeprefix("oms:embedded://")
     if _VARIABLE.match(path.lstrip()):
         reason = "it begins with a variable that nothing has expanded"
@@ -110,7 +113,7 @@ def _factory_for(url: str, attributes: Mapping[str, Any] | None) -> DriverFactor
 
 
 def parse_by_driver(url: str, attributes: Mapping[str, Any] | None = None) -> AccessPoint | None:
-    """Parse a URL with its driver's `parse_url`; None if there is none. Raises OMSRuntimeException 10001."""
+    """Parse a URL with its driver's `parse_url`; None if there is none. Raises `Code.ACCESS_POINT_URL_ILLEGAL`."""
     factory = _factory_for(url, attributes)
     return complete_factory(factory).parse_url(url) if factory else None
 
@@ -118,7 +121,7 @@ def parse_by_driver(url: str, attributes: Mapping[str, Any] | None = None) -> Ac
 def split_password(where: UrlLike, attributes: Mapping[str, Any] | None = None) -> tuple[str, dict[str, str]]:
     """Return a URL that may be shown and stored, and its password, if any, as ACCOUNT_KEY.
 
-    Raises OMSRuntimeException 10001 if the URL is invalid and may hold a password, or if its driver's `parse_url`
+    Raises `Code.ACCESS_POINT_URL_ILLEGAL` if the URL is invalid and may hold a password, or if its driver's `parse_url`
     refuses it. Other mistakes are reported on connecting.
     """
     url = url_text(where)
@@ -135,7 +138,7 @@ def split_password(where: UrlLike, attributes: Mapping[str, Any] | None = None) 
 def find_factory(name: str, implementation: str = "", url: str = "") -> DriverFactory:
     """Load a driver factory from `implementation` (`module:name`) if given, otherwise by the driver's name.
 
-    Raises OMSRuntimeException 10000 if it is not installed or cannot be loaded.
+    Raises `Code.CANNOT_BUILD_AN_ACCESS_POINT` if it is not installed or cannot be loaded.
     """
     if ":" in implementation:
         module, _, attribute = implementation.partition(":")
@@ -164,7 +167,7 @@ def find_factory(name: str, implementation: str = "", url: str = "") -> DriverFa
     from difflib import get_close_matches
 
     names = sorted({*BUILT_IN, *installed.names})
-    step = f"Installed are: {', '.join(names)}"
+    step = f"The installed drivers are {', '.join(names)}"
     if meant := advice(SCHEMES, name):
         step = f"{meant}. {step}"
     elif url and (close := get_close_matches(name, names, 1)):
@@ -218,7 +221,10 @@ class Options(dict[str, Any]):
         return super().items()
 
     def check_unused(self, access_point: AccessPoint) -> None:
-        """Warn about attributes that the driver did not read. Raises OMSRuntimeException 10001 for one in the URL."""
+        """Warn about attributes that the driver did not read.
+
+        Raises `Code.ACCESS_POINT_URL_ILLEGAL` for one in the URL.
+        """
         unknown = super().keys() - self.seen
         if unknown:
             from openmessaging.transport.credentials import ATTRIBUTES
@@ -235,5 +241,5 @@ class Options(dict[str, Any]):
             logger.warning("%s: this name seems to hold a variable that nothing has expanded", access_point.url)
         in_url = _IN_URL.search(access_point.path or "")
         if in_url:
-            text = "%s: a directory has no options, this is all one name; give connect a second argument, as {%r: …}"
+            text = "%s: a directory has no options, so all of this is its name. Pass options to connect, as {%r: …}"
             logger.warning(text, access_point.url, in_url[1])

@@ -15,13 +15,13 @@ from openmessaging.transport.credentials import ATTRIBUTES
 def attributes_in(environment: Mapping[str, str]) -> dict[str, Any]:
     """The attributes of OMS_ATTRIBUTES (a JSON object), and of OMS_ACCOUNT_KEY, OMS_TLS and their like.
 
-    Raises OMSRuntimeException 1418 if OMS_ATTRIBUTES is no JSON object.
+    Raises `Code.BAD_PARAMETER` if OMS_ATTRIBUTES is not a JSON object.
     """
     try:
         attributes = msgspec.json.decode(environment.get("OMS_ATTRIBUTES", "").strip() or "{}", type=dict[str, Any])
     except msgspec.DecodeError as cause:
         step = """Write it as OMS_ATTRIBUTES='{"vhost": "shop"}'"""
-        raise bad_argument(f"OMS_ATTRIBUTES is no JSON object: {cause}", next_step=step) from None
+        raise bad_argument(f"OMS_ATTRIBUTES is not a JSON object: {cause}", next_step=step) from None
 
     if state_url := environment.get("OMS_STATE_URL"):
         attributes[STATE_URL] = state_url

@@ -26,7 +26,7 @@ class Executor(NamedTuple):
 def executor_of(connection: object, *, awaits: bool) -> Executor:
     """Return the executor for a connection, which with `awaits` must be one for asyncio.
 
-    Raises OMSRuntimeException 1418 for what is no connection, and for one of the other kind.
+    Raises `Code.BAD_PARAMETER` for what is no connection, and for one of the other kind.
     """
     name = type(connection).__name__
     for (module, kind), executor in _EXECUTORS.items():
@@ -46,7 +46,7 @@ def executor_of(connection: object, *, awaits: bool) -> Executor:
         "Give the connection or session that has your transaction, not an engine, a pool or a cursor: "
         "one of psycopg, psycopg2, asyncpg or SQLAlchemy, or django.db.connection"
     )
-    raise _refusal(f"a database connection is wanted, not {name}", step)
+    raise _refusal(f"expected a database connection, but got {name}", step)
 
 
 def _refusal(reason: str, step: str) -> OMSRuntimeException:

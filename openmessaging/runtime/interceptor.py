@@ -29,7 +29,7 @@ NOTHING = nullcontext()
 
 
 class InterceptContext:
-    """Shared by all hooks of one message. `attributes` is a dict for your own values."""
+    """The context that all hooks share for one message. Keep your own values in its dict `attributes`."""
 
     __slots__ = ("attributes",)
 
@@ -38,25 +38,37 @@ class InterceptContext:
 
 
 class ProducerInterceptor:
-    """Code that runs around every send of a producer. Override the hooks that you need, and add an instance with
-    `producer.add_interceptor`."""
+    """The base class for code that runs around every send of a producer.
+
+    Override the hooks that you need, and pass an instance to `Producer.add_interceptor`:
+
+    ```python
+    class Stamp(oms.interceptors.ProducerInterceptor):
+        def pre_send(self, message, context):
+            message.properties["source"] = "web"
+    ```
+
+    Hooks are plain functions, and must not block. The `pre_send` hooks run in the order in which the interceptors were
+    added, and the other hooks in reverse order.
+    """
 
     def pre_send(self, message: Message, context: InterceptContext) -> None:
-        """Called before the message is encoded; may change it."""
+        """Run before the message is encoded. This hook may change the message, or raise to stop the send."""
 
     def post_send(self, message: Message, context: InterceptContext) -> None:
-        """Called after a successful send, when the message has its id and offset."""
+        """Run after a successful send, when the message has its id and offset. An exception here is only logged."""
 
     def on_error(self, message: Message, context: InterceptContext, error: BaseException) -> None:
-        """Called after a failed send."""
+        """Run after a failed send. An exception here is only logged."""
 
 
 class ReceiveInfo(msgspec.Struct, frozen=True):
-    """Describes a receive or a listener call for `ConsumerInterceptor.around`."""
+    """The description of a receive or a listener call, which `ConsumerInterceptor.around` gets."""
 
     operation: Literal["receive", "process"]
-    """`process` for a listener or service call; `receive` for a pull consumer."""
+    """`process` for the call of a listener or a service, and `receive` for a pull consumer."""
     messages: Sequence[Message]
+    """The messages of the call."""
     group: str
     """The consumer group."""
 
@@ -65,21 +77,26 @@ Reception = ReceiveInfo  # its name up to 0.2.0
 
 
 class ConsumerInterceptor:
-    """Code that runs around every message of a consumer. Override the hooks that you need, and add an instance with
-    `consumer.add_interceptor`."""
+    """The base class for code that runs around every message of a consumer.
+
+    Override the hooks that you need, and pass an instance to the consumer's `add_interceptor`.
+
+    Hooks are plain functions, and must not block. The `pre_receive` hooks run in the order in which the interceptors
+    were added, and `post_receive` and `on_error` in reverse order.
+    """
 
     def around(self, reception: ReceiveInfo) -> AbstractContextManager[object]:  # noqa: ARG002
         """Return a context manager that wraps one call and its other hooks, in the listener's task or thread."""
         return NOTHING
 
     def pre_receive(self, message: Message, context: InterceptContext) -> None:
-        """Called before the listener, or before a pull consumer returns the message."""
+        """Run before the listener, or before a pull consumer returns the message. An exception fails the delivery."""
 
     def post_receive(self, message: Message, context: InterceptContext) -> None:
-        """Called after the listener returns, or right after `pre_receive` for a pull consumer."""
+        """Run after the listener has returned. For a pull consumer, this runs right after `pre_receive`."""
 
     def on_error(self, message: Message, context: InterceptContext, error: BaseException) -> None:
-        """Called after the listener or a `pre_receive` hook raises."""
+        """Run after the listener or a `pre_receive` hook has raised an exception."""
 
 
 def around(
@@ -118,7 +135,7 @@ def run_post(interceptors: Sequence[I], hook: Callable[[I], Any], *arguments: An
         except BaseException as failure:
             if is_interrupt(failure):
                 raise
-            logger.exception("interceptor %r failed after the fact", interceptor)
+            logger.exception("interceptor %r failed in a post or on_error hook, which is ignored", interceptor)
 
 
 class SendHooks:

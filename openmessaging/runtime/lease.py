@@ -1,6 +1,10 @@
 """The consumer's side of a delivery: its lease, its decoded records and its receipts.
 
-Settling never waits (neither does the driver's `ack`), so a cancelled task cannot leave it half done.
+A fetch returns deliveries, each of which is part of an encoded batch. `leased` pairs each delivery with a `Lease`,
+which tracks the offsets that are still unsettled. `DeliveryOrigin` decodes the records, and answers for the header
+fields that the broker has set. To settle a message means to acknowledge, nack, reject or release it.
+
+Settling never waits, and neither does the driver's `ack`. A cancelled task therefore cannot leave it half done.
 
 Source: runtime interface, "message receipt"; its fields and text are this project's.
 """
@@ -24,7 +28,7 @@ from openmessaging.model.spi import Delivery, SubscriptionDefaults
 from openmessaging.runtime.failures import storable
 
 ALL = (1 << 63) - 1
-"""Greater than any offset."""
+"""A number that is greater than any offset."""
 _FEW = 4
 """A delivery of less than 1/N of its batch, as after a filter, is decoded record by record."""
 _decode = msgspec.msgpack.Decoder(Record).decode
@@ -67,7 +71,7 @@ class DeliveryOrigin:
     records are reused, so the batch is decoded once and no record is delivered twice. `decoded` is the result of
     `read`, if the caller has it.
 
-    Raises OMSRuntimeException 1501 with the location of damaged bytes.
+    Raises `Code.STORAGE_SERVICE_ERROR` with the location of damaged bytes.
     """
 
     __slots__ = ("_header", "_shared", "delivery", "has_new_delay", "records")
@@ -81,6 +85,7 @@ class DeliveryOrigin:
         self._header: BatchHeader
         self._shared: dict[str, Any]
         self.records: Sequence[Record]
+
         if decoded is not None:
             self._header, self._shared, self.records = decoded
         elif before is not None and before._is_continued_by(delivery):
@@ -93,6 +98,7 @@ class DeliveryOrigin:
                 raise cause.located(place) from cause
 
     def _is_continued_by(self, following: Delivery) -> bool:
+        """Return whether another delivery is a later part of the same stored batch."""
         mine = self.delivery
         return (
             mine.last <= following.first
@@ -128,6 +134,7 @@ class DeliveryOrigin:
             own = self.records[position].headers
             if own and own.get(name) not in (None, ""):
                 return own[name]
+
         if name == "messageId":
             return self._header.message_id(position)
         if name == "partition":
@@ -145,7 +152,7 @@ class DeliveryOrigin:
 
 
 class Lease:
-    """The messages fetched under one lease; `pending` holds the unsettled offsets. Thread-safe."""
+    """The messages that were fetched under one lease, and which of them are settled. It is thread-safe."""
 
     __slots__ = ("_failed", "_first", "_mutex", "_report_in_flight", "id", "pending", "per_message", "settler")
 
@@ -163,43 +170,55 @@ class Lease:
         self.per_message = per_message
         """Whether to mark each message in flight before delivering it, because one may crash the process."""
         self.pending: set[int] = set()
+        """The offsets that are not settled yet."""
         self._failed: set[int] = set()
+        """The offsets that were nacked, rejected or released."""
         self._mutex = threading.Lock()
         self._report_in_flight = report_in_flight
         self._first = first
+        """No offset below this one is pending, so `begin` starts its search here."""
 
     def decode(self, delivery: Delivery, kind: Callable[..., M], before: DeliveryOrigin | None = None) -> list[M]:
-        """The messages of a delivery under this lease, as the `ReceivedMessage` of either API.
+        """Decode the messages of a delivery under this lease. `kind` is the `ReceivedMessage` class of either API.
 
-        For `before`, see `DeliveryOrigin`. Raises OMSRuntimeException 1501 for damaged bytes.
+        For `before`, see `DeliveryOrigin`. Raises `ErrorKind.DAMAGED` for damaged bytes.
         """
         origin = DeliveryOrigin(delivery, before)
-        destination, origins, places = repeat(delivery.destination), repeat(origin), count(delivery.first)
+        origins = repeat(origin)
+        destinations = repeat(delivery.destination)
+        positions = count(delivery.first)
         offsets = count(delivery.base_offset + delivery.first)
-        return list(map(kind, origin.members, destination, origins, places, repeat(self), offsets, origins))
+
+        # `map` builds the messages without a loop in Python. Its arguments are the fields of `ReceivedMessage`.
+        return list(map(kind, origin.members, destinations, origins, positions, repeat(self), offsets, origins))
 
     def begin(self, behind: int) -> None:
         """Mark the unsettled messages before the offset `behind` as in flight."""
         report_in_flight = self._report_in_flight
-        if report_in_flight is not None:
-            first, pending = self._first, self.pending
-            if first not in pending and first < behind:
-                first = self._first = next(filter(pending.__contains__, range(first, behind)), behind)
-            report_in_flight(first, behind)
+        if report_in_flight is None:
+            return
+
+        first = self._first
+        pending = self.pending
+        if first not in pending and first < behind:
+            first = self._first = next(filter(pending.__contains__, range(first, behind)), behind)
+        report_in_flight(first, behind)
 
     def ack_one(self, offset: int) -> None:
-        """Acknowledge one message; twice is allowed. Raises OMSRuntimeException 1418 after a nack or lease expiry."""
+        """Acknowledge one message. Twice is allowed. Raises `Code.BAD_PARAMETER` after a nack or the lease's end."""
         with self._mutex:
             pending = self.pending
             if offset not in pending:
                 self._check_not_failed((offset,))
                 return
+
             pending.remove(offset)
             try:
                 self.settler.ack(self.id, (offset,) if pending else None)
             except BaseException:
                 pending.add(offset)
                 raise
+
             if not pending and self._report_in_flight is not None:
                 self._report_in_flight(ALL, ALL)
 
@@ -209,25 +228,29 @@ class Lease:
             fresh = self._take(offsets)
             if not fresh:
                 return
+
             try:
                 self.settler.ack(self.id, fresh if self.pending else None)
             except BaseException:
                 self.pending.update(fresh)
                 raise
+
             if self._report_in_flight is not None:
-                first, size = self._first, len(fresh)
+                first = self._first
+                size = len(fresh)
                 if not self.pending:
                     self._report_in_flight(ALL, ALL)
                 elif 2 * sum(fresh) == size * (2 * first + size - 1):
-                    self._first = first + size  # only the next `size` offsets have this sum: `begin` need not search
+                    # Only the `size` offsets from `first` on have this sum, so `begin` need not search through them.
+                    self._first = first + size
 
     def check(self, offset: int) -> None:
-        """Raises OMSRuntimeException 1418 for a message that is settled."""
+        """Raise `Code.BAD_PARAMETER` if a message is already settled."""
         with self._mutex:
             self._check_pending((offset,))
 
     def was_returned(self, offset: int) -> bool:
-        """Whether a message was nacked, rejected or released."""
+        """Return whether a message was nacked, rejected or released."""
         return offset in self._failed
 
     def settled(self, offsets: Iterable[int]) -> None:
@@ -238,7 +261,7 @@ class Lease:
     def nack(self, offsets: Sequence[int], delay: float | None, reason: str, traceback: str = "") -> None:
         """Nack messages; `traceback` is from `traceback_of`.
 
-        Raises OMSRuntimeException 1418 if one is settled or the lease has expired.
+        Raises `Code.BAD_PARAMETER` if one is settled or the lease has expired.
         """
         with self._mutex:
             self._check_pending(offsets)
@@ -257,15 +280,17 @@ class Lease:
     def release(self, offsets: Iterable[int]) -> None:
         """Return unhandled messages to the group. Settled messages and an expired lease are ignored."""
         with self._mutex:
-            back = sorted(self.pending.intersection(offsets))
-            if back:
-                self.pending.difference_update(back)
-                self._failed.update(back)
-                try:
-                    self.settler.release(self.id, back)
-                except OMSRuntimeException as failure:
-                    if failure.code not in (Code.DESTINATION_NOT_FOUND, Code.BAD_PARAMETER, Code.SERVICE_NOT_AVAILABLE):
-                        raise
+            unsettled = sorted(self.pending.intersection(offsets))
+            if not unsettled:
+                return
+
+            self.pending.difference_update(unsettled)
+            self._failed.update(unsettled)
+            try:
+                self.settler.release(self.id, unsettled)
+            except OMSRuntimeException as failure:
+                if failure.code not in (Code.DESTINATION_NOT_FOUND, Code.BAD_PARAMETER, Code.SERVICE_NOT_AVAILABLE):
+                    raise
 
     def extend(self, offset: int, seconds: float) -> None:
         """Extend the lease to `seconds` from now. Raises as `nack`."""
@@ -289,14 +314,17 @@ class Lease:
             return True
 
     def _take(self, offsets: Sequence[int]) -> Sequence[int]:
-        """Move offsets out of `pending`; returns those that were in it."""
+        """Remove offsets from `pending`, and return those that were in it, without duplicates."""
         pending = self.pending
         if self._failed:
             self._check_not_failed(offsets)
+
         before = len(pending)
         if pending.issuperset(offsets):
             pending.difference_update(offsets)
-            return offsets if before - len(pending) == len(offsets) else list(dict.fromkeys(offsets))
+            has_duplicates = before - len(pending) != len(offsets)
+            return list(dict.fromkeys(offsets)) if has_duplicates else offsets
+
         fresh = [offset for offset in dict.fromkeys(offsets) if offset in pending]
         pending.difference_update(fresh)
         return fresh
@@ -316,6 +344,7 @@ def leased(settler: Settler, deliveries: Sequence[Delivery]) -> list[tuple[Lease
     leases: dict[int, Lease] = {}
     found: list[tuple[Lease, Delivery]] = []
     tracker = settler.in_flight_tracker
+
     for delivery in deliveries:
         lease = leases.get(delivery.lease_id)
         if lease is None:
@@ -327,43 +356,54 @@ def leased(settler: Settler, deliveries: Sequence[Delivery]) -> list[tuple[Lease
             lease = leases[delivery.lease_id] = Lease(
                 settler, delivery.lease_id, report_in_flight, first, per_message=per_message
             )
+
         lease.pending.update(offsets_of(delivery))
         found.append((lease, delivery))
     return found
 
 
 def leased_one(settler: Settler, delivery: Delivery, kind: Callable[..., M]) -> M | None:
-    """The fast path of `leased`, `Lease.begin` and `Lease.decode`, for a fetch of one small message on its first
-    delivery. Does nothing and returns None if the message needs more before the application gets it."""
-    if delivery.attempt != 1 or len(delivery.data) >= SINGLE_BYTES or (decoded := decode_one(delivery.data)) is None:
+    """Lease and decode a fetch that has one small message on its first delivery.
+
+    This is the fast path of `leased`, `Lease.begin` and `Lease.decode`. If the message needs any further step before
+    the application gets it, this does nothing and returns None.
+    """
+    if delivery.attempt != 1 or len(delivery.data) >= SINGLE_BYTES:
         return None
+    decoded = decode_one(delivery.data)
+    if decoded is None:
+        return None
+
+    header, _, records = decoded
     tracker = settler.in_flight_tracker
-    if decoded[0].attributes & AT_MOST_ONCE or (tracker is not None and tracker.reports_each):
+    if header.attributes & AT_MOST_ONCE or (tracker is not None and tracker.reports_each):
         return None
+
     offset = delivery.base_offset
     report_in_flight = None if tracker is None else tracker.fetched(delivery.lease_id)
     lease = Lease(settler, delivery.lease_id, report_in_flight, offset)
     lease.pending.add(offset)
     if report_in_flight is not None:
         report_in_flight(offset, offset + 1)
+
     origin = DeliveryOrigin(delivery, None, decoded)
-    return kind(decoded[2][0], delivery.destination, origin, 0, lease, offset, origin)
+    return kind(records[0], delivery.destination, origin, 0, lease, offset, origin)
 
 
 def offsets_of(delivery: Delivery) -> range:
-    """The offsets of the messages of a delivery."""
+    """Return the offsets of the messages in a delivery."""
     return range(delivery.base_offset + delivery.first, delivery.base_offset + delivery.last)
 
 
 def _settled(how: str) -> OMSRuntimeException:
-    return bad_receipt(f"the message was {how} before", next_step="Settle each delivery once")
+    return bad_receipt(f"the message was already {how}", next_step="Settle each delivery only once")
 
 
 _split: Any = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
 
 
 class LazyRecords(Sequence[Record]):
-    """The records of a batch, decoded on first access, which raises OMSRuntimeException 1501 for damaged bytes."""
+    """The records of a batch, decoded on first access, which raises `Code.STORAGE_SERVICE_ERROR` for damaged bytes."""
 
     __slots__ = ("_found", "_parts")
 
@@ -381,6 +421,7 @@ class LazyRecords(Sequence[Record]):
     def __getitem__(self, at: int | slice) -> Record | list[Record]:
         if isinstance(at, slice):
             return [self[place] for place in range(*at.indices(len(self._parts)))]
+
         record = self._found.get(at)
         if record is None:
             try:
@@ -391,29 +432,42 @@ class LazyRecords(Sequence[Record]):
 
 
 def read(delivery: Delivery) -> Decoded:
-    """Header, shared headers and records of a delivery's batch. Raises OMSRuntimeException 1501 for damaged bytes."""
+    """Decode the header, shared headers and records of a delivery's batch. Raises `ErrorKind.DAMAGED`."""
     if isinstance(delivery, DecodedDelivery):
         return contents(delivery)
-    if len(delivery.data) < SINGLE_BYTES and (found := decode_one(delivery.data)):
-        return found
+    if len(delivery.data) < SINGLE_BYTES:
+        single = decode_one(delivery.data)
+        if single:
+            return single
+
     batch = opened(delivery.data, check=delivery.__class__ is not VerifiedDelivery)
     if (delivery.last - delivery.first) * _FEW >= batch.header.count:
         return batch.decoded()
+
+    # Only a few records of the batch were delivered, so decoding all would be wasted.
     header, shared, parts = batch.read(_split, _split, msgspec.Raw())
     return header, shared, LazyRecords(parts)
 
 
 class MessageReceipt(msgspec.Struct, frozen=True, array_like=True):
-    """Identifies one delivery of a message, for acknowledging it later or from another process."""
+    """A receipt identifies one delivery of a message, so that you can settle it later or from another process.
+
+    `str(receipt)` is an opaque string that is safe in URLs. A pull consumer's `ack`, `nack`, `reject` and `extend` take
+    the receipt or that string.
+    """
 
     message_id: str
+    """The id of the message."""
     queue: str
-    """Full name."""
+    """The full name of the queue."""
     partition: int
+    """The partition of the message."""
     offset: int
+    """The offset of the message in its partition."""
     delivery: int
-    """Number of the delivery, 1 for the first."""
+    """The number of the delivery, which is 1 for the first."""
     lease_id: int
+    """The id of the lease under which the message was delivered."""
 
     def __str__(self) -> str:
         """The text form, opaque and safe in URLs."""
@@ -421,10 +475,14 @@ class MessageReceipt(msgspec.Struct, frozen=True, array_like=True):
 
     @classmethod
     def parse(cls, text: str) -> MessageReceipt:
-        """Read a receipt from the text of `str(receipt)`. Raises OMSRuntimeException 1418 for any other text."""
+        """Convert the result of `str(receipt)` back to a receipt.
+
+        Raises:
+            OMSRuntimeException: The string is not a receipt (`ErrorKind.BAD_ARGUMENT`).
+        """
         try:
             data = base64.b64decode(text + "=" * (-len(text) % 4), altchars=b"-_", validate=True)
             return msgspec.msgpack.decode(data, type=cls)
         except (TypeError, ValueError, binascii.Error, msgspec.MsgspecError) as cause:
-            step = "Use the text of `str(message.receipt)`"
-            raise bad_receipt(f"{text!r} is no receipt", next_step=step) from cause
+            step = "Use the string that `str(message.receipt)` returns"
+            raise bad_receipt(f"invalid receipt {text!r}", next_step=step) from cause

@@ -35,7 +35,10 @@ class LeasedMessage(Protocol):
 
 
 class ListenerContext:
-    """Second argument of a listener: acknowledges or rejects the messages of this call, without waiting."""
+    """The second argument of a listener. Its methods acknowledge or reject the messages of this call.
+
+    None of the methods waits, so they work in coroutines and in threads.
+    """
 
     _cancelled = _timed_out = False
 
@@ -46,9 +49,10 @@ class ListenerContext:
 
     @property
     def cancelled(self) -> bool:
-        """Whether the call should end now, because of its time limit or `cancel`. Its result no longer counts.
+        """Whether the call should end now, because it reached its time limit or `cancel` was called.
 
-        A coroutine also gets `asyncio.CancelledError`. A thread cannot be stopped, so a long one should check this.
+        The result of a cancelled call is ignored. A coroutine also gets `asyncio.CancelledError`. A thread cannot be
+        stopped, so a long call in a thread should check this regularly.
         """
         return self._cancelled
 
@@ -62,11 +66,20 @@ class ListenerContext:
         self._cancelled = True
 
     def ack(self) -> None:
-        """Acknowledge all messages of the call. Raises OMSRuntimeException 1418 when their lease has ended."""
+        """Acknowledge all messages of this call. A consumer with `ack="manual"` needs this or `success`.
+
+        Raises:
+            OMSRuntimeException: The lease has expired (`ErrorKind.LEASE_EXPIRED`).
+        """
         self.success(*self._messages)
 
     def success(self, *which: LeasedMessage | MessageReceipt) -> None:
-        """Acknowledge the given messages or receipts. Raises as `ack`; also 1418 for a receipt from another call."""
+        """Acknowledge the given messages or receipts, such as part of a batch.
+
+        Raises:
+            OMSRuntimeException: The lease has expired (`ErrorKind.LEASE_EXPIRED`).
+            OMSRuntimeException: A receipt belongs to another call (`ErrorKind.BAD_ARGUMENT`).
+        """
         offsets: dict[Lease, list[int]] = {}
         for each in which:
             message = self._find(each) if isinstance(each, MessageReceipt) else each
@@ -75,7 +88,17 @@ class ListenerContext:
             lease.ack(members)
 
     def reject(self, which: LeasedMessage | MessageReceipt, reason: str = "") -> None:
-        """Move a message that can never be handled to the dead-letter queue. Raises as `success`."""
+        """Move a message that can never be handled to the dead-letter queue.
+
+        Args:
+            which: The message, or its receipt.
+            reason: What went wrong. It is stored with the dead letter. Default: empty.
+
+        Raises:
+            OMSRuntimeException: The lease has expired (`ErrorKind.LEASE_EXPIRED`).
+            OMSRuntimeException: The receipt belongs to another call, or the message was already settled
+                (`ErrorKind.BAD_ARGUMENT`).
+        """
         message = self._find(which) if isinstance(which, MessageReceipt) else which
         message.lease.reject([message.leased_offset], reason)
 
@@ -88,10 +111,15 @@ class ListenerContext:
 
 
 class Reject(Exception):
-    """Raise this in a listener when a message can never be handled: it goes to the dead-letter queue at once.
+    """Raise this in a listener or a task to give up without a retry. The message moves to the dead-letter queue.
+
+    ```python
+    if order.total < 0:
+        raise oms.Reject("the total is negative")
+    ```
 
     Args:
-        reason: what was wrong; stored in the property `dead-letter.reason`.
+        reason: What went wrong. The dead letter has it in its property `dead-letter.reason`. Default: empty.
     """
 
     def __init__(self, reason: str = "") -> None:
@@ -108,11 +136,17 @@ ASKED = "the listener asked for another delivery"
 
 
 class Retry(Exception):
-    """Raise this in a listener when a message cannot be handled now: it is delivered again.
+    """Raise this in a listener or a task to try again later. The message is delivered again.
+
+    ```python
+    if response.status_code == 429:
+        raise oms.Retry(delay=60)
+    ```
 
     Args:
-        delay: seconds until then; None: the group's back-off.
-        reason: stored in `dead-letter.reason` if this was the last delivery.
+        delay: Seconds until the next attempt. Default: the delay that the retry policy (`Backoff`) gives.
+        reason: What went wrong. If this was the last attempt, the dead letter has it in its property
+            `dead-letter.reason`. Default: a generic reason.
     """
 
     @explains_keywords
@@ -164,7 +198,7 @@ def yields(callee: Callable[..., Any]) -> bool:
 
 
 def check_listener(listener: Callable[..., Any], *, awaits: bool) -> None:
-    """Raises OMSRuntimeException 1418 for a listener whose code would never run, if results are awaited or not."""
+    """Raises `Code.BAD_PARAMETER` for a listener whose code would never run, if results are awaited or not."""
     if yields(listener):
         text, step = "a listener cannot yield: its code would never run", "Send the messages in the listener"
     elif not awaits and inspect.iscoroutinefunction(function_of(listener)):

@@ -1,4 +1,14 @@
-"""The I/O-free part of sending: validates messages, assigns partitions and encodes batches for the outbox."""
+"""The part of sending that does no I/O, which the asyncio and blocking APIs share.
+
+A message passes through this module in four steps:
+
+1. `new_message` builds it from the arguments of a send.
+2. `checked_record` validates it, and returns the record to store.
+3. `route_of` decides which batch it belongs in, by its partition, delay and priority.
+4. `Packer.pack` numbers the records of a batch, and encodes them with `model/batch.py`.
+
+`OpenBatch` and `SingleBatch` keep messages together with their futures, until the driver has answered.
+"""
 
 from __future__ import annotations
 
@@ -68,8 +78,11 @@ _FAST_PATH_HEADERS = {"delayTime", "correlationId", "traceId"}
 _MAX_NAMES = 10_000
 
 Route = tuple[int | None, bool, int | None]
-"""The grouping key of a batch: the partition (None: the driver picks), whether they are delayed, and
-the priority (None: the default)."""
+"""The key by which messages are grouped into batches.
+
+It consists of the partition (None if the driver picks it), whether the messages are delayed, and their priority (None
+for the default).
+"""
 ANYWHERE: Route = (None, False, None)
 MAY_BE_STORED = "It may have been stored; to retry safely, use `send_once` with a key"
 """Advice in the error for a send that timed out."""
@@ -84,10 +97,10 @@ def new_message(
     headers: dict[str, Any],
     keywords: Collection[str] = tuple(MessageFields.__annotations__),
 ) -> Message:
-    """A message with any of its fields set; `headers` by their names in Python.
+    """Build a message from the arguments of a send. `headers` has the fields by their Python names.
 
-    Raises OMSMessageFormatException 1400 naming the field that is wrong. For an unknown one, it names the one among the
-    caller's `keywords` that was probably meant.
+    Raises OMSMessageFormatException with the name of an invalid field. For an unknown field, the error suggests the one
+    in `keywords` that the caller probably meant.
     """
     key = headers.pop("key", None)
     if key is not None:
@@ -98,29 +111,40 @@ def new_message(
         message_key = plain_header("messageKey", message_key)
     if type(queue) is not str:
         queue = plain_header("destination", queue)
+
     message = Message(
         Record(as_body(body), check_header("messageKey", message_key)), check_header("destination", queue)
     )
+
     if properties:
         entries = properties if type(properties) is dict else as_dict(properties)
         if entries is WRONG:
-            raise bad_format("properties", f"a dict is wanted, not {type(properties).__name__}")
+            raise bad_format("properties", f"must be a dict, not {type(properties).__name__}")
         message.record.properties = KeyValue(entries)
+
     if not TIMES.isdisjoint(headers):
         set_times(message, headers)
+
     for given, value in headers.items():
         name = NAMES.get(given, given)
-        if name not in FIELDS and (step := keyword_advice(given, keywords)):
-            raise bad_format(given, "there is no such option", next_step=step)
+        if name not in FIELDS:
+            step = keyword_advice(given, keywords)
+            if step:
+                raise bad_format(given, "there is no such option", next_step=step)
+
         message.set_header(name, plain_header(name, value))
-        if name == "priority" and value is not None and name not in (message.record.headers or ()):
+        is_ignored_priority = name == "priority" and value is not None and name not in (message.record.headers or ())
+        if is_ignored_priority:
             _warn_of_priority(plain_header(name, value) > DEFAULT_PRIORITY)
     return message
 
 
 @lru_cache
 def _warn_of_priority(too_high: bool) -> None:
-    """The standard ignores a priority out of range, but Celery and RabbitMQ count from 0. Once for each side."""
+    """Warn that a priority is out of range, once for each side of the range.
+
+    The standard says to ignore such a priority, but users of Celery and RabbitMQ are used to counting from 0.
+    """
     logger.warning(
         "a priority %s is ignored, and the message gets the default, %d. Give 1 (lowest) to 10 (highest)",
         "over 10" if too_high else "under 1",
@@ -147,20 +171,24 @@ def checked_record(message: Message, max_body_bytes: int, once: bool = False) ->
 
     `once` says whether the send is idempotent, which qos 2 requires.
 
-    Raises OMSMessageFormatException 1413, 1411 or 1400, OMSUnsupportException naming the field.
+    Raises:
+        OMSMessageFormatException: The message is invalid or too large.
+        OMSUnsupportException: A header field cannot be used in this send (`ErrorKind.UNSUPPORTED`).
     """
     record = message.record
     if len(record.data) > max_body_bytes:
         raise body_too_large(len(record.data), max_body_bytes)
     if record.properties:
         check_size(record.properties)
+
     headers = record.headers
     if not headers:
         return record
-    if headers.get("transactionId") is not None and message.origin is None:  # a received one may be forwarded
+    if headers.get("transactionId") is not None and message.origin is None:  # A received message may be forwarded.
         raise unsupported("transactionId", next_step="Leave the field unset")
     if headers.get("delayTime"):
         _check_forwarded(message)
+
     kept = {name: value for name, value in headers.items() if name not in _NOT_STORED}
     qos = headers.get("qos")
     if qos:
@@ -173,7 +201,7 @@ def checked_record(message: Message, max_body_bytes: int, once: bool = False) ->
 def partition_of(message: Message, count: int) -> int | None:
     """Choose a partition: the explicit one, else by key (CRC-32C of UTF-8), else None for the driver to pick.
 
-    Raises OMSRuntimeException 1418 for a partition that does not exist.
+    Raises `Code.BAD_PARAMETER` for a partition that does not exist.
     """
     headers = message.record.headers
     explicit = headers.get("partition") if headers else None
@@ -186,9 +214,11 @@ def partition_of(message: Message, count: int) -> int | None:
             )
         chosen: int = explicit
         return chosen
+
     key = message.record.message_key
     if key is None:
-        return 0 if count == 1 else None  # in a batch of its own it would lose its place among those with keys
+        # With one partition it joins the keyed messages. In a batch of its own, it would lose its place among them.
+        return 0 if count == 1 else None
     return partition_of_key(key, count)
 
 
@@ -210,15 +240,17 @@ class Packer:
         self._compression = kind_of(compression)
         self.born_host = process_name()
         self._shared = encode_shared({"bornHost": self.born_host})
+
         self._sequence = 0
         self._mutex = threading.Lock()
         self._names: dict[str, str] = {}
+
         self.capabilities: Collection[Capability] = ()
         """The driver's capabilities, set when the producer starts."""
         self.driver: object = None
         """The driver, for the advice in errors."""
         self.max_delay: float | None = None
-        """The driver's trait of that name."""
+        """The longest delay that the system supports, in seconds, if it has a limit."""
 
     def check_delay(self, record: Record) -> None:
         """Refuse too long a delay before its message joins a batch, where it would fail the others too."""
@@ -226,6 +258,7 @@ class Packer:
             check_max_delay(delay_of(record.headers), self.max_delay)
 
     def _timing(self, records: Sequence[Record], delays: Sequence[int] | None, born_ms: int) -> Timing | None:
+        """Compute when the records of a batch are due and whether they expire, within the limits of the system."""
         try:
             if delays is None:
                 timing = timing_of(records, born_ms, self.capabilities)
@@ -241,7 +274,7 @@ class Packer:
         return timing
 
     def full(self, destination: str) -> str:
-        """The full name of a queue. Raises OMSRuntimeException 1418 for an invalid one."""
+        """Return the full name of a queue, from a cache. Raises `Code.BAD_PARAMETER` for an invalid name."""
         name = self._names.get(destination)
         if name is None:
             name = full_name(destination, self.namespace)
@@ -266,23 +299,28 @@ class Packer:
         `attributes` comes from `attributes_of`, and `priority` applies to all records. Set `timed` if any may expire or
         all are delayed. To save a scan, pass `delays` (if none expires) or the whole `timing` when known.
 
-        Raises OMSRuntimeException 1418 for too many messages or too long a delay, OMSUnsupportException.
+        Raises `Code.BAD_PARAMETER` for too many messages or too long a delay, OMSUnsupportException.
         """
         count = len(records)
         if count > MAX_MESSAGES:
-            raise bad_argument(f"{count:,} messages in one batch, the limit is {MAX_MESSAGES:,}", next_step="Send less")
+            raise bad_argument(
+                f"{count:,} messages in one batch, the limit is {MAX_MESSAGES:,}", next_step="Split the list"
+            )
         if priority is not None and Capability.PRIORITY not in self.capabilities:
             with advising(self.driver):
                 raise missing_capability(Capability.PRIORITY, "priority")
+
         with self._mutex:
             sequence = self._sequence
             self._sequence = sequence + count
+
         born_ms = clock.time_ns() // 1_000_000
         attributes |= self._compression
         if delays is not None or timed:
             timing = self._timing(records, delays, born_ms)
         if timing is not None and timing.expires:
             attributes |= EXPIRES
+
         batch = encode(
             records,
             shared=self._shared,
@@ -298,17 +336,21 @@ class Packer:
     def pack_one(
         self, destination: str, partition: int | None, record: Record, timing: Timing | None = None
     ) -> tuple[OutgoingBatch, SentOrigin]:
-        """Encode one validated message without qos, priority or delay as a batch: the fast path of `pack`. A `timing`
-        says that it expires."""
+        """Encode one validated message as a batch. This is the fast path of `pack`.
+
+        The message must have no qos, priority or delay. Pass a `timing` if it expires.
+        """
         name = self._names.get(destination) or self.full(destination)
         attributes = 0 if record.message_key is None else KEYED
         if self._compression or self.once:
             return self.pack(name, partition, (record,), attributes, timing=timing)
         if timing is not None:
             attributes |= EXPIRES
+
         with self._mutex:
             sequence = self._sequence
             self._sequence = sequence + 1
+
         born_ms = clock.time_ns() // 1_000_000
         batch = encode_one(record, attributes, self._shared, born_ms, self.producer_id, sequence)
         origin = SentOrigin(name, born_ms, self.born_host, self.producer_id, sequence)
@@ -327,24 +369,27 @@ class NamedPacker(Packer):
 
     def adopt(self, opened: ProducerEpoch) -> None:
         """Continue the sequence of the previous producer with this name."""
-        self.producer_id, self.producer_epoch = opened.producer_id, opened.epoch
+        self.producer_id = opened.producer_id
+        self.producer_epoch = opened.epoch
         self._sequence = max([self._sequence, *(last + 1 for last in opened.sequences.values())])
 
     def pack(self, *arguments: Any, **named: Any) -> tuple[OutgoingBatch, SentOrigin]:
-        """As `Packer.pack`, with the next numbers."""
+        """Encode a batch as `Packer.pack` does, and mark it with the producer's next sequence numbers."""
         with self._numbering:
             outgoing, origin = super().pack(*arguments, **named)
         outgoing.unique = Unique(self.name, self.producer_epoch, origin.first_sequence)
         return outgoing, origin
 
     def pack_at(self, sequence: int, *arguments: Any) -> tuple[OutgoingBatch, SentOrigin]:
-        """As `pack`, with the caller's number. Raises OMSRuntimeException 1418 for one out of range."""
+        """Like `pack`, but start at the caller's sequence number. Raises `Code.BAD_PARAMETER` if it is out of range."""
         if not 0 <= sequence < 1 << SEQUENCE_BITS:
             raise bad_argument(f"sequence: {sequence!r} is not from 0 to 2^{SEQUENCE_BITS} - 1", field="sequence")
+
         with self._numbering:
-            after, self._sequence = self._sequence, sequence
+            next_unused = self._sequence
+            self._sequence = sequence
             outgoing, origin = super().pack(*arguments)
-            self._sequence = max(after, self._sequence)
+            self._sequence = max(next_unused, self._sequence)
         outgoing.unique = Unique(self.name, self.producer_epoch, sequence)
         return outgoing, origin
 
@@ -354,11 +399,11 @@ class Checked(NamedTuple):
 
     records: list[Record]
     directed: bool
-    """Whether one has a key, a partition or a priority of its own, or is delayed."""
+    """Whether any message has a key, a partition, a priority or a delay."""
     size: int
-    """Bytes of the bodies."""
+    """The total size of the bodies."""
     timed: bool
-    """Whether one is delayed or expires."""
+    """Whether any message is delayed or expires."""
     delays: Sequence[int] | None = None
     """Each message's delay in ms, if all are delayed and none has other routing fields."""
     attributes: int = 0
@@ -366,35 +411,49 @@ class Checked(NamedTuple):
 
 
 def checked_records(messages: Sequence[Message], max_body_bytes: int, once: bool = False) -> Checked:
-    """The records of many messages; raises as `checked_record`."""
+    """Validate a list of messages and return their records. Raises as `checked_record`."""
     if not messages:
         return Checked([], False, 0, False)
+
     try:
         records = [message.record for message in messages]
     except AttributeError:
-        messages_of(messages)  # raises the helpful error
+        messages_of(messages)  # This raises a more helpful error.
         raise
+
     marked = [record for record in records if record.headers or record.message_key is not None or record.properties]
     total = sum([len(record.data) for record in records])
-    if total <= max_body_bytes or max([len(record.data) for record in records]) <= max_body_bytes:
-        if not marked:
-            return Checked(records, False, total, False)
-        if records[0].headers and (delays := _delays(records)) is not None:
+    all_fit = total <= max_body_bytes or max([len(record.data) for record in records]) <= max_body_bytes
+
+    # Two common kinds of list need no check per message: bodies only, and bodies with a delay.
+    if all_fit and not marked:
+        return Checked(records, False, total, False)
+    if all_fit and records[0].headers:
+        delays = _delays(records)
+        if delays is not None:
             _check_forwarded(messages[0])
             return Checked(records, True, total, True, delays)
+
     directed = any(map(is_directed, marked))
     timed = any(is_timed(record.headers) for record in marked if record.headers)
-    stored = [
+    stored = _check_each(messages, records, max_body_bytes, once)
+    return Checked(stored, directed, total, timed, None, attributes_of(stored))
+
+
+def _check_each(
+    messages: Sequence[Message], records: Sequence[Record], max_body_bytes: int, once: bool
+) -> list[Record]:
+    """Return the records to store. Only those with headers, properties or an oversized body need `checked_record`."""
+    return [
         checked_record(message, max_body_bytes, once)
         if record.headers or record.properties or len(record.data) > max_body_bytes
         else record
         for message, record in zip(messages, records, strict=True)
     ]
-    return Checked(stored, directed, total, timed, None, attributes_of(stored))
 
 
 def _delays(records: Sequence[Record]) -> list[int] | None:
-    """Fast path: the delays, if all records are delayed and need no further checks; otherwise None."""
+    """Return the delays if all records are delayed and need no further checks, or else None. This is a fast path."""
     try:
         delays: list[int] = [
             headers["delayTime"]
@@ -410,7 +469,7 @@ def _delays(records: Sequence[Record]) -> list[int] | None:
 
 
 def is_directed(record: Record) -> bool:
-    """Whether a record has a key, partition, priority or delay, which decides its batch."""
+    """Return whether a record has a key, partition, priority or delay, any of which decides its batch."""
     headers = record.headers
     if headers is None:
         return record.message_key is not None
@@ -418,7 +477,7 @@ def is_directed(record: Record) -> bool:
 
 
 def route_of(message: Message, count: int) -> Route:
-    """The grouping key of a message's batch; raises as `partition_of`."""
+    """Return the key of the batch that a message belongs in. Raises as `partition_of`."""
     headers = message.record.headers
     if not headers:
         return partition_of(message, count), False, None
@@ -430,6 +489,7 @@ def spread(messages: Sequence[Message], count: int) -> dict[Route, list[int]]:
     """Group message indices by batch, for a queue with `count` partitions; raises as `partition_of`."""
     if count == 1 and messages and not [True for message in messages if message.record.headers]:
         return {route_of(messages[0], 1): list(range(len(messages)))}
+
     places: dict[Route, list[int]] = {}
     for index, message in enumerate(messages):
         places.setdefault(route_of(message, count), []).append(index)
@@ -443,8 +503,7 @@ def _no_qos_2() -> OMSUnsupportException:
 
 
 class OpenBatch:
-    """A batch being filled: messages for one queue in sending order, with their futures. `directed`: see
-    `is_directed`."""
+    """A batch that is being filled: the messages for one queue in sending order, with their futures."""
 
     __slots__ = ("directed", "futures", "marked", "messages", "name", "records", "size", "timed")
 
@@ -454,12 +513,13 @@ class OpenBatch:
         self.messages: list[Message] = []
         self.futures: list[Any] = []
         self.size = 0
-        """Bytes of the bodies."""
+        """The total size of the bodies."""
         self.directed = False
+        """Whether the batch must be split by route, because `is_directed` is true for one of its messages."""
         self.marked = False
-        """Whether one has a key or header fields of its own."""
+        """Whether any message has a key or header fields of its own."""
         self.timed = False
-        """Whether one is delayed or expires."""
+        """Whether any message is delayed or expires."""
 
     def add(self, record: Record, message: Message, future: Any) -> None:
         """Append a message with its validated record and its future."""
@@ -474,8 +534,10 @@ class OpenBatch:
         return attributes_of(self.records) if self.marked else 0
 
     def split(self, count: int, refused: Callable[[int], object]) -> dict[Route, OpenBatch]:
-        """Split by route over `count` partitions. A message with an invalid partition fails, and `refused` is called
-        with its size."""
+        """Split the batch by route, for a queue with `count` partitions.
+
+        A message with an invalid partition fails, and `refused` is called with its size.
+        """
         parts: dict[Route, OpenBatch] = {}
         for record, message, future in zip(self.records, self.messages, self.futures, strict=True):
             try:
@@ -485,6 +547,7 @@ class OpenBatch:
                 if not future.done():
                     future.set_exception(failure)
                 continue
+
             part = parts.setdefault(route, OpenBatch(self.name))
             part.directed = part.marked = True
             part.timed = self.timed
@@ -496,9 +559,13 @@ class OpenBatch:
         first, second = OpenBatch(self.name), OpenBatch(self.name)
         middle = len(self.records) // 2
         for number, each in enumerate(zip(self.records, self.messages, self.futures, strict=True)):
-            (first if number < middle else second).add(*each)
+            half = first if number < middle else second
+            half.add(*each)
+
         for half in (first, second):
-            half.directed, half.marked, half.timed = self.directed, self.marked, self.timed
+            half.directed = self.directed
+            half.marked = self.marked
+            half.timed = self.timed
         return first, second
 
     def stored(self, origin: SentOrigin, placement: Placement) -> None:
@@ -549,6 +616,7 @@ def encode_single(message: Message) -> bytes:
     known = {name: value for name, value in headers.items() if value is not None}
     now_ms = clock.time_ns() // 1_000_000
     own = {"messageId": "", "bornTimestamp": now_ms, **known}
+
     record = Record(message.data, message.message_key, dict(message.properties) or None, own)
     batch = encode_own([record], now_ms)
     return batch.head + batch.payload

@@ -37,13 +37,15 @@ def split_key(text: str) -> tuple[str, bool] | None:
 
 
 def per_partition(offsets: Mapping[int, int], info: QueueInfo) -> list[int | None]:
-    """Expand a mapping to a list of all partitions. Raises OMSRuntimeException 1418 for a bad partition or offset."""
+    """Expand a mapping to a list of all partitions. Raises `Code.BAD_PARAMETER` for a bad partition or offset."""
     count = len(info.offsets)
     found: list[int | None] = [None] * count
     for partition, offset in offsets.items():
         if not 0 <= partition < count or offset < 0:
             step = f"{info.name} has {count} partitions, numbered from 0; offsets begin with 0"
-            raise bad_argument(f"partition {partition}, offset {offset}", next_step=step, field="position")
+            raise bad_argument(
+                f"invalid position: partition {partition}, offset {offset}", next_step=step, field="position"
+            )
         found[partition] = offset
     return found
 
@@ -61,7 +63,7 @@ def partitions_of(key: str, info: QueueInfo) -> list[int]:
 
 
 def messages_of(deliveries: Sequence[Delivery]) -> list[Message]:
-    """The messages of deliveries that were read without a lease. Raises OMSRuntimeException 1501 for damage."""
+    """The messages of deliveries that were read without a lease. Raises `Code.STORAGE_SERVICE_ERROR` for damage."""
     messages: list[Message] = []
     origin: DeliveryOrigin | None = None
     for delivery in deliveries:
@@ -82,7 +84,7 @@ def no_position(text: str) -> OMSRuntimeException:
     """The error for an invalid position."""
     step = "Use earliest, latest, offset:<n>, ts:<ms>, key:<key> or last-key:<key>, or a time: in Python a datetime, "
     step += "on the command line as 2026-03-01T08:30"
-    return bad_argument(f"{text!r} is no position", next_step=step, field="position")
+    return bad_argument(f"invalid position {text!r}", next_step=step, field="position")
 
 
 def stream_name(queue: str, partition: int) -> str:
@@ -91,7 +93,7 @@ def stream_name(queue: str, partition: int) -> str:
 
 
 def split_stream(stream: str) -> tuple[str, int]:
-    """Split a stream name into queue and partition. Raises OMSRuntimeException 1418 if it is invalid."""
+    """Split a stream name into queue and partition. Raises `Code.BAD_PARAMETER` if it is invalid."""
     queue, mark, partition = stream.rpartition("#")
     if not (mark and queue and partition.isascii() and partition.isdigit()):
         raise bad_argument(f"{stream!r} is not a stream", next_step="Take one from list_streams(queue)", field="stream")
@@ -99,16 +101,16 @@ def split_stream(stream: str) -> tuple[str, int]:
 
 
 def split_position(position: str) -> tuple[str, int]:
-    """Kind (`offset` or `ts`) and number of a position. Raises OMSRuntimeException 1418 for any other text."""
+    """Kind (`offset` or `ts`) and number of a position. Raises `Code.BAD_PARAMETER` for any other text."""
     kind, _, number = position.partition(":")
     if kind not in ("offset", "ts") or not (number.isascii() and number.removeprefix("-").isdigit()):
         step = "Positions are `offset:<n>` and `ts:<ms>`"
-        raise bad_argument(f"{position!r} is no position", next_step=step, field="position")
+        raise bad_argument(f"invalid position {position!r}", next_step=step, field="position")
     return kind, int(number)
 
 
 def choice(where: Where) -> Callable[[Message], bool]:
-    """Convert a selector to a predicate. Raises OMSRuntimeException 1418 (field `filter`) for an invalid condition."""
+    """Convert a selector to a predicate. Raises `Code.BAD_PARAMETER` (field `filter`) for an invalid condition."""
     if where is None:
         return lambda _: True
     if isinstance(where, str):

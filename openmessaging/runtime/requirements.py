@@ -54,7 +54,7 @@ class Requirements(msgspec.Struct, frozen=True):
             steps = ". ".join(dict.fromkeys(advice))
             names = ", ".join(missing)
             raise OMSUnsupportException(
-                Code.BAD_REQUEST, f"{names}: required, and not there", next_step=steps, field="requires"
+                Code.BAD_REQUEST, f"{names}: required, but not available", next_step=steps, field="requires"
             )
 
 
@@ -62,8 +62,10 @@ NOTHING = Requirements()
 
 
 def requirements_of(requires: Iterable[str], emulate: Iterable[str]) -> Requirements:
-    """Parse `requires` and `emulate`. Raises OMSRuntimeException 1418 for a name that is unknown or cannot be
-    emulated."""
+    """Parse `requires` and `emulate`.
+
+    Raises `Code.BAD_PARAMETER` for a name that is unknown or cannot be emulated.
+    """
     names = emulate.replace(",", " ").split() if isinstance(emulate, str) else list(emulate)
     named = capabilities_of([name for name in names if name != "all"], "emulate")
     for name in sorted(named - EMULATIONS):

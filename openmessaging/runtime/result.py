@@ -20,16 +20,16 @@ _NOWHERE = Placement(-1, -1, -1, Durability.MEMORY)
 
 
 class RedriveReport(msgspec.Struct, frozen=True):
-    """Result of sending dead letters back (`redrive`)."""
+    """The result of `redrive`, which moves dead letters back to their queue."""
 
     found: int
-    """Number of dead letters."""
+    """The number of dead letters that were found."""
     matched: int
-    """Number of those that matched the condition."""
+    """The number of those that matched `where`."""
     redriven: int
-    """Number of those that were sent back."""
+    """The number of those that were moved back."""
     refused: list[Refused]
-    """Skipped messages: their origin is unknown, or they were redriven too often."""
+    """The messages that were skipped, because their original queue is unknown or they were redriven too often."""
 
 
 class SentOrigin(msgspec.Struct, gc=False, eq=False):
@@ -74,23 +74,23 @@ class SendResult(msgspec.Struct, frozen=True, gc=False, eq=False):
 
     @property
     def destination(self) -> str:
-        """Full name of the queue."""
+        """The full name of the queue."""
         return self.origin.destination
 
     @property
     def partition(self) -> int:
-        """Partition that it was stored in."""
+        """The partition in which the message was stored."""
         return self.origin.placement.partition
 
     @property
     def offset(self) -> int:
-        """Its offset in the partition; -1 where the system does not say."""
+        """The offset of the message in its partition, or -1 if the system does not report it."""
         base = self.origin.placement.base_offset
         return base + self.position if base >= 0 else -1
 
     @property
     def store_timestamp(self) -> int:
-        """When it was stored, ms since the epoch."""
+        """When the message was stored, in milliseconds since the epoch."""
         return self.origin.placement.store_ms
 
     @property
@@ -100,7 +100,7 @@ class SendResult(msgspec.Struct, frozen=True, gc=False, eq=False):
 
     @property
     def durability(self) -> Durability:
-        """The durability reached when the send returned."""
+        """How safely the message was stored when the send returned."""
         return self.origin.placement.durability
 
     def __repr__(self) -> str:
@@ -147,12 +147,13 @@ class SendResults(Sequence[SendResult]):
 
 
 class QueueMetaData(msgspec.Struct, frozen=True):
-    """One partition of a queue."""
+    """The offsets of one partition of a queue."""
 
     queue_name: str
-    """Full name."""
+    """The full name of the queue."""
     partition_id: int
+    """The partition, numbered from 0."""
     first_offset: int
-    """Offset of the oldest stored message."""
+    """The offset of the oldest stored message."""
     next_offset: int
-    """Offset that the next message will get."""
+    """The offset that the next message will get."""

@@ -89,7 +89,7 @@ def passes(step: Step, message: Message, memory: Memory) -> bool:
 def returned(result: Any, source: Message) -> list[Message]:
     """Convert a function's result to messages. A single one keeps the source's id; those of a list get new ids.
 
-    Raises TypeError for a bare number or bool, OMSMessageFormatException 1400 for a body that cannot be encoded.
+    Raises TypeError for a bare number or bool, OMSMessageFormatException for a body that cannot be encoded.
     """
     if result is None:
         return []
@@ -115,7 +115,7 @@ def _message(each: Any, source: Message) -> Message:
     if isinstance(each, Message):
         return each
     if each is None or isinstance(each, int | float):  # a predicate's True must not replace the body
-        step = "return a message, a body (bytes, text, a dict…), a list of these, or None"
+        step = "return a message, a body (bytes, a string, a dict…), a list of these, or None"
         raise TypeError(f"the function returned {type(each).__name__}; {step}")
     record = source.record
     return Message(Record(as_body(each), record.message_key, record.properties, record.headers), source.destination)

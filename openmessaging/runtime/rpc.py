@@ -48,35 +48,40 @@ MAX_CANCELLED = 10_000
 
 
 class OMSRemoteException(OMSRuntimeException):
-    """A service answered with an error; `code`, `kind` and `reason` are the service's."""
+    """A service answered a request with an error. `code`, `kind` and `reason` are those of the service's error."""
 
 
 class Request(Message, kw_only=True, eq=False, gc=False):
     """The message passed to a service handler, with the details of the call."""
 
     call_id: str
-    """Correlation id."""
+    """The id of the call, which is also the correlation id of the message."""
     reply_to: str | None
-    """The requester's mailbox, or the reply queue of a durable call. None for a plain message, which gets no reply."""
+    """The requester's mailbox, or the reply queue of a durable call. It is None for a plain message, which gets no
+    reply.
+    """
     deadline_ms: int
-    """When the requester stops waiting, ms since the epoch; 0: never."""
+    """When the requester stops waiting, in milliseconds since the epoch. 0 means that there is no deadline."""
     idempotent: bool
-    """Whether it may be handled more than once."""
+    """Whether the request may be handled more than once."""
     window: int
-    """The flow-control window of a stream, in items; 0 if a single reply is expected."""
+    """The number of replies of a stream that may be unread at a time. It is 0 if a single reply is expected."""
     kept: bool = False
     """Whether the call is durable: its reply is stored for the requester to fetch."""
     _cancelled: Callable[[], bool]
 
     @property
     def time_left(self) -> float:
-        """Seconds until the requester stops waiting, not below 0; infinite without a deadline."""
+        """The seconds until the requester stops waiting. It is never negative, and is infinite without a deadline."""
         if not self.deadline_ms:
             return float("inf")
         return max(self.deadline_ms / 1000 - clock.time_ns() / 1e9, 0.0)
 
     def is_cancelled(self) -> bool:
-        """Whether the requester stopped waiting. Coroutine handlers are cancelled; plain functions can poll this."""
+        """Return whether the requester has stopped waiting.
+
+        A coroutine handler is cancelled automatically. A plain function that runs for long should poll this.
+        """
         return self._cancelled()
 
 
@@ -87,11 +92,11 @@ class Replies:
 
     def __init__(self, messages: list[Message], errors: list[OMSRemoteException], complete: bool) -> None:
         self.messages = messages
-        """Answers in the order of arrival."""
+        """The replies, in the order in which they arrived."""
         self.errors = errors
-        """Errors that services answered with."""
+        """The errors that services answered with."""
         self.complete = complete
-        """Whether all expected answers came before the timeout."""
+        """Whether all expected replies arrived before the timeout."""
 
     def __repr__(self) -> str:
         how = "complete" if self.complete else "not complete"
@@ -99,7 +104,7 @@ class Replies:
 
 
 def checked_request(message: Message, max_body: int) -> Record:
-    """Validate a request and return its record. Raises as `checked_record`, and 1418 for a delay."""
+    """Validate a request and return its record. Raises as `checked_record`, and `Code.BAD_PARAMETER` for a delay."""
     record = message.record
     headers, properties = record.headers, record.properties
     if headers or properties or len(record.data) > max_body:
@@ -125,7 +130,7 @@ def stored_request(
 def answer_record(result: object, max_body: int) -> Record:
     """Convert a handler's result (a body, a message or None) to a reply record.
 
-    Raises OMSRuntimeException 1500 if it cannot be encoded, OMSMessageFormatException 1413 if it is too large.
+    Raises `Code.SERVER_ERROR` if it cannot be encoded, `Code.MESSAGE_BODY_TOO_LARGE` if it is too large.
     """
     if type(result) is bytes:
         record = Record(result)
@@ -140,7 +145,7 @@ def answer_record(result: object, max_body: int) -> Record:
         except OMSRuntimeException as cause:
             what = f"the service's handler returned {type(result).__name__} ({cause.reason})"
             raise error(
-                Code.SERVER_ERROR, what, next_step="Return bytes, text, a value for JSON, a message, or None"
+                Code.SERVER_ERROR, what, next_step="Return bytes, a string, a value for JSON, a message, or None"
             ) from None
     if len(record.data) > max_body:
         raise body_too_large(len(record.data), max_body)
@@ -148,7 +153,7 @@ def answer_record(result: object, max_body: int) -> Record:
 
 
 def error_record(failure: BaseException) -> Record:
-    """Convert a handler's exception to an error record; the code is 1500 unless it is an OMSRuntimeException."""
+    """Convert a handler's exception to an error record. Exceptions without a code get `Code.SERVER_ERROR`."""
     properties: dict[str, Any]
     if isinstance(failure, OMSRuntimeException):
         properties, text = {CODE: failure.code}, failure.reason
@@ -231,13 +236,13 @@ def answers_of(queue: str) -> str:
 
 
 def request_timeout(queue: str, timeout: float, step: str = "") -> OMSRuntimeException:
-    """The error (1410) for a request that was not answered in time."""
+    """The error (`Code.REQUEST_TIMEOUT`) for a request that was not answered in time."""
     step = step or "The service is slow or stopped meanwhile; the request may still have been handled"
     return error(Code.REQUEST_TIMEOUT, f"no answer from {queue} within {timeout} s", next_step=step)
 
 
 def broker_timeout(queue: str, timeout: float) -> OMSRuntimeException:
-    """The error (1410) for a request whose time ran out in a call to the broker."""
+    """The error (`Code.REQUEST_TIMEOUT`) for a request whose time ran out in a call to the broker."""
     return request_timeout(queue, timeout, "The broker did not answer in time: check its health, or allow more time")
 
 
@@ -391,7 +396,7 @@ class ItemsInOrder:
 
 
 def check_timeout(timeout: Seconds) -> float:
-    """Convert a timeout to seconds. Raises OMSRuntimeException 1418 unless it is positive."""
+    """Convert a timeout to seconds. Raises `Code.BAD_PARAMETER` unless it is positive."""
     length = timeout if type(timeout) is float and timeout < FOREVER else wait_seconds(timeout, "timeout")
     if not length > 0:
         raise bad_argument(f"timeout: {timeout!r} is not a positive number of seconds", field="timeout")

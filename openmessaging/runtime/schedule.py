@@ -40,7 +40,7 @@ class Rule(msgspec.Struct, frozen=True):
 def scheduled_message(
     queue: str, body: object, message_key: str | None, properties: Properties | None, headers: Mapping[str, Any]
 ) -> Message:
-    """Create the message. Raises as `create_message`, and OMSRuntimeException 1418 for a field it cannot have."""
+    """Create the message. Raises as `create_message`, and `Code.BAD_PARAMETER` for a field it cannot have."""
     for name in headers:
         if NAMES.get(name, name) in _REFUSED or name in _REFUSED:
             raise bad_argument(f"{name} has no meaning in a schedule", next_step="Leave it out", field=name)
@@ -50,7 +50,7 @@ def scheduled_message(
 def spec_of(name: str, queue: str, message: Message, rule: Rule) -> ScheduleSpec:
     """Build the driver's `ScheduleSpec`; `queue` is the full name.
 
-    Raises OMSRuntimeException 1418 for an invalid time or number, OMSMessageFormatException for the message.
+    Raises `Code.BAD_PARAMETER` for an invalid time or number, OMSMessageFormatException for the message.
     """
     if (rule.cron is None) == (rule.every is None):
         step = "Give cron, or every in seconds"

@@ -13,25 +13,34 @@ NEEDS_RESTART = " (if this lasts, it needs a restart)"
 
 
 class ServiceState(StrEnum):
-    """State of a producer, consumer or access point. One that is STOPPED can be started again."""
+    """The state of a producer, consumer, service or access point."""
 
     INITIALIZED = "initialized"
+    """It was created, but not started yet."""
     STARTING = "starting"
+    """`start` is in progress."""
     STARTED = "started"
+    """It is running and ready for use."""
     STOPPING = "stopping"
+    """`stop` is in progress."""
     STOPPED = "stopped"
+    """It was stopped, and can be started again."""
 
 
 class TransactionState(StrEnum):
-    """State of a transaction."""
+    """The state of a transaction."""
 
     OPEN = "open"
+    """The transaction has not ended yet."""
     COMMITTED = "committed"
+    """The transaction has taken effect."""
     ROLLED_BACK = "rolled back"
+    """The transaction was discarded."""
     FAILED = "failed"
-    """The commit raised. Nothing was committed, unless the error is `indefinite`: then the outcome is unknown."""
+    """The commit raised an error. Nothing was committed, unless the error is `indefinite`: then the outcome is unknown.
+    """
 
 
 def not_started(what: str, state: ServiceState) -> OMSRuntimeException:
-    """The error (1503) for using something that is not started."""
+    """Build the error for using something that is not started."""
     return closed_error(f"the {what} is {state}, not started", next_step="Use `with`, or call start() first")

@@ -20,7 +20,7 @@ logger = logging.getLogger("openmessaging")
 
 
 def parse_state_url(url: UrlLike) -> AccessPoint:
-    """Parse a state URL. Raises OMSRuntimeException 10001, also for a bare word such as `None` or `REDIS_URL`.
+    """Parse a state URL. Raises `Code.ACCESS_POINT_URL_ILLEGAL`, also for a bare word such as `None` or `REDIS_URL`.
 
     That would be a directory, and each machine would quietly keep states of its own.
     """

@@ -1,6 +1,6 @@
 """Driver wrappers that apply OPERATION_TIMEOUT.
 
-A call that times out fails with 1410. Sends are exempt: the producer times them.
+A call that times out fails with `Code.REQUEST_TIMEOUT`. Sends are exempt: the producer times them.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ UNTIMED = frozenset({"heartbeat_jobs", "finish_jobs"})
 async def open_bounded(factory: DriverFactory, access_point: AccessPoint, attributes: dict[str, Any]) -> Driver:
     """Open a driver within OPERATION_TIMEOUT. Opening a local store has no limit.
 
-    Raises what the driver raises, and OMSTimeOutException 1410.
+    Raises what the driver raises, and OMSTimeOutException.
     """
     limit = TimeLimit(operation_timeout(attributes))
     if access_point.hosts:
@@ -74,7 +74,7 @@ class TimeLimit:
     async def call(
         self, function: Callable[..., Awaitable[Any]], *arguments: Any, more: float = 0.0, **named: Any
     ) -> Any:
-        """Await a call. Raises OMSTimeOutException 1410 after the limit plus `more` seconds."""
+        """Await a call. Raises OMSTimeOutException after the limit plus `more` seconds."""
         allowed = (self.timeout if self.left is None else max(self.left, MARGIN)) + more
         loop = asyncio.get_running_loop()
         since = loop.time()

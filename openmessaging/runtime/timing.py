@@ -27,7 +27,7 @@ MAX_DELAYED_BATCH = 512
 
 
 def ms_of(moment: datetime | float, field: str) -> int:
-    """A time (a naive one is local; a number is seconds since the epoch) as ms. Raises OMSRuntimeException 1418."""
+    """A time (a naive one is local; a number is seconds since the epoch) as ms. Raises `Code.BAD_PARAMETER`."""
     try:
         at_ms: int = round((timestamp_of(moment) if isinstance(moment, datetime) else as_float(moment)) * 1000)
         if LONG_MIN < at_ms < LONG_MAX:
@@ -39,7 +39,7 @@ def ms_of(moment: datetime | float, field: str) -> int:
 
 
 def delay_ms_of(delay: Seconds, field: str) -> int:
-    """Seconds from 0 to a century as ms. Raises OMSRuntimeException 1418."""
+    """Seconds from 0 to a century as ms. Raises `Code.BAD_PARAMETER`."""
     length = seconds(delay, field)
     if 0 <= length <= MAX_DELAY_MS / 1000:
         return round(length * 1000)
@@ -47,7 +47,7 @@ def delay_ms_of(delay: Seconds, field: str) -> int:
 
 
 def due_from_now(delay: Seconds | None, deliver_at: datetime | float | None) -> int:
-    """The due time for `delay` or `deliver_at`, in ms since the epoch. Raises OMSRuntimeException 1418."""
+    """The due time for `delay` or `deliver_at`, in ms since the epoch. Raises `Code.BAD_PARAMETER`."""
     if delay is None and deliver_at is not None:
         return ms_of(deliver_at, "deliver_at")
     if delay is not None and deliver_at is None:
@@ -58,7 +58,7 @@ def due_from_now(delay: Seconds | None, deliver_at: datetime | float | None) -> 
 def set_times(message: Message, wanted: dict[str, Any]) -> None:
     """Remove `delay`, `deliver_at` and `ttl` from `wanted` and set the corresponding headers.
 
-    Raises OMSRuntimeException 1418 for an invalid time, or for both `delay` and `deliver_at`.
+    Raises `Code.BAD_PARAMETER` for an invalid time, or for both `delay` and `deliver_at`.
     """
     delay, at, ttl = wanted.pop("delay", None), wanted.pop("deliver_at", None), wanted.pop("ttl", None)
     if delay is not None and at is not None:
@@ -91,7 +91,7 @@ def timing_of(records: Sequence[Record], born_ms: int, capabilities: Collection[
 
     `deliverAt` becomes `delayTime`, and a `ttl` that has already run out expires at the due time.
 
-    Raises OMSUnsupportException for what the system cannot do, OMSRuntimeException 1418 for a delay over a century.
+    Raises OMSUnsupportException for what the system cannot do, `Code.BAD_PARAMETER` for a delay over a century.
     """
     owned = [headers for record in records if (headers := record.headers)]
     kind = Timing

@@ -15,11 +15,17 @@ from openmessaging.model.timing import MAX_SECONDS
 
 
 class TransactionStateCheckListener(Protocol):
-    """Base class for looking up whether the local transaction of a prepared message was committed."""
+    """A listener that decides whether to commit a prepared message that is in doubt.
+
+    Pass it to `AccessPoint.create_producer`. A plain function with the arguments of `check` works too.
+    """
 
     def check(self, message: Message, context: TransactionStateCheckContext) -> Any:
-        """Look up the message's local transaction, and call `context.commit()`, `context.rollback()` or
-        `context.unknown()`. Without a call, or after an exception, the question comes again later."""
+        """Look up the local transaction of a prepared message, and report its outcome.
+
+        Call `context.commit()`, `context.rollback()` or `context.unknown()`. If you call none of them or raise an
+        exception, the check is repeated later.
+        """
         ...
 
 
@@ -56,7 +62,7 @@ def check_of(listener: TransactionStateCheckListener | CheckFunction) -> CheckFu
 
 
 def check_times(times: TransactionCheck) -> TransactionCheck:
-    """Raises OMSRuntimeException 1418 naming the first setting that is out of range."""
+    """Raises `Code.BAD_PARAMETER` naming the first setting that is out of range."""
     for field, value, good, want in (
         ("first", times.first, 0 <= times.first <= MAX_SECONDS, "from 0 to a year"),
         ("interval", times.interval, 0 < times.interval <= MAX_SECONDS, "over 0 and at most a year"),

@@ -34,7 +34,7 @@ def test_invalid_vectors(case: dict[str, Any]) -> None:
     assert caught.value.code == VECTORS["invalid_code"]
     assert case["why"] in caught.value.reason
     driver = case["url"].split(":")[1] if case["url"].startswith("oms:") else ""
-    right = caught.value.next_step.rpartition("A right one is ")[2].strip("`")
+    right = caught.value.next_step.rpartition("A valid URL is ")[2].strip("`")
     parse(right)
     if driver in ("embedded", "memory") and ":" in case["url"][4:]:
         assert "control" in case["why"] or right.startswith(f"oms:{driver}:")
@@ -71,7 +71,7 @@ def test_versions(case: dict[str, Any]) -> None:
 
 @pytest.mark.parametrize("url", [None, 5, b"oms:memory:", ["oms:memory:"]])
 def test_other_types(url: Any) -> None:
-    with pytest.raises(OMSRuntimeException, match="it is not a text") as caught:
+    with pytest.raises(OMSRuntimeException, match="it is not a string") as caught:
         parse(url)
     assert caught.value.code == 10001
 
@@ -81,7 +81,7 @@ def test_default_ports() -> None:
 
 
 def test_options_are_pointed_to_the_attributes() -> None:
-    with pytest.raises(OMSRuntimeException, match=r"Options go into the attributes. A right one is"):
+    with pytest.raises(OMSRuntimeException, match=r"Options go into the attributes. A valid URL is"):
         parse("oms:kafka://h/r?tls=1")
 
 

@@ -20,7 +20,7 @@ def test_names() -> None:
     assert KINDS == {"none": 0, "zstd": 1, "lz4": 2}
     assert NAMES == {0: "none", 1: "zstd", 2: "lz4"}
     assert [kind_of(name) for name in KINDS] == [0, 1, 2]
-    with pytest.raises(OMSRuntimeException, match="Known are none, zstd, lz4") as caught:
+    with pytest.raises(OMSRuntimeException, match="Use one of none, zstd, lz4") as caught:
         kind_of("gzip")
     assert (caught.value.code, caught.value.field) == (1418, "compression")
 

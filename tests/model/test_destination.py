@@ -28,7 +28,7 @@ def test_vectors(case: dict[str, Any]) -> None:
         ("\ud800", "not printable"),
         ("a/b", "looks like a path"),
         ("..", "looks like a path"),
-        ("a ", "begins or ends with a blank"),
+        ("a ", "begins or ends with a space"),
         ("x" * 256, "it has 256 bytes, the limit is 255"),
         ("ä" * 128, "it has 256 bytes, the limit is 255"),
     ],
@@ -51,7 +51,7 @@ def test_valid_names(text: str) -> None:
 @pytest.mark.parametrize("text", [None, 5, b"orders"])
 def test_other_types(text: Any) -> None:
     for call in (full_name, check_namespace):
-        with pytest.raises(OMSRuntimeException, match="not a str") as caught:
+        with pytest.raises(OMSRuntimeException, match="not a string") as caught:
             call(text)
         assert caught.value.code == 1418
 

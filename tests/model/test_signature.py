@@ -76,7 +76,7 @@ def test_the_window_of_replays() -> None:
 @pytest.mark.parametrize("time", ["", "-1", "1e9", "9" * 13, "١٢٣", "soon"])
 def test_times_that_are_none(time: str) -> None:
     fields = [(name, value) for name, value in FIELDS if name != TIMESTAMP]
-    with pytest.raises(OMSSecurityException, match="no time"):
+    with pytest.raises(OMSSecurityException, match="not a timestamp"):
         verify_callback([*fields, (TIMESTAMP, time)], b"hello", KEYS, NOW)
 
 

@@ -51,7 +51,10 @@ def test_a_driver_of_another_package_is_found() -> None:
 @pytest.mark.parametrize(
     ("name", "words"),
     [
-        ("unheard", "Installed are: amqp, broken, closed, django, elsewhere, embedded, http, https, kafka, memory"),
+        (
+            "unheard",
+            "The installed drivers are amqp, broken, closed, django, elsewhere, embedded, http, https, kafka, memory",
+        ),
         ("broken", "cannot be loaded"),
         ("closed", "nobody listens"),
     ],

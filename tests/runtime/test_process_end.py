@@ -58,7 +58,7 @@ def left(access_point: blocking.AccessPoint) -> tuple[int, int]:
     [
         (BLOCKING, 100, ""),
         (ASYNCIO.format(linger=0.0), 100, ""),
-        (ASYNCIO.format(linger=60.0), 0, "100 message(s) are lost"),
+        (ASYNCIO.format(linger=60.0), 0, "100 message(s) may be lost"),
         (BLOCKING.rpartition("for number")[0] + 'producer.send_async([producer.create_message("jobs", 1)] * 9)', 9, ""),
     ],
 )
@@ -66,7 +66,7 @@ def test_a_script_that_closes_nothing(tmp_path: Path, script: str, sent: int, sa
     url = f"oms:embedded://{tmp_path}/store"
     with blocking.connect(url) as access_point, access_point.create_producer() as producer:
         producer.send([producer.create_message("work", b"x")] * 100)
-    assert ended(url, script).partition(", or may be")[0] == said
+    assert ended(url, script).partition(": the event loop ended")[0] == said
     with blocking.connect(url) as access_point:
         assert left(access_point) == (sent, 0)
 

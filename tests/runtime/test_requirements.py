@@ -60,8 +60,8 @@ def test_a_driver_that_is_called_straight_is_asked_too(memory: str) -> None:
 @pytest.mark.parametrize(
     ("requires", "emulate", "field", "words"),
     [
-        (("dely",), (), "requires", "There are: admin, atomic-batch"),
-        ((), ("dely",), "emulate", "There are: all, dead-letter, delay, expiry, filter"),
+        (("dely",), (), "requires", "Use one of admin, atomic-batch"),
+        ((), ("dely",), "emulate", "Use one of all, dead-letter, delay, expiry, filter"),
         ((), ("backup",), "emulate", "What can be emulated: dead-letter, delay"),
         ((), "lease", "emulate", "What can be emulated"),
     ],

@@ -1,8 +1,8 @@
 """Converts the arguments of public calls to their declared types, before any driver sees them.
 
 A value is converted where its meaning is plain: `8 / 2` is 4, an enum member or a numpy scalar is its value, any
-iterable is a list, and a frozen Struct is converted field by field. Anything else is refused with 1418 and the
-argument's name. Only types are checked here; ranges are checked by whoever uses the value.
+iterable is a list, and a frozen Struct is converted field by field. Anything else is refused with `Code.BAD_PARAMETER`
+and the argument's name. Only types are checked here; ranges are checked by whoever uses the value.
 
 `Annotated[T, function]` declares a conversion of its own, as `Key`, `Limit` and `StoredSeconds` do.
 """
@@ -36,6 +36,7 @@ from typing import (
 import msgspec
 
 from openmessaging.model.arguments.other_words import check_keywords
+from openmessaging.model.arguments.signatures import NOT_GIVEN
 from openmessaging.model.errors import OMSRuntimeException, bad_argument
 from openmessaging.model.formats.times import from_numpy_time
 from openmessaging.model.keys import key_of_bytes
@@ -176,10 +177,10 @@ StoredSeconds: TypeAlias = Annotated[float, as_seconds]
 _WANTED: dict[Callable[[Any], Any], tuple[str, str]] = {
     as_str: ("a string", ""),
     as_key: ("a string or an integer", ""),
-    as_int: ("a whole number of 64 bits", ""),
+    as_int: ("a whole number that fits in 64 bits", ""),
     as_limit: ("a number", ""),
     as_float: ("a number", ""),
-    as_seconds: ("a number of seconds", "Give a number, as 1.5, or a timedelta"),
+    as_seconds: ("a number of seconds", "Give a number such as 1.5, or a timedelta"),
     as_bool: ("True or False", ""),
     as_given: ("a value", ""),
 }
@@ -211,11 +212,12 @@ class _Rule(msgspec.Struct, frozen=True):
             try:
                 converted.encode()
             except UnicodeEncodeError as cause:  # only the character is shown: the text may be a password
-                raise _Rule(self.attempt, "valid Unicode").refusal(converted[cause.start], name) from None
+                rule = _Rule(self.attempt, "valid Unicode", "Remove or replace this character")
+                raise rule.refusal(converted[cause.start], name) from None
         return converted
 
     def refusal(self, value: object, name: str) -> OMSRuntimeException:
-        step = self.next_step.format(name) or f"Give that, not {type(value).__name__}"
+        step = self.next_step.format(name) or f"Give {self.wanted}, not {type(value).__name__}"
         field = name.rpartition(".")[2]
         given = with_article(type(value)) if name == "attributes" else shown(value)  # These hold the credentials.
         return bad_argument(f"{name}: {given} is not {self.wanted}", next_step=step, field=field)
@@ -225,7 +227,7 @@ _UNCHECKED = _Rule(lambda value, _: value, "a value")
 
 
 def convert(value: object, declared: Any, name: str) -> Any:
-    """Convert a value to a declared type. Raises OMSRuntimeException 1418, naming it, unless its meaning is plain."""
+    """Convert a value to a declared type. Raises `Code.BAD_PARAMETER`, naming it, unless its meaning is plain."""
     return _rule(declared)(value, name)
 
 
@@ -248,7 +250,7 @@ def converting(target: T) -> T:
         rule = rules.get(name)
         if rule is None:
             parameter = inspect.signature(function).parameters.get(name)
-            if parameter is None or parameter.kind in (parameter.VAR_KEYWORD, parameter.VAR_POSITIONAL):
+            if parameter is None or not _is_named(parameter):
                 check_keywords(function, [name])
                 return value
             rule = rules[name] = _parameter_rule(parameter, function.__globals__)
@@ -265,6 +267,13 @@ def converting(target: T) -> T:
     return wrapper  # type: ignore[no-any-return]
 
 
+def _is_named(parameter: inspect.Parameter) -> bool:
+    """Return whether a function has a parameter of its own, as opposed to taking the argument with `*` or `**`."""
+    is_variadic = parameter.kind in (parameter.VAR_KEYWORD, parameter.VAR_POSITIONAL)
+    is_only_shown = parameter.default is NOT_GIVEN  # `shows_options` has added it to the signature.
+    return not is_variadic and not is_only_shown
+
+
 def _parameter_rule(parameter: inspect.Parameter, names: dict[str, Any]) -> Callable[[Any, str], Any]:
     declared, default = parameter.annotation, parameter.default
     if isinstance(declared, str):
@@ -277,31 +286,47 @@ def _parameter_rule(parameter: inspect.Parameter, names: dict[str, Any]) -> Call
 
 @cache
 def _rule(declared: Any) -> _Rule:
-    origin, members = get_origin(declared), get_args(declared)
+    """Return the conversion to a declared type."""
+    origin = get_origin(declared)
+    members = get_args(declared)
     if origin is Annotated:
         return _scalar_rule(members[1]) if members[1] in _WANTED else _rule(members[0])
     if origin is Literal:
-        wanted = f"one of {', '.join(map(repr, members))}"
-        return _Rule(lambda value, _: word if (word := as_str(value)) in members else WRONG, wanted, "Give one of them")
+        return _literal_rule(members)
     if origin in (Union, UnionType):
         return _union_rule(members)
     if declared in _SCALARS:
         return _scalar_rule(_SCALARS[declared])
     if is_typeddict(declared):
         return _settings_rule(declared)
+
     kind = origin or declared
     if kind is Callable:
         step = "Give the function itself, without calling it: {}=handle"
         return _Rule(lambda value, _: value if callable(value) else WRONG, "a function", step)
     if kind is Any or not isinstance(kind, type) or getattr(kind, "_is_protocol", False):
         return _UNCHECKED
+    return _class_rule(kind, members)
+
+
+def _class_rule(kind: type, members: Sequence[Any]) -> _Rule:
+    """Return the conversion to a class. `members` are its type arguments, such as the `str` of `list[str]`."""
     if issubclass(kind, Mapping) and len(members) == 2:
         return _mapping_rule(*map(_rule, members))
     if issubclass(list, kind) and members:
         return _list_rule(_rule(members[0]))
-    if issubclass(kind, msgspec.Struct):  # one that is not frozen is a message, which has errors of its own (1400)
+    if issubclass(kind, msgspec.Struct):
+        # A Struct that is not frozen is a message, which raises errors of its own.
         return _struct_rule(kind) if kind.__struct_config__.frozen else _UNCHECKED
     return _Rule(lambda value, _: value if isinstance(value, kind) else WRONG, f"a {kind.__name__}")
+
+
+def _literal_rule(choices: Sequence[Any]) -> _Rule:
+    def attempt(value: object, _: str) -> Any:
+        word = as_str(value)
+        return word if word in choices else WRONG
+
+    return _Rule(attempt, f"one of {', '.join(map(repr, choices))}", "Give one of them")
 
 
 def _scalar_rule(conversion: Callable[[Any], Any]) -> _Rule:
@@ -335,7 +360,7 @@ def _list_rule(item: _Rule) -> _Rule:
         single = item.attempt(value, name)
         return WRONG if single is WRONG else [single] if single != "" else []
 
-    return _Rule(attempt, f"a list of which each is {item.wanted}")
+    return _Rule(attempt, f"a list in which each item is {item.wanted}")
 
 
 def _mapping_rule(keys: _Rule, values: _Rule) -> _Rule:
@@ -354,7 +379,7 @@ def _settings_rule(kind: type) -> _Rule:
         for name, value in given.items():
             # `retention_age=False` is meant as "off", but 0 would delete every message.
             if type(unwrapped(value)) is bool and {int, float} & {fields.get(name), *get_args(fields.get(name))}:
-                raise _Rule(attempt, "a number", "Give a number, or None for off").refusal(value, name)
+                raise _Rule(attempt, "a number", "Give a number, or None to turn it off").refusal(value, name)
         return {name: convert(value, fields.get(name, Any), name) for name, value in given.items()}
 
     return _Rule(attempt, "a dict")

@@ -102,7 +102,11 @@ KEYWORDS: tuple[tuple[str, str, str], ...] = (
     ("prefetch_count prefetch_multiplier", "prefetch", "Write prefetch=, in messages"),
     ("group_id consumer_group durable", "group", "Write group="),
     ("auto_offset_reset", "start", 'Write start="earliest" or start="latest"'),
-    ("queue_name name actor_name topic subject channel", "queue", "Jobs go by their queue, the first argument"),
+    (
+        "queue_name name actor_name topic subject channel",
+        "queue",
+        "A listener is identified by its queue, which is the first argument",
+    ),
     ("serializer decoder parser", "codec", "Write codec="),
     ("middlewares", "middleware", "Write middleware="),
     ("link on_success", "sends_to", _CHAIN),
@@ -132,7 +136,7 @@ ATTRIBUTES: dict[Owner, dict[str, str]] = {
     "package": {
         "Celery FastStream Broker Worker": 'Write app = oms.App("./jobs"), and run it with `oms run module:app`',
         "task actor": _TASK,
-        "shared_task": "Write @app.task; or, without the app at hand, the same on an oms.jobs.Module()",
+        "shared_task": "Write @app.task; if the app is in another module, declare the task on an oms.jobs.Module()",
         "subscriber": _LISTEN,
         "current_task get_current_job": "Write oms.jobs.current_job()",
         "crontab": _CRON,

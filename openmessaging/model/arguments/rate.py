@@ -23,7 +23,7 @@ def per_second(rate_limit: float | str | None) -> float | None:
     """Messages per second, of a number per second or a text such as `50/s`, `100/m`, `10/h` or `500/d`. None, no limit,
     stays None.
 
-    Raises OMSRuntimeException 1418.
+    Raises `Code.BAD_PARAMETER`.
     """
     if rate_limit is None:
         return None
@@ -38,7 +38,7 @@ def per_second(rate_limit: float | str | None) -> float | None:
     if MIN_RATE <= rate <= MAX_RATE:
         return rate
     if math.isnan(rate):
-        what, step = "is not a rate", "Give messages per second, or a text such as '50/s', '100/m', '10/h' or '500/d'"
+        what, step = "is not a rate", "Give messages per second, or a string such as '50/s', '100/m', '10/h' or '500/d'"
     else:
         what = f"is not between one a year and {MAX_RATE:,.0f} a second"
         step = "To stop a group, pause it. For no limit, give None (`none` on the command line)"
@@ -46,7 +46,7 @@ def per_second(rate_limit: float | str | None) -> float | None:
 
 
 def starts_per_period(rate: object) -> tuple[int, int]:
-    """Return the count and the seconds of a text such as `100/h` or `5/10s`. Raises OMSRuntimeException 1418."""
+    """Return the count and the seconds of a text such as `100/h` or `5/10s`. Raises `Code.BAD_PARAMETER`."""
     parts = re.fullmatch(r"\s*(\d{1,9})\s*/\s*(\d{0,9})\s*([a-z]+)\s*", str(rate).lower())
     if parts is not None:
         count, length, unit = parts.groups()

@@ -20,7 +20,7 @@ _SECRET = re.compile(r"password|secret|token\Z|account_key|state_url|jaas|\.key\
 def options_of(query: str, url: str) -> dict[str, Any]:
     """Parse what follows the `?` of a URL; `url` is what comes before it. The values of `emulate` add up.
 
-    Raises OMSRuntimeException 10001 for a part that is not NAME=VALUE, another name given twice, or a secret.
+    Raises `Code.ACCESS_POINT_URL_ILLEGAL` for a part that is not NAME=VALUE, another name given twice, or a secret.
     """
     options: dict[str, Any] = {}
     for part in filter(None, query.split("&")):

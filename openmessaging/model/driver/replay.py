@@ -44,8 +44,10 @@ class DecodedDelivery(Delivery, kw_only=True, eq=False):
 
 
 def contents(delivery: Delivery) -> tuple[BatchHeader, dict[str, Any], list[Record]]:
-    """Return the header, shared headers and records of a delivery's batch, with HOLE for removed messages. Raises
-    OMSRuntimeException 1501 for corrupt data."""
+    """Return the header, shared headers and records of a delivery's batch, with HOLE for removed messages.
+
+    Raises `Code.STORAGE_SERVICE_ERROR` for corrupt data.
+    """
     if isinstance(delivery, DecodedDelivery):
         return delivery.header, {}, delivery.records
     return decode(delivery.data)
@@ -82,21 +84,22 @@ class Refused(msgspec.Struct, frozen=True):
 
 
 class CopyInfo(msgspec.Struct, frozen=True):
-    """Progress of a copy from one queue to another."""
+    """The progress of a copy from one queue to another."""
 
     name: str
+    """The name of the copy."""
     source: str
-    """Full name."""
+    """The full name of the queue that is read."""
     target: str
-    """Full name."""
+    """The full name of the queue that gets the copies."""
     positions: list[int]
-    """Per partition of the source, the offset up to which messages are copied."""
+    """For each partition of the source, the offset up to which messages have been copied."""
     ends: list[int]
-    """Per partition, the offset where the copy ends."""
+    """For each partition of the source, the offset at which the copy ends."""
 
     @property
     def left(self) -> int:
-        """Offsets that are not copied yet; 0 when it is complete."""
+        """The number of offsets that remain to be copied. It is 0 when the copy is complete."""
         return sum(max(end - at, 0) for at, end in zip(self.positions, self.ends, strict=True))
 
 

@@ -24,69 +24,82 @@ class _Operator(msgspec.Struct, frozen=True, tag_field="kind", forbid_unknown_fi
 
 
 class Filter(_Operator, frozen=True, tag="filter"):
-    """Passes on messages that match an SQL condition."""
+    """An operator that passes on only the messages that match a condition."""
 
     condition: str
+    """An SQL condition, such as `amount > 100`."""
 
 
 class Deduplicate(_Operator, frozen=True, tag="deduplicate"):
-    """Passes on only the first of several messages with the same id or key within a window of time."""
+    """An operator that passes on only the first of several messages with the same id or key within a time window."""
 
     window: StoredSeconds
-    """Seconds between the store times of two messages, over 0 and at most a year."""
+    """The longest time in seconds between the store times of two messages that count as duplicates. It is more than 0,
+    and at most a year.
+    """
     by: By = "id"
-    """With `key`, messages without a key use their id."""
+    """Whether to compare messages by `id` or by `key`. A message without a key is always compared by its id. Default:
+    `id`.
+    """
 
 
 class Sample(_Operator, frozen=True, tag="sample"):
-    """Passes on a share of the messages. A hash of the id decides, so it is always the same messages."""
+    """An operator that passes on a share of the messages. A hash decides, so it always picks the same messages."""
 
     share: float
-    """Over 0 and at most 1."""
+    """The share of messages to pass on. It is more than 0, and at most 1."""
     by: By = "id"
-    """With `key`, all messages of a key pass or none do; messages without a key use their id."""
+    """Whether to hash the `id` or the `key`. With `key`, all messages with the same key pass or none do, and a message
+    without a key uses its id. Default: `id`.
+    """
 
 
 class Assign(_Operator, frozen=True, tag="assign"):
-    """Sets properties, or the key (`header.messageKey`), to the values of expressions.
+    """An operator that sets properties, or the key, to the values of expressions.
 
-    Expressions see the original message and may use properties, `header.<field>`, constants, arithmetic and conditions.
-    NULL removes the property or key.
+    An expression may use properties, `header.<field>`, constants, arithmetic and conditions. All expressions see the
+    original message. The value NULL removes the property or the key.
     """
 
     values: dict[str, str]
+    """The expression for each property, by name. The name `header.messageKey` sets the key."""
 
 
 class Transform(_Operator, frozen=True, tag="transform"):
-    """Calls a Python function. The route waits until a router registers a function of that name."""
+    """An operator that calls a Python function. The route waits until a router has a function with that name."""
 
     function: str
+    """The name under which the function was passed to `create_router`."""
 
 
 Operator = Filter | Deduplicate | Sample | Assign | Transform
+"""Any of the operators that a route can apply."""
 
 
 class Route(msgspec.Struct, frozen=True):
-    """A route from a queue through operators to other queues. Queue names are full."""
+    """The definition of a route, which leads from one queue through operators to other queues."""
 
     name: str
-    """`namespace://name`, in the namespace of the source."""
+    """The full name of the route, `namespace://name`, in the namespace of its source."""
     source: str
+    """The full name of the queue that the route reads."""
     targets: list[str]
+    """The full names of the queues that get its messages."""
     operators: list[Operator] = []
+    """The operators, in the order in which they are applied."""
     trace: bool = False
     """Whether to record each message's path in the property `route.hops`."""
     backoff: Backoff = Backoff()
-    """The retry schedule after a function fails."""
+    """The retry policy for a message on which a function has failed."""
 
     @property
     def group(self) -> str:
-        """The consumer group by which it reads its source."""
+        """The consumer group through which the route reads its source."""
         return f"route-{self.name.partition('://')[2]}"
 
     @property
     def functions(self) -> list[str]:
-        """Names of the functions it calls. A route without any runs in the process that has the store open."""
+        """The names of the functions that it calls. A route without any runs in the process that has the store open."""
         return [operator.function for operator in self.operators if isinstance(operator, Transform)]
 
 
@@ -109,32 +122,35 @@ class RouteResult(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class RouteInfo(msgspec.Struct, frozen=True):
-    """State of a route: what `describe_routing` returns."""
+    """The state of a route, as `describe_routing` returns it."""
 
     route: Route
+    """The definition of the route."""
     group: str
+    """The consumer group through which the route reads its source."""
     lag: int
-    """Messages of the source that the route has not handled yet."""
+    """The number of messages in the source that the route has not handled yet."""
     routed: int
-    """Messages that were passed on to the targets."""
+    """The number of messages that were passed on to the targets."""
     dropped: int
-    """Messages that an operator dropped."""
+    """The number of messages that an operator has dropped."""
     dead: int
-    """Messages that could not be routed, or on which a function failed too often, and are dead letters."""
+    """The number of dead letters: messages that could not be routed, or on which a function failed too often."""
     dead_letter_queue: str
+    """The queue that holds those dead letters."""
     trouble: str | None = None
-    """Why the route is stuck at the moment; None: it is not."""
+    """Why the route is currently stuck, or None if it is not."""
     paused: bool = False
-    """Whether it waits to be resumed."""
+    """Whether the route is paused."""
 
 
 class Verdict(msgspec.Struct, frozen=True):
     """The result of one operator in a dry run."""
 
     operator: str
-    """The operator, as text."""
+    """The operator, written as a string."""
     verdict: Literal["passes", "drops", "changes", "unknown"]
-    """What it does with the message; `unknown` if a dry run cannot tell."""
+    """What the operator does with the message. It is `unknown` if a dry run cannot tell."""
     detail: str = ""
     """An explanation of the verdict, which may be empty."""
 
@@ -149,6 +165,6 @@ class Explanation(msgspec.Struct, frozen=True):
     steps: list[Verdict]
     """What each operator does with the message, in order."""
     targets: list[str]
-    """Queues that would get it; none when an operator drops it."""
+    """The queues that would get the message. The list is empty if an operator drops it."""
     then: list[Explanation] = []
-    """The same for routes that read those queues."""
+    """The explanations for the routes that read those queues."""

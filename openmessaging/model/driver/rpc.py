@@ -64,13 +64,14 @@ class RpcMessage(msgspec.Struct, array_like=True, gc=False, eq=False):
 
 
 class ServiceInfo(msgspec.Struct, frozen=True):
-    """A running service: what `Producer.services` returns."""
+    """A running service, as `Producer.services` returns it."""
 
     queue: str
-    """Full name."""
+    """The full name of the queue whose requests it answers."""
     group: str
+    """Its consumer group."""
     mailbox: str
-    """The address for CANCEL, CREDIT and PING."""
+    """The address at which it receives cancellations, flow-control credit and pings."""
 
 
 class DirectRequest(msgspec.Struct, array_like=True, gc=False, eq=False):
@@ -168,8 +169,9 @@ class Mailboxes(Protocol):
     """Request/reply (MAILBOX), in addition to `Driver`. A blocking driver has the same methods without `Awaitable`."""
 
     def ask(self, batch: OutgoingBatch, done: Done) -> Awaitable[None] | None:
-        """Send a request, like `submit`. If no service serves the queue, OMSRuntimeException 1503 (`no_responders`) is
-        raised or passed to `done`."""
+        """Send a request, like `submit`. If no service serves the queue, `Code.SERVICE_NOT_AVAILABLE` (`no_responders`)
+        is raised or passed to `done`.
+        """
         ...
 
     def deliver_direct(self, request: DirectRequest) -> bool:
@@ -213,7 +215,7 @@ class Mailboxes(Protocol):
 
 
 def no_responders(queue: str) -> OMSRuntimeException:
-    """The error (1503) for a request to a queue that no service serves."""
+    """The error (`Code.SERVICE_NOT_AVAILABLE`) for a request to a queue that no service serves."""
     step = "Start a service on this queue, or ask again later"
     return error(
         Code.SERVICE_NOT_AVAILABLE, f"no service answers requests to {queue}", next_step=step, kind=ErrorKind.NO_SERVICE

@@ -47,32 +47,38 @@ class ScheduleSpec(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ScheduleInfo(msgspec.Struct, frozen=True):
-    """State of a schedule: what `describe_schedule` returns."""
+    """The state of a schedule, as `describe_schedule` returns it."""
 
     name: str
+    """The name of the schedule."""
     queue: str
-    """Full name."""
+    """The full name of the queue that it sends to."""
     cron: str | None
+    """The cron expression, or None if the schedule has an interval."""
     zone: str
+    """The time zone of the cron expression."""
     every: float | None
-    """Seconds from one occurrence to the next; None with cron."""
+    """The interval in seconds, or None if the schedule has a cron expression."""
     end_ms: int | None
+    """When the schedule ends, in milliseconds since the epoch, or None if it has no end time."""
     count: int | None
-    """Number of messages after which it ends; None: no limit."""
+    """The number of messages after which the schedule ends, or None for no limit."""
     catch_up: int
+    """The maximum number of missed messages that are sent late."""
     next_ms: int | None
-    """The next occurrence, ms since the epoch; None when it is paused or over."""
+    """When the next message is due, in milliseconds since the epoch. None if the schedule is paused or has ended."""
     sent: int
-    """Messages sent so far."""
+    """The number of messages sent so far."""
     paused: bool
+    """Whether the schedule is paused."""
     left_out_ms: int | None
-    """The newest occurrence that was skipped because `catch_up` newer ones were late too; None: none was."""
+    """The time of the newest message that was skipped because more than `catch_up` were late, or None if none was."""
     problem: str | None
-    """The error of the last send, which will be retried; None if it succeeded."""
+    """The error of the last send, which will be retried, or None if it succeeded."""
     growth: float | None = None
-    """Factor by which the time between messages grows; None: it stays the same."""
+    """The factor by which the interval grows after each message, or None if it is constant."""
 
     @property
     def over(self) -> bool:
-        """Whether it has reached its count or its end."""
+        """Whether the schedule has ended, by reaching its `count` or its end time."""
         return self.next_ms is None and not self.paused

@@ -13,20 +13,29 @@ from openmessaging.model.timing import seconds
 class Backoff(msgspec.Struct, frozen=True):
     """A retry policy with exponential back-off.
 
-    A failed message is redelivered after `initial * factor ** (attempt - 1)` seconds, at most `maximum`, varied by the
-    fraction `jitter` (0 to 1). After `max_delivery` deliveries it goes to the dead-letter queue.
+    A failed message or job is retried after `initial * factor ** (attempt - 1)` seconds. That delay is capped at
+    `maximum`, and then `jitter` varies it at random. After `max_delivery` failed attempts, the message moves to the
+    dead-letter queue.
+
+    By default there are 16 attempts, with delays of about 1, 2, 4, 8 … seconds, up to five minutes.
+
+    ```python
+    oms.Backoff(initial=10, max_delivery=4)  # three retries, after about 10, 20 and 40 seconds
+    oms.Backoff(initial=60, factor=1)  # a retry about every minute
+    oms.Backoff(max_delivery=1)  # no retries
+    ```
     """
 
     initial: float = 1.0
-    """Seconds before the first retry."""
+    """The delay before the first retry, in seconds."""
     factor: float = 2.0
-    """The number by which each further retry multiplies the delay."""
+    """Each further retry multiplies the delay by this number, which is at least 1. Use 1 for a constant delay."""
     maximum: float = 300.0
-    """The longest delay in seconds, before jitter."""
+    """The longest delay in seconds, before jitter is applied."""
     jitter: float = 0.1
-    """The fraction, from 0 to 1, by which each delay varies at random."""
+    """The fraction by which each delay varies at random in both directions, from 0 to 1."""
     max_delivery: int = 16
-    """The number of deliveries, including the first, after which a message becomes a dead letter."""
+    """The maximum number of attempts, including the first. After the last one, the message is a dead letter."""
 
     def __post_init__(self) -> None:
         for name in ("initial", "maximum"):
@@ -35,7 +44,12 @@ class Backoff(msgspec.Struct, frozen=True):
                 msgspec.structs.force_setattr(self, name, seconds(given, name))
 
     def delay(self, attempt: int, drawn: float) -> float:
-        """The delay in seconds after delivery number `attempt`; `drawn` is a random number from 0 to 1."""
+        """Return the delay in seconds after a failed attempt.
+
+        Args:
+            attempt: The number of the attempt that failed. The first is 1.
+            drawn: A random number from 0 to 1, which decides the jitter. 0.5 gives the delay without jitter.
+        """
         try:
             delay = min(self.initial * self.factor ** (attempt - 1), self.maximum)
         except OverflowError:
@@ -44,24 +58,28 @@ class Backoff(msgspec.Struct, frozen=True):
 
 
 class GroupConfig(msgspec.Struct, frozen=True):
-    """Settings of a consumer group, stored with it."""
+    """The settings of a consumer group, which are stored with the group."""
 
     start: str = "earliest"
-    """Where a new group begins: `earliest`, `latest`, `offset:<n>` or `ts:<ms>`."""
+    """Where a new group starts: `earliest`, `latest`, `offset:<n>` or `ts:<ms>`."""
     order: Literal["none", "key"] = "none"
-    """`key`: messages with the same key are handled one after the other, others in parallel."""
+    """With `key`, the group handles one message per key at a time, and different keys in parallel."""
     invisible_time: float = 30.0
-    """Seconds that a received message stays hidden from the rest of its group (its lease)."""
+    """The visibility timeout, or lease. A received message is hidden from the rest of its group for this many seconds.
+    """
     backoff: Backoff = Backoff()
-    """When a failed message is delivered again, and how often."""
+    """The retry policy: how long a failed message waits, and how often it is delivered."""
     broadcast: bool = False
-    """A group of one consumer that gets every message. It is deleted when that consumer ends."""
+    """Whether the group is private to one consumer, which gets every message. The group is deleted when that consumer
+    stops.
+    """
     filter: str | None = None
-    """An SQL condition: the group gets only messages that match it. None or empty: all."""
+    """An SQL condition that messages must match to be delivered to the group. Without one, the group gets all messages.
+    """
 
 
 def split_start(text: str, field: str) -> tuple[str, int]:
-    """The kind and number of a position other than `earliest` and `latest`. Raises OMSRuntimeException 1418."""
+    """The kind and number of a position other than `earliest` and `latest`. Raises `Code.BAD_PARAMETER`."""
     kind, _, number = text.partition(":")
     if kind not in ("offset", "ts") or not number.isdecimal():
         step = "Use earliest, latest, offset:<n> or ts:<ms>"
@@ -70,26 +88,30 @@ def split_start(text: str, field: str) -> tuple[str, int]:
 
 
 class QueueConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Settings of a queue, stored with it."""
+    """The settings of a queue, which are stored with the queue."""
 
     retention: Literal["consumed", "keep"] = "consumed"
-    """When messages may be deleted. `consumed`: once every group has acknowledged them (never without a group).
-    `keep`: by age and size only."""
+    """When messages may be deleted. With `consumed`, that is once every group has acknowledged them, so a queue without
+    a group keeps them. With `keep`, only `retention_age` and `retention_bytes` delete messages.
+    """
     retention_age: float | None = None
-    """Seconds after which a message may be deleted, consumed or not."""
+    """A message may be deleted after this many seconds, even if it was not consumed."""
     retention_bytes: int | None = None
-    """Bytes per partition beyond which the oldest messages may be deleted, consumed or not."""
+    """When a partition exceeds this size, its oldest messages may be deleted, even if they were not consumed."""
     compact: bool = False
-    """Whether the queue is a table: it keeps the newest message of each key and deletes older ones. Every message needs
-    a key; one with an empty body (a tombstone) deletes its key."""
+    """Whether the queue keeps only the newest message for each key, like a table. Every message then needs a key. A
+    message with an empty body (a tombstone) deletes its key.
+    """
     tombstone_age: float = 86_400.0
-    """Seconds that a tombstone is kept, for readers to see it."""
+    """Seconds for which a compacted queue keeps a tombstone, so that readers see the deletion."""
     deduplication_window: float | None = None
-    """Seconds for which `send_once` does not store a second message with the same key. None: such sends are refused."""
+    """Seconds for which the queue remembers the keys of `send_once`, and drops a second message with the same key.
+    Without a window, sends with such a key are refused.
+    """
     expired_queue: str | None = None
-    """Queue that gets a copy of each message that expires before a group has received it."""
+    """A queue that gets a copy of each message that expires before a group has received it."""
     filter: str | None = None
-    """An SQL condition: all groups get only messages that match it, and their own filter. None or empty: all."""
+    """An SQL condition that messages must match to be delivered to any group. A group's own filter applies as well."""
 
 
 NATIVE_SETTINGS = frozenset(("kafka", "nats", "pulsar", "rabbitmq", "redis", "rocketmq"))

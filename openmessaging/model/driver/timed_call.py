@@ -17,7 +17,7 @@ class TimedCall(ABC):
 
     @abstractmethod
     def within(self, timeout: float, *arguments: Any) -> Any:
-        """Call the method. Raises OMSTimeOutException 1410 after `timeout` seconds."""
+        """Call the method. Raises OMSTimeOutException after `timeout` seconds."""
 
     def now(self, batch: OutgoingBatch, *_: Any) -> Placement | None:  # noqa: ARG002 - the default has no fast path
         """Store a lone batch by a fast path; or do nothing and return None."""

@@ -24,16 +24,16 @@ class Settlement(msgspec.Struct, frozen=True, gc=False):
 
 
 class TransactionCheck(msgspec.Struct, frozen=True):
-    """The schedule of status checks, which ask a producer whether to commit a prepared message. Times are seconds."""
+    """When a producer is asked whether to commit a prepared message that is still undecided."""
 
     first: StoredSeconds = 6.0
-    """Time from `prepare` to the first check."""
+    """Seconds from `prepare` to the first check. Default: 6."""
     interval: StoredSeconds = 30.0
-    """Time between checks, and after the last one."""
+    """Seconds between checks, and to wait after the last one. Default: 30."""
     limit: int = 15
-    """Number of unanswered checks after which the message is rolled back."""
+    """The message is rolled back after this many unanswered checks. Default: 15."""
     expire: StoredSeconds = 86_400.0
-    """Time after which the message is rolled back in any case, even if no producer could be asked."""
+    """The message is rolled back after this many seconds, even if no producer could be asked. Default: 86,400."""
 
 
 class Preparation(msgspec.Struct, frozen=True, gc=False):

@@ -58,20 +58,25 @@ _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 class CloudEvent(msgspec.Struct, frozen=True):
-    """A CloudEvent 1.0: attributes and data. They are checked when the event is converted to a message."""
+    """An event in the CloudEvents 1.0 format. It is validated when you convert it to a message."""
 
     attributes: Mapping[str, Attribute]
-    """`specversion`, `id`, `source` and `type` are required; a value is str, bool, int (32 bit) or bytes."""
+    """The attributes, of which `specversion`, `id`, `source` and `type` are required. A value is a string, a boolean, a
+    32-bit integer or bytes.
+    """
     data: bytes = b""
+    """The payload of the event. Default: empty."""
 
 
 def to_cloudevent(message: Message) -> CloudEvent:
     """Convert a message to a CloudEvent.
 
-    A message with an event's `ce_` properties becomes that event. Any other gets the type `openmessaging.message`, its
-    message id as id, and its queue as source.
+    A message that has an event's `ce_` properties becomes that event. Any other message becomes an event of the type
+    `openmessaging.message`, with the message id as its id and the queue as its source.
 
-    Raises OMSMessageFormatException 1400 for an unsent plain message, which has no id.
+    Raises:
+        OMSMessageFormatException: The message has no `ce_` properties and was not sent yet, so it has no id
+            (`ErrorKind.BAD_MESSAGE`).
     """
     properties: Mapping[str, PropertyValue] = message.record.properties or {}
     headers = {name: value for name in FIELDS if (value := message.get_header(name)) is not None}
@@ -95,10 +100,15 @@ def to_cloudevent(message: Message) -> CloudEvent:
 
 
 def from_cloudevent(event: CloudEvent, destination: str | None = None) -> Message:
-    """Convert a CloudEvent to a message for `destination`, by default the queue in the attribute `omsdestination`.
+    """Convert a CloudEvent to a message.
 
-    Raises OMSMessageFormatException naming the attribute: 1400 for one that CloudEvents does not accept, or that does
-    not fit the header field that it stands for.
+    Args:
+        event: The event to convert.
+        destination: The queue of the message. Default: the queue in the event's attribute `omsdestination`.
+
+    Raises:
+        OMSMessageFormatException: An attribute is not valid in CloudEvents, or not valid for the header field that it
+            stands for (`ErrorKind.BAD_MESSAGE`). The error names the attribute.
     """
     attributes = check_attributes(event.attributes)
     headers: dict[str, Any] = {}
@@ -129,7 +139,7 @@ def from_cloudevent(event: CloudEvent, destination: str | None = None) -> Messag
 
 
 def check_attributes(attributes: Mapping[str, Attribute]) -> Mapping[str, Attribute]:
-    """Validate an event's attributes. Raises OMSMessageFormatException 1400 naming the first invalid one."""
+    """Validate an event's attributes. Raises OMSMessageFormatException naming the first invalid one."""
     for name in REQUIRED:
         if name not in attributes:
             raise bad_format(name, "an event needs this attribute", next_step=f"It needs {', '.join(REQUIRED)}")
@@ -139,7 +149,7 @@ def check_attributes(attributes: Mapping[str, Attribute]) -> Mapping[str, Attrib
     for name, value in attributes.items():
         if not _NAME.fullmatch(name) or name == "data":
             step = "Use lower-case letters and digits"
-            raise bad_format(shown(name)[1:-1] or "attributes", "an attribute has no such name", next_step=step)
+            raise bad_format(shown(name)[1:-1] or "attributes", "this is not a valid attribute name", next_step=step)
         if reason := why_invalid(name, value):
             raise bad_format(name, reason)
     return attributes
@@ -158,14 +168,14 @@ def why_invalid(name: str, value: Attribute) -> str | None:
     """Return the reason why an attribute cannot have this value, or None if it can."""
     if isinstance(value, str):
         if _NO_STRING.search(value):
-            return f"{shown(value)} holds control characters or non-characters"
+            return f"{shown(value)} contains control characters or non-characters"
         return _why_no(name, value) if name in _CORE else None
     if name in _CORE:
-        return f"a String is wanted, not {shown(value)}"
+        return f"must be a string, not {shown(value)}"
     if isinstance(value, bool | bytes):
         return None
     if not isinstance(value, int):
-        return f"an attribute is a String, Integer, Boolean or Binary, not {shown(value)}"
+        return f"an attribute must be a String, Integer, Boolean or Binary, not {shown(value)}"
     return None if -(1 << 31) <= value < 1 << 31 else f"{value} does not fit an Integer of 32 bits"
 
 
@@ -174,13 +184,13 @@ def _why_no(name: str, text: str) -> str | None:
     if not text:
         return "it is empty"
     if name == "source" and not _URI.fullmatch(text):
-        return f"{shown(text)} is no URI reference (RFC 3986)"
+        return f"{shown(text)} is not a URI reference (RFC 3986)"
     if name == "dataschema" and not (_URI.fullmatch(text) and _ABSOLUTE.fullmatch(text)):
-        return f"{shown(text)} is no absolute URI (RFC 3986)"
+        return f"{shown(text)} is not an absolute URI (RFC 3986)"
     if name == "time" and not _is_time(text):
         return f"{shown(text)} is not a time (RFC 3339)"
     if name == "datacontenttype" and not _MEDIA_TYPE.fullmatch(text):
-        return f"{shown(text)} is no media type (RFC 2046)"
+        return f"{shown(text)} is not a media type (RFC 2046)"
     return None
 
 
@@ -233,7 +243,7 @@ def _header(attribute: str, value: Attribute) -> Any:
             return check_header(name, read_long(value))
         return check_header(name, value)
     except ValueError as cause:
-        raise bad_format(attribute, f"{shown(value)} is no integer") from cause
+        raise bad_format(attribute, f"{shown(value)} is not an integer") from cause
     except OMSRuntimeException as cause:
         raise OMSMessageFormatException(cause.code, f"{attribute}: {cause.reason}", field=attribute) from cause
 
@@ -242,7 +252,7 @@ def _read_properties(value: Attribute) -> KeyValue:
     try:
         found = msgspec.json.decode(value) if isinstance(value, str) else None
         if not isinstance(found, dict):
-            raise bad_format(PROPERTIES, "a JSON object is wanted")
+            raise bad_format(PROPERTIES, "must be a JSON object")
         return KeyValue({name: from_value(name, each) for name, each in found.items()})
     except (msgspec.DecodeError, RecursionError) as cause:
         raise bad_format(PROPERTIES, f"it is not valid JSON: {cause}") from cause

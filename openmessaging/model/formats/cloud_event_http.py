@@ -44,7 +44,7 @@ class Mode(Enum):
 def mode_of(content_type: str, has_specversion: bool) -> Mode | None:
     """The mode of a request by its Content-Type and whether it has the field `ce-specversion`; None: no events.
 
-    Raises OMSMessageFormatException 1400 (`content-type`) for a format that is not JSON.
+    Raises OMSMessageFormatException (`content-type`) for a format that is not JSON.
     """
     kind = content_type.partition(";")[0].strip().lower()
     if kind == STRUCTURED_TYPE:
@@ -58,7 +58,7 @@ def mode_of(content_type: str, has_specversion: bool) -> Mode | None:
 
 
 def read_binary_mode(fields: Fields, body: bytes) -> CloudEvent:
-    """The event of a request in the binary mode. Raises OMSMessageFormatException 1400 naming the field."""
+    """The event of a request in the binary mode. Raises OMSMessageFormatException naming the field."""
     attributes: dict[str, Attribute] = {}
     for name, value in fields:
         lowered = name.lower()
@@ -89,11 +89,11 @@ def write_binary_mode(event: CloudEvent) -> list[tuple[str, str]]:
 
 
 def read_structured_mode(body: bytes) -> CloudEvent:
-    """The event of a JSON document. Raises OMSMessageFormatException 1400 naming what is wrong."""
+    """The event of a JSON document. Raises OMSMessageFormatException naming what is wrong."""
     try:
         return _event(msgspec.json.decode(body, type=dict[str, msgspec.Raw]))
     except (msgspec.DecodeError, UnicodeError, RecursionError) as cause:
-        raise bad_format("body", f"it is not an event as JSON: {cause}") from cause
+        raise bad_format("body", f"it is not an event in JSON: {cause}") from cause
 
 
 def write_structured_mode(event: CloudEvent) -> bytes:
@@ -102,7 +102,7 @@ def write_structured_mode(event: CloudEvent) -> bytes:
 
 
 def read_batched_mode(body: bytes) -> list[CloudEvent]:
-    """The events of a JSON array. Raises OMSMessageFormatException 1400 naming which, and what is wrong with it."""
+    """The events of a JSON array. Raises OMSMessageFormatException naming which, and what is wrong with it."""
     events: list[CloudEvent] = []
     try:
         for document in msgspec.json.decode(body, type=list[dict[str, msgspec.Raw]]):
@@ -111,7 +111,7 @@ def read_batched_mode(body: bytes) -> list[CloudEvent]:
         field = f"[{len(events)}].{cause.field}"
         raise bad_format(field, cause.reason, next_step=cause.next_step) from cause
     except (msgspec.DecodeError, UnicodeError, RecursionError) as cause:
-        raise bad_format("body", f"it is no array of events as JSON: {cause}") from cause
+        raise bad_format("body", f"it is not a JSON array of events: {cause}") from cause
     return events
 
 
@@ -220,7 +220,7 @@ def _event(document: dict[str, msgspec.Raw]) -> CloudEvent:
         elif isinstance(data[1], str):
             body = data[1].encode()
         else:
-            reason = f"with the type {kind:.80} it is a text, not {shown(data[1])}"
+            reason = f"with the type {kind:.80} it must be a string, not {shown(data[1])}"
             raise bad_format("data", reason, next_step="Use data_base64")
     elif "data" in parts and _JSON.fullmatch(str(attributes.get("datacontenttype"))):
         body = b"null"
@@ -232,5 +232,5 @@ def _decoded(text: Any) -> bytes:
         if isinstance(text, str):
             return read_binary(text)
     except ValueError as cause:
-        raise bad_format("data_base64", f"it is no base64: {cause}") from cause
-    raise bad_format("data_base64", f"base64 text is wanted, not {shown(text)}")
+        raise bad_format("data_base64", f"it is not valid base64: {cause}") from cause
+    raise bad_format("data_base64", f"must be a base64 string, not {shown(text)}")

@@ -32,25 +32,35 @@ _LAZY_TEXTS = frozenset(("__proxy__", "LazyString"))
 
 
 class Codec(Protocol):
-    """Converts between Python values and message bodies. One object serves the whole program, so it keeps no state."""
+    """A codec converts between Python values and message bodies.
+
+    The whole program shares one codec object, so it must not keep state.
+    """
 
     content_type: str
     """The media type of its bodies."""
 
     def encode(self, value: Any) -> bytes:
-        """Encode a value as a body. Raises TypeError for an unsupported value."""
+        """Encode a value as a message body.
+
+        Raises:
+            TypeError: The codec does not support the value.
+        """
         ...
 
     def decoder(self, kind: Any) -> Decode:
-        """Return a function that decodes a body as `kind`, and raises an error naming the field if it is invalid.
+        """Return a function that decodes a body as the type `kind`. This is called once for each listener.
 
-        Called once per listener. Raises TypeError for an unsupported type.
+        For an invalid body, the returned function raises an error that names the field.
+
+        Raises:
+            TypeError: The codec does not support the type.
         """
         ...
 
 
 class JsonCodec:
-    """JSON: structs of msgspec, dataclasses, TypedDicts, built-in types, and pydantic models where it is installed."""
+    """The JSON codec. It supports built-in types, dataclasses, TypedDicts, msgspec Structs and pydantic models."""
 
     content_type = "application/json"
 
@@ -58,7 +68,7 @@ class JsonCodec:
         self.encode: Encode = msgspec.json.Encoder(enc_hook=to_builtins).encode
 
     def decoder(self, kind: Any) -> Decode:
-        """See `Codec.decoder`."""
+        """Return a function that decodes a JSON body as the type `kind`."""
         if is_pydantic(kind):
             validate = partial(adapter(kind).validate_json, by_name=True)  # fields with an alias are written by name
             return hiding_input(validate, kind)
@@ -66,7 +76,7 @@ class JsonCodec:
 
 
 class MessagePackCodec:
-    """MessagePack, for the same types as JSON."""
+    """The MessagePack codec. It supports the same types as `JsonCodec`."""
 
     content_type = "application/msgpack"
 
@@ -74,7 +84,7 @@ class MessagePackCodec:
         self.encode: Encode = msgspec.msgpack.Encoder(enc_hook=to_builtins).encode
 
     def decoder(self, kind: Any) -> Decode:
-        """See `Codec.decoder`."""
+        """Return a function that decodes a MessagePack body as the type `kind`."""
         if is_pydantic(kind):
             validate = reader(kind)
             read = msgspec.msgpack.Decoder().decode

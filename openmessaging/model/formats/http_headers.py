@@ -58,8 +58,8 @@ def to_headers(message: Message) -> list[tuple[str, str]]:
 def from_headers(fields: Fields, body: bytes, ignored: Collection[str] = ()) -> Message:
     """Build a message from HTTP headers and a body, skipping unrelated headers and the `ignored` standard fields.
 
-    Raises OMSMessageFormatException 1400 (1412 for a text that is too long), naming the field (`x-oms-h-priority`);
-    OMSUnsupportException 1101 for another version of the standard.
+    Raises OMSMessageFormatException (`Code.MESSAGE_HEADER_TOO_LARGE` for a text that is too long), naming the field
+    (`x-oms-h-priority`); `Code.UNSUPPORTED_VERSION` for another version of the standard.
     """
     version: str | None = None
     headers: dict[str, Any] = {}
@@ -100,7 +100,7 @@ def _put_header(headers: dict[str, Any], field: str, text: str, ignored: Collect
         try:
             value = read_long(text)
         except ValueError as cause:
-            raise bad_format(field, f"a decimal integer wanted, not {shown(text)}") from cause
+            raise bad_format(field, f"must be a decimal integer, not {shown(text)}") from cause
     try:
         name, value = read_field(given, value)
     except OMSMessageFormatException as cause:
@@ -126,11 +126,11 @@ def _read_properties(texts: dict[str, str], kinds: dict[str, str]) -> KeyValue |
         field, kind = _field(PROPERTY, name), kinds.get(name, "string")
         read = KINDS.get(kind.lower())
         if read is None:
-            raise bad_format(_field(TYPE, name), f"{shown(kind)} is none of {', '.join(KINDS)}")
+            raise bad_format(_field(TYPE, name), f"{shown(kind)} is not one of {', '.join(KINDS)}")
         try:
             properties[name] = read(text)
         except ValueError as cause:
-            raise bad_format(field, f"{shown(text)} is no {kind}") from cause
+            raise bad_format(field, f"{shown(text)} is not a valid {kind}") from cause
         except OMSMessageFormatException as cause:
             raise bad_format(field, cause.reason) from cause
     return properties or None
@@ -153,15 +153,17 @@ def encode_name(text: str) -> str:
 def decode(field: str, text: str) -> str:
     """Percent-decode a header value or part of a name. `field` is named in errors.
 
-    Raises OMSMessageFormatException 1400 for a `%` without two hexadecimal digits, a character beyond ASCII, or what is
+    Raises OMSMessageFormatException for a `%` without two hexadecimal digits, a character beyond ASCII, or what is
     not UTF-8 once decoded.
     """
     if not text.isascii():
-        raise bad_format(field, f"{shown(text)} holds bytes beyond ASCII", next_step="Percent-encode their UTF-8")
+        raise bad_format(field, f"{shown(text)} contains non-ASCII bytes", next_step="Percent-encode their UTF-8")
     if "%" not in text:
         return text
     if _BARE.search(text):
-        raise bad_format(field, f"{shown(text)} holds a % without two hexadecimal digits", next_step="Write % as %25")
+        raise bad_format(
+            field, f"{shown(text)} contains a % without two hexadecimal digits", next_step="Write % as %25"
+        )
     try:
         return _ESCAPE.sub(_byte, text.encode()).decode()
     except UnicodeDecodeError as cause:

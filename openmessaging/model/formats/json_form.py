@@ -63,8 +63,8 @@ def from_json(document: dict[str, Any] | str | bytes) -> Message:
     `headers` is read as `header`, and a header field in either of the two parts; the standard's own samples write an
     absent body as `{}`.
 
-    Raises OMSMessageFormatException 1400 naming the field (`header.destination`, `properties.price`);
-    OMSUnsupportException 1101 for another version of the standard.
+    Raises OMSMessageFormatException naming the field (`header.destination`, `properties.price`);
+    `Code.UNSUPPORTED_VERSION` for another version of the standard.
     """
     parts = _object(_parsed(document), "message", "document")
     for name in parts:
@@ -96,7 +96,7 @@ def _parsed(document: dict[str, Any] | str | bytes) -> dict[str, Any]:
     except (msgspec.DecodeError, RecursionError, UnicodeError) as cause:
         raise bad_format("document", f"it is not JSON: {cause}") from cause
     if not isinstance(parsed, dict):
-        raise bad_format("document", f"an object is wanted, not {shown(parsed)}")
+        raise bad_format("document", f"must be an object, not {shown(parsed)}")
     return parsed
 
 
@@ -104,18 +104,18 @@ def _object(outer: dict[str, Any], name: str, where: str) -> dict[str, Any]:
     found = outer.get(name)
     if isinstance(found, dict):
         return found
-    reason = "it is required" if found is None else f"an object is wanted, not {shown(found)}"
+    reason = "it is required" if found is None else f"must be an object, not {shown(found)}"
     raise bad_format(name, f"{reason} ({where})")
 
 
 def check_version(version: Any, field: str = "version") -> None:
-    """Raises OMSMessageFormatException 1400 for no version at all, OMSUnsupportException 1101 for another one."""
+    """Raises OMSMessageFormatException for no version at all, `Code.UNSUPPORTED_VERSION` for another one."""
     if not isinstance(version, str):
-        raise bad_format(field, "it is required" if version is None else f"String wanted, not {shown(version)}")
+        raise bad_format(field, "it is required" if version is None else f"must be a string, not {shown(version)}")
     if version.split(".")[:2] != VERSION.split(".")[:2]:
         raise error(
             Code.UNSUPPORTED_VERSION,
-            f"{field}: {shown(version)} of the standard",
+            f"{field}: version {shown(version)} of the standard is not supported",
             next_step=f"Write {VERSION}",
             field=field,
         )
@@ -168,16 +168,16 @@ def to_value(value: PropertyValue) -> Any:
 
 
 def from_value(name: str, raw: Any) -> Any:
-    """Decode a JSON value. Raises OMSMessageFormatException 1400 for an object that is not a tagged form."""
+    """Decode a JSON value. Raises OMSMessageFormatException for an object that is not a tagged form."""
     if not isinstance(raw, dict):
         return raw
     (tag, text), *more = raw.items() if raw else [("", None)]
     if more or tag not in _TAGS or not isinstance(text, str):
-        raise bad_format(name, f"{shown(raw)} is none of the tagged forms {', '.join(_TAGS)}")
+        raise bad_format(name, f"{shown(raw)} is not one of the tagged forms {', '.join(_TAGS)}")
     try:
         return _TAGS[tag](text)
     except ValueError as cause:
-        raise bad_format(name, f"{shown(text)} is no {tag}") from cause
+        raise bad_format(name, f"{shown(text)} is not a valid {tag}") from cause
 
 
 _TAGS: dict[str, Callable[[str], PropertyValue]] = {"long": read_long, "double": read_double, "binary": read_binary}
@@ -187,8 +187,8 @@ def _body(raw: Any) -> bytes:
     if raw == {}:
         return b""
     if not isinstance(raw, str):
-        raise bad_format("data", f"base64 text wanted, not {shown(raw)}", next_step="Leave it out when empty")
+        raise bad_format("data", f"must be a base64 string, not {shown(raw)}", next_step="Leave it out when empty")
     try:
         return read_binary(raw)
     except ValueError as cause:
-        raise bad_format("data", f"it is no base64: {cause}") from cause
+        raise bad_format("data", f"it is not valid base64: {cause}") from cause

@@ -55,36 +55,51 @@ def _marked(record: Record, value: bytes | None, timestamp_ms: int, sign: str) -
     """Convert a message that has its own properties or headers."""
     headers = record.headers or {}
     properties = record.properties or {}
+
     key = None if record.message_key is None else bytes_of_key(record.message_key)
     if OPAQUE_KEY in properties and _is_opaque(properties[OPAQUE_KEY]):
         if key is None:
             key = properties[OPAQUE_KEY]
-        else:  # it came with a message that is forwarded
+        else:  # The property came with a message that is being forwarded.
             properties = _without(properties, OPAQUE_KEY)
+
     if TOMBSTONE in properties:
         if record.data and properties[TOMBSTONE] is True:
             properties = _without(properties, TOMBSTONE)
         elif not record.data:
             value = None if properties[TOMBSTONE] in (True, "true") else b""
-    if sign and type(born := headers.get("bornTimestamp")) is int:
+
+    born = headers.get("bornTimestamp")
+    if sign and type(born) is int:
         headers = {**headers, "bornTimestamp": f"{born:+}"}
-    birth = [headers.get(name) for name in _ORIGIN_HEADERS]
+
+    return value, key, timestamp_ms, _kafka_headers(headers, properties)
+
+
+def _kafka_headers(headers: dict[str, Any], properties: dict[str, Any]) -> Headers:
+    """Convert the header fields and properties of a message to Kafka headers."""
     fields: Headers = []
-    others = headers
+    birth = [headers.get(name) for name in _ORIGIN_HEADERS]
     if None not in birth:
         fields.append((BORN, "{} {} {}".format(*birth).encode()))
-        others = {name: found for name, found in headers.items() if name not in _ORIGIN_HEADERS}
+        headers = {name: found for name, found in headers.items() if name not in _ORIGIN_HEADERS}
+
+    # Properties whose names have a meaning in Kafka are renamed.
     names = {BORN: f"{PREFIX}p-{BORN}"}
     if _EVENT in properties:
         names[_CONTENT_TYPE] = f"{PREFIX}p-{_CONTENT_TYPE}"
         if isinstance(properties.get(_EVENT_TYPE), str):
             names[_EVENT_TYPE] = _CONTENT_TYPE
+
     # Bytes that are not UTF-8 are read as Binary without a type, so they stay as other clients wrote them.
-    if raw := {name: each for name, each in properties.items() if _is_opaque(each) and not name.startswith(PREFIX)}:
+    raw = {name: each for name, each in properties.items() if _is_opaque(each) and not name.startswith(PREFIX)}
+    if raw:
         properties = {name: each for name, each in properties.items() if name not in raw}
         fields += [(names.get(name, name), each) for name, each in raw.items()]
-    fields += [(names.get(name, name), _whole(text)) for name, text in to_fields(Record(b"", None, properties, others))]
-    return value, key, timestamp_ms, fields
+
+    texts = to_fields(Record(b"", None, properties, headers))
+    fields += [(names.get(name, name), _whole(text)) for name, text in texts]
+    return fields
 
 
 def _without(properties: dict[str, Any], name: str) -> dict[str, Any]:

@@ -68,7 +68,7 @@ def _wrapped(data: bytes, count: int, now_ms: int, producer_id: int, decoded_byt
 def as_native(data: bytes, *, hidden: bool = False) -> bytes:
     """A stored batch in format 1. Of a marker, or a `hidden` batch of Kafka's, only holes are left.
 
-    Raises OMSRuntimeException 1501 if one of Kafka's is damaged, and OMSUnsupportException if the package for its
+    Raises `Code.STORAGE_SERVICE_ERROR` if one of Kafka's is damaged, and OMSUnsupportException if the package for its
     compression is missing.
     """
     if not is_kafka(data):

@@ -15,6 +15,7 @@ from openmessaging.model.access_point import UrlLike, operation_timeout
 from openmessaging.model.arguments.conversion import Limit, as_given, converting
 from openmessaging.model.arguments.keywords import Properties, ReceiveOptions, SendHeaders
 from openmessaging.model.arguments.other_words import explains_attributes, unknown_keyword
+from openmessaging.model.arguments.signatures import shows_options
 from openmessaging.model.destination import DEFAULT_NAMESPACE, check_name, check_namespace, full_name
 from openmessaging.model.driver.transaction import TransactionCheck
 from openmessaging.model.errors import OMSDestinationException, OMSRuntimeException
@@ -62,18 +63,33 @@ def connect(
     requires: Iterable[str] = (),
     emulate: Iterable[str] = (),
 ) -> AccessPoint:
-    """Connect to a directory or a broker. The connection opens on entering or on first use.
+    """Connect to a directory or a broker.
+
+    The connection opens when you enter it as a context manager, or on its first use.
+
+    ```python
+    async with oms.connect("./orders") as mq:
+        await mq.send("orders", b"two pizzas")
+    ```
 
     Args:
-        url: a directory (`./orders`); `memory://`; a server (`oms://host`, `http://host`, `kafka://a,b`,
-            `redis://localhost:6379`); or the standard's `oms:<driver>://[account@]host[:port],…/<region>[:namespace]`.
-            A provider's URL works as it is (`rediss://:password@host`), also as a value of pydantic.
-        attributes: standard options (`OPERATION_TIMEOUT` in ms, `CONSUMER_ID`, `ACCOUNT_KEY`) and driver options.
-        namespace: the namespace of bare queue names. A namespace in the URL takes precedence.
-        requires: capabilities (`delay`, `filter`, …) that the system must have, or opening fails.
-        emulate: capabilities to emulate if the system lacks them (`delay`, `key-order`, …), or `all` that are safe.
+        url: Where the queues are. This is a directory (`./orders`), `memory://`, or a server (`oms://host`,
+            `http://host`, `kafka://a,b`, `redis://localhost:6379`). A hosting provider's URL
+            (`rediss://:password@host`) works unchanged, also as a pydantic value. So does the standard's long form,
+            `oms:<driver>://[account@]host[:port],…/<region>[:namespace]`.
+        attributes: Options of the connection and its driver, by name. The standard ones are `OPERATION_TIMEOUT` (in
+            milliseconds, 30,000 unless set), `CONSUMER_ID` and `ACCOUNT_KEY`. Default: none.
+        namespace: The namespace of queue names that have none. A namespace in the URL takes precedence. Default:
+            `default`.
+        requires: Capabilities that your program needs, such as `delay` or `filter`. Opening the connection fails if the
+            system lacks one. Default: none.
+        emulate: Capabilities that the client may emulate if the system lacks them, such as `delay` or `key-order`.
+            `all` allows every emulation that is safe on the system. Default: none.
 
-    Raises OMSRuntimeException 10001 for an invalid URL, 1418 for an invalid namespace or capability.
+    Raises:
+        OMSRuntimeException: The URL is invalid (`ErrorKind.BAD_URL`).
+        OMSRuntimeException: The namespace is invalid, or a capability is unknown or cannot be emulated
+            (`ErrorKind.BAD_ARGUMENT`).
     """
     return AccessPoint(url, attributes, namespace, requirements_of(requires, emulate))
 
@@ -96,9 +112,10 @@ class _Scope:
 
 @explains_attributes("connection")
 class AccessPoint(Openable):
-    """A connection to a messaging system, made by `connect`. Tasks and threads may share it.
+    """A connection to a messaging system. Create one with `connect`.
 
-    `send` and `receive` are enough for most programs; producers and consumers offer more.
+    Tasks and threads may share an access point. Its `send` and `receive` are enough for most programs. For more
+    control, create a producer or a consumer.
     """
 
     intervals = INTERVALS
@@ -114,7 +131,7 @@ class AccessPoint(Openable):
         self.namespace = check_namespace(self._parsed.namespace or namespace)
         """The current namespace; `resource_manager().switch_namespace` changes it."""
         self.operation_timeout = operation_timeout(self._attributes)
-        """Timeout of calls in seconds, from the attribute OPERATION_TIMEOUT."""
+        """The timeout of calls in seconds. The attribute `OPERATION_TIMEOUT` sets it."""
         self._scopes: dict[object, _Scope] = {}
         self._stopped = False
         self._is_test_kit = False
@@ -122,7 +139,7 @@ class AccessPoint(Openable):
 
     @property
     def version(self) -> str:
-        """Version of this implementation."""
+        """The version of this library."""
         from importlib.metadata import PackageNotFoundError, version
 
         try:
@@ -132,32 +149,40 @@ class AccessPoint(Openable):
 
     @property
     def url(self) -> str:
-        """The URL that it connects to. A password in it has moved to `attributes`."""
+        """The URL of the connection, without its password. The password is in `attributes`."""
         return self._parsed.url
 
     @property
     def system(self) -> str:
-        """The name of the driver in the URL: `embedded`, `oms`, `kafka`… For `django://` it is `postgresql`."""
+        """The name of the driver, such as `embedded`, `oms` or `kafka`. For `django://` it is `postgresql`."""
         return "postgresql" if self._parsed.driver == "django" else self._parsed.driver
 
     @property
     def spec_version(self) -> str:
-        """Version of the standard."""
+        """The version of the OpenMessaging standard that this library implements."""
         return VERSION
 
     @property
     def attributes(self) -> dict[str, Any]:
-        """A copy of the attributes, those of the URL included."""
+        """A copy of the connection's attributes, including those that the URL sets."""
         return dict(self._attributes)
 
     @property
     def capabilities(self) -> frozenset[Capability]:
-        """The supported features, native or emulated. Raises OMSRuntimeException 1503 before the connection is open."""
+        """The features that are available, either natively or through emulation.
+
+        Raises:
+            OMSRuntimeException: The connection is not open (`ErrorKind.CLOSED`).
+        """
         return self._opened().capabilities
 
     @property
     def traits(self) -> Traits:
-        """How the system behaves, and its limits. Raises as `capabilities`."""
+        """The behaviour and limits of the system.
+
+        Raises:
+            OMSRuntimeException: The connection is not open (`ErrorKind.CLOSED`).
+        """
         for scope in list(self._scopes.values()):  # They are the same for every event loop.
             if scope.driver is not None:
                 return scope.driver.traits
@@ -165,23 +190,31 @@ class AccessPoint(Openable):
 
     @property
     def emulated(self) -> frozenset[Capability]:
-        """The capabilities that this process emulates. Raises as `capabilities`."""
+        """The capabilities that this process emulates.
+
+        Raises:
+            OMSRuntimeException: The connection is not open (`ErrorKind.CLOSED`).
+        """
         return self._opened().emulated
 
     @property
     def not_emulated(self) -> frozenset[Capability]:
-        """The capabilities that `emulate="all"` allows, but that cannot be emulated safely here. Raises 1503."""
+        """The capabilities that `emulate="all"` allows, but that cannot be emulated safely on this system.
+
+        Raises:
+            OMSRuntimeException: The connection is not open (`ErrorKind.CLOSED`).
+        """
         return self._requirements.emulate - self.capabilities
 
     @property
     def max_body_bytes(self) -> int:
-        """The largest body that the system accepts; `sys.maxsize` until the connection is open."""
+        """The size of the largest body that the system accepts. It is `sys.maxsize` until the connection is open."""
         drivers = [scope.driver for scope in list(self._scopes.values()) if scope.driver is not None]
         return drivers[0].max_body_bytes if drivers else sys.maxsize
 
     @property
     def server(self) -> tuple[str, int] | None:
-        """The first host of the URL and its port; None for an embedded store."""
+        """The first host in the URL and its port, or None for an embedded store."""
         return next(iter(self._parsed.addresses), None)
 
     @property
@@ -191,11 +224,12 @@ class AccessPoint(Openable):
 
     @property
     def current_state(self) -> ServiceState:
-        """STARTED while the connection is open."""
+        """The state of the connection, which is `ServiceState.STARTED` while it is open."""
         if any(scope.driver is not None for scope in list(self._scopes.values())):
             return ServiceState.STARTED
         return ServiceState.STOPPED if self._stopped else ServiceState.INITIALIZED
 
+    @shows_options(SendHeaders)
     async def send(
         self,
         queue: str,
@@ -206,17 +240,32 @@ class AccessPoint(Openable):
         connection: object = None,
         **headers: Unpack[SendHeaders],
     ) -> SendResult:
-        """Send a message and return when it is stored.
+        """Send a message, and return when it is stored.
+
+        ```python
+        await mq.send("orders", {"item": "pizza"}, key="alice")
+        await mq.send("reminders", "rate your order", delay=3600)
+        ```
 
         Args:
-            queue: the queue's name.
-            body: bytes, text (sent as UTF-8), or a dict, list, dataclass, Struct or pydantic model (sent as JSON).
-            key: messages with the same key go to the same partition, in order.
-            properties: your own fields.
-            connection: a database connection or session whose transaction the send joins; see `Producer.send`.
-            **headers: as in `Producer.create_message`: `delay`, `ttl`, `priority`…
+            queue: The name of the queue.
+            body: Bytes, a string (sent as UTF-8), or a dict, list, dataclass, Struct or pydantic model (sent as JSON).
+            key: Messages with the same key go to the same partition and stay in order. Default: no key.
+            properties: Your own fields, as a mapping from names to strings, bytes, booleans or numbers. Default: none.
+            connection: A database connection or session. The send joins its transaction, as in `Producer.send`.
+                Default: send at once.
+            **headers: Header fields and times, such as `delay`, `ttl` and `priority`. See `Producer.create_message`.
 
-        Raises as `Producer.send`.
+        Returns:
+            The id of the message, and where it was stored.
+
+        Raises:
+            OMSMessageFormatException: The body, a property or a header field is invalid (`ErrorKind.BAD_MESSAGE`).
+            OMSMessageFormatException: The message exceeds a size limit (`ErrorKind.TOO_LARGE`).
+            OMSDestinationException: The queue does not exist and may not be created (`ErrorKind.NOT_FOUND`).
+            OMSTimeOutException: The system did not answer in time (`ErrorKind.TIMEOUT`). The message may still have
+                been stored.
+            OMSRuntimeException: The send failed for another of the reasons that `Producer.send` lists.
         """
         producers = self._scope().producers
         producer = producers.get(self.namespace) or producers.setdefault(self.namespace, self.create_producer())
@@ -231,6 +280,7 @@ class AccessPoint(Openable):
         return result
 
     @converting
+    @shows_options(ReceiveOptions)
     def receive(
         self,
         queue: str | Iterable[str],
@@ -240,20 +290,35 @@ class AccessPoint(Openable):
         prefetch: Limit = 32,
         **options: Unpack[ReceiveOptions],
     ) -> AsyncIterator[ReceivedMessage]:
-        """Iterate over a queue's messages as a member of a consumer group. Unacknowledged messages are redelivered.
+        """Iterate over the messages of a queue, as a member of a consumer group.
 
-        Loops with the same arguments share one consumer, which stays in its group until the connection closes. So
-        messages can be acknowledged after the loop, and the next loop continues where this one ended. With
-        `broadcast=True`, each loop has a consumer of its own that stops when the loop is left.
+        Acknowledge each message when you have handled it. A message that is not acknowledged is delivered again.
+
+        ```python
+        async for message in mq.receive("orders", group="kitchen"):
+            print(message.text)
+            await message.ack()
+        ```
+
+        Loops with the same arguments share one consumer, which stays in its group until the connection closes. You can
+        therefore acknowledge messages after the loop, and the next loop continues where this one ended. With
+        `broadcast=True`, each loop has its own consumer, which stops when you leave the loop.
 
         Args:
-            queue: one queue, several, or a pattern such as `orders.*`.
-            group: the consumer group; None: the attribute CONSUMER_ID, or `default`.
-            timeout: the loop ends after this many seconds without a message; None: when the connection closes.
-            prefetch: messages fetched ahead. They go back to the group when the loop is left.
-            **options: as in `create_pull_consumer`: `order`, `start`, `filter`, `invisible_time`, `retry`…
+            queue: One queue, a list of queues, or a pattern such as `orders.*`.
+            group: The consumer group. Its members share the messages, and each group gets every message. Default: the
+                attribute `CONSUMER_ID`, or else `default`.
+            timeout: The loop ends after this many seconds without a message. Default: it runs until the connection
+                closes.
+            prefetch: The maximum number of messages to fetch ahead. They return to the group when you leave the loop.
+                Default: 32.
+            **options: Options of `create_pull_consumer`, such as `order`, `start`, `filter`, `invisible_time` and
+                `retry`.
 
-        Raises as `PullConsumer.receive`, and TypeError for an unknown option.
+        Raises:
+            OMSDestinationException: The queue does not exist and may not be created (`ErrorKind.NOT_FOUND`).
+            OMSRuntimeException: Receiving failed for one of the reasons that `PullConsumer.receive` lists.
+            TypeError: An option is unknown.
         """
         known = ReceiveOptions.__annotations__
         for name in options.keys() - known:
@@ -295,22 +360,33 @@ class AccessPoint(Openable):
         transaction_state_check_listener: TransactionStateCheckListener | CheckFunction | None = None,
         transaction_check: TransactionCheck | None = None,
     ) -> Producer:
-        """Create a producer.
+        """Create a producer, which offers more ways to send than `send` does.
+
+        ```python
+        async with mq.create_producer(linger=0.005) as producer:
+            await producer.send("orders", b"two pizzas")
+        ```
 
         Args:
-            linger: seconds to wait for more messages before sending a batch. With 0, concurrent sends still share one.
-            batch_bytes: a batch is sent as soon as it reaches this size.
-            buffer_bytes: limit on unsent bytes; `send` waits while the buffer is full.
-            timeout: seconds that a send waits for buffer space, and again for the response; None: OPERATION_TIMEOUT.
-            compression: `none`, `zstd` or `lz4`, per batch.
-            name: makes sends idempotent across reconnects and restarts. Starting another producer with the same name
-                fences this one: its sends fail from then on.
-            producer_id: producers with the same id answer transaction checks for each other's prepared messages; None:
-                the attribute PRODUCER_ID, or `default`.
-            transaction_state_check_listener: decides prepared messages that are in doubt; required for `prepare`.
-            transaction_check: when that listener is called.
+            linger: Seconds to wait for more messages before a batch is sent. Concurrent sends share a batch even
+                without a wait. Default: 0.
+            batch_bytes: A batch is sent as soon as it reaches this size. Default: 1 MiB.
+            buffer_bytes: The maximum size of all unsent messages. `send` waits while the buffer is full. Default: 32
+                MiB.
+            timeout: Seconds that a send waits for space in the buffer, and then again for the response. Default: the
+                connection's `OPERATION_TIMEOUT`.
+            compression: How batches are compressed: `none`, `zstd` or `lz4`. Default: `none`.
+            name: A name makes sends idempotent across reconnects and restarts. When another producer starts with the
+                same name, this one is fenced: all its further sends fail. Default: no name.
+            producer_id: Producers with the same id answer the transaction checks for each other's prepared messages.
+                Default: the attribute `PRODUCER_ID`, or else `default`.
+            transaction_state_check_listener: Decides whether to commit a prepared message that is in doubt. `prepare`
+                requires this listener. Default: none.
+            transaction_check: When and how often that listener is called. Default: `TransactionCheck()`.
 
-        Raises OMSRuntimeException 1418 for an unknown compression, an invalid producer id, or times out of range.
+        Raises:
+            OMSRuntimeException: The compression is unknown, the name or producer id is invalid, or a number is out of
+                range (`ErrorKind.BAD_ARGUMENT`).
         """
         return Producer(
             self,
@@ -341,22 +417,40 @@ class AccessPoint(Openable):
         prefetch: Limit = 500,
         backoff: Backoff | None = None,
     ) -> PullConsumer:
-        """Create a consumer that you poll with `receive`.
+        """Create a consumer that you poll with `receive` or `batch_receive`.
+
+        ```python
+        async with mq.create_pull_consumer("orders", "kitchen") as consumer:
+            message = await consumer.receive(timeout=5)
+        ```
+
+        `order`, `start`, `invisible_time`, `retry` and `filter` are settings of the group. A group that already exists
+        keeps its settings, unless you pass `update=True`.
 
         Args:
-            queue: one queue, several, or a pattern such as `orders.*`; see `bind_queue`.
-            group: the consumer group; None: the attribute CONSUMER_ID, or `default`.
-            order: with `key`, the group has one message per key in flight; different keys run in parallel.
-            start: where a new group begins: `earliest`, `latest`, `offset:<n>` or `ts:<ms>`.
-            invisible_time: seconds that a received message is hidden from the rest of its group (visibility timeout).
-            retry: the redelivery delays, and the number of deliveries before a message is dead-lettered.
-            broadcast: receive every message, through a private group that is deleted when the consumer stops.
-            update: replace the settings of an existing group with these.
-            filter: an SQL condition that messages must match, such as `color = 'red' AND weight > 5`. None keeps the
-                group's filter; one that differs from an existing group's is an error (1418).
-            prefetch: maximum messages fetched ahead of `receive`; 0 or 1: none, so idle consumers get their share.
-                From this library's store, a slow consumer fetches fewer by itself.
-            backoff: an alias of `retry`.
+            queue: One queue, a list of queues, or a pattern such as `orders.*`. Default: none, until you call
+                `bind_queue`.
+            group: The consumer group. Default: the attribute `CONSUMER_ID`, or else `default`.
+            order: With `key`, the group handles one message per key at a time, and different keys in parallel. Default:
+                `none`.
+            start: Where a new group starts: `earliest`, `latest`, `offset:<n>` or `ts:<ms>`. Default: `earliest`.
+            invisible_time: The visibility timeout, or lease. A received message is hidden from the rest of its group
+                for this many seconds. Default: 30.
+            retry: The delays between deliveries of a failed message, and the number of deliveries before it moves to
+                the dead-letter queue. Default: `Backoff()`, which allows 16 deliveries.
+            broadcast: Receive every message, through a private group that is deleted when the consumer stops. Default:
+                False.
+            update: Replace the settings of an existing group with these. Default: False.
+            filter: An SQL condition that messages must match, such as `color = 'red' AND weight > 5`. If an existing
+                group has a different filter, joining it fails with `ErrorKind.BAD_ARGUMENT`. Default: the group keeps
+                its filter.
+            prefetch: The maximum number of messages to fetch ahead of `receive`. With 0 or 1, nothing is fetched ahead,
+                so idle consumers get their share. On this library's own store, a slow consumer fetches fewer
+                automatically. Default: 500.
+            backoff: An alias of `retry`.
+
+        Raises:
+            OMSRuntimeException: A name or an option is invalid (`ErrorKind.BAD_ARGUMENT`).
         """
         from openmessaging.runtime.aio.consuming.pull import PullConsumer
 
@@ -387,20 +481,42 @@ class AccessPoint(Openable):
         backoff: Backoff | None = None,
         batch_size: Limit | None = 100,
     ) -> PushConsumer:
-        """Create a consumer that calls a listener; see `bind_queue`. Takes the options of `create_pull_consumer`, and:
+        """Create a consumer that calls a listener for each message. Add listeners with `PushConsumer.bind_queue`.
+
+        ```python
+        async with mq.create_push_consumer("kitchen", concurrency=8) as consumer:
+            await consumer.bind_queue("orders", lambda message, context: print(message.text))
+            ...
+        ```
 
         Args:
-            concurrency: maximum concurrent listener calls. None: 16 with `order="key"`, otherwise one per partition, in
-                order. A number gives up partition order, but not key order.
-            batch: maximum messages per call of a listener that is bound with `batch=True`; None: 100.
-            prefetch: maximum messages per queue fetched while all listeners are busy. A slow listener fetches fewer
-                or none, which leaves them to idle consumers.
-            ack: `after success` acknowledges when the listener returns; with `manual` the listener acknowledges through
-                its context. In both modes an exception nacks the message.
-            max_processing: seconds after which a call is cancelled and counts as failed; 0: no limit. A thread
-                cannot be killed: it is left running, and should check `context.cancelled`.
-            grace: seconds that `stop` waits for running listeners.
-            batch_size: an alias of `batch`.
+            group: The consumer group. Default: the attribute `CONSUMER_ID`, or else `default`.
+            order: With `key`, the group handles one message per key at a time. Default: `none`.
+            start: Where a new group starts: `earliest`, `latest`, `offset:<n>` or `ts:<ms>`. Default: `earliest`.
+            invisible_time: The length of a lease in seconds. The consumer renews it while a listener runs. Default: 30.
+            retry: The delays between deliveries of a failed message, and their number. Default: `Backoff()`.
+            broadcast: Receive every message, through a private group. Default: False.
+            update: Replace the settings of an existing group with these. Default: False.
+            filter: An SQL condition that messages must match, as in `create_pull_consumer`. Default: the group keeps
+                its filter.
+            concurrency: The maximum number of listener calls at a time. Setting it gives up the order within a
+                partition, but not the order per key. Default: 16 with `order="key"`, and otherwise one call per
+                partition.
+            batch: The maximum number of messages per call, for a listener that is bound with `batch=True`. Default:
+                100.
+            prefetch: The maximum number of messages per queue to fetch while all listeners are busy. A slow listener
+                fetches fewer or none, which leaves them to idle consumers. Default: 32.
+            ack: With `after success`, a message is acknowledged when the listener returns. With `manual`, the listener
+                acknowledges it through its context. In both modes, an exception nacks the message. Default:
+                `after success`.
+            max_processing: A call that runs for this many seconds is cancelled and counts as failed. 0 means no limit.
+                A thread cannot be killed, so a long call in a thread should check `context.cancelled`. Default: 900.
+            grace: Seconds that `stop` waits for running listeners. Default: 30.
+            backoff: An alias of `retry`.
+            batch_size: An alias of `batch`.
+
+        Raises:
+            OMSRuntimeException: A name or an option is invalid (`ErrorKind.BAD_ARGUMENT`).
         """
         from openmessaging.runtime.aio.consuming.push import PushConsumer
 
@@ -433,22 +549,32 @@ class AccessPoint(Openable):
         grace: Seconds = 30.0,
         backoff: Backoff | None = None,
     ) -> ServiceEndpoint:
-        """Create a service that answers the requests sent to a queue with `Producer.request`.
+        """Create a service, which answers the requests that `Producer.request` sends to a queue.
+
+        ```python
+        async with mq.create_service("greetings", lambda request: f"Hello, {request.text}"):
+            ...
+        ```
 
         Args:
-            queue: the request queue.
-            handler: a function (or coroutine function, with asyncio) that takes a `Request` and returns the reply: a
-                body as for `send`, a message, or None for an empty one. A generator replies with a stream. Exceptions
-                reach the requester, with the code and text of an OMSRuntimeException, otherwise with code 1500.
-            group: services in one group share the requests; each group gets all. None: as in `create_pull_consumer`.
-            concurrency: maximum requests handled at once.
-            invisible_time: seconds until a request goes to another service if this one crashes.
-            retry: delays and number of deliveries (default 3) for a request whose service crashed.
-            broadcast: use a private group, so that this service gets every request.
-            grace: seconds that `stop` waits for running handlers.
-            backoff: an alias of `retry`.
+            queue: The queue that receives the requests.
+            handler: A function that takes a `Request` and returns the reply. With asyncio, it may be a coroutine
+                function. The reply is a body as for `send`, a message, or None for an empty body. A generator replies
+                with a stream. An exception reaches the requester as an `OMSRemoteException`. That keeps the code and
+                reason of an `OMSRuntimeException`, and has `ErrorKind.INTERNAL` for any other exception.
+            group: Services in the same group share the requests, and each group gets every request. Default: the
+                attribute `CONSUMER_ID`, or else `default`.
+            concurrency: The maximum number of requests to handle at a time. Default: 16.
+            invisible_time: If this service crashes, its requests go to another service after this many seconds.
+                Default: 10.
+            retry: The delays and the number of deliveries for a request whose service crashed. Default: 3 deliveries,
+                with a first delay of 0.1 seconds.
+            broadcast: Use a private group, so that this service gets every request. Default: False.
+            grace: Seconds that `stop` waits for running handlers. Default: 30.
+            backoff: An alias of `retry`.
 
-        Raises OMSRuntimeException 1418 for an invalid name or a concurrency below 1.
+        Raises:
+            OMSRuntimeException: A name is invalid, or `concurrency` is less than 1 (`ErrorKind.BAD_ARGUMENT`).
         """
         from openmessaging.runtime.aio.requesting.service import ServiceEndpoint
 
@@ -479,18 +605,23 @@ class AccessPoint(Openable):
         batch: Limit = 100,
         batch_size: Limit = 100,
     ) -> Router:
-        """Create a router, which runs the routes of the current namespace that call the given functions.
+        """Create a router, which runs those routes of the current namespace that call the given functions.
 
-        It follows routes as they are created and deleted. Several routers, in any processes, share the messages.
+        The router notices when routes are created and deleted. Several routers share the messages, even across
+        processes.
+
+        A function takes a message, which it may change. It returns a message, a body, a list of these to send one
+        message for each, or None to drop the message. If it raises an exception, the message is delivered again, unless
+        the exception is a `Reject`. A `Retry` sets the delay. A function may run twice for one message, but its result
+        is stored only once.
 
         Args:
-            functions: functions (or coroutine functions, with asyncio) by the names that routes use. Each takes a
-                message, which it may change, and returns a message, a body (bytes, text, dict…), a list of these (one
-                message per item), or None to drop it. After an exception the message is redelivered, unless `Retry` or
-                `Reject` says otherwise. A function may run twice for a message, but its result is stored once.
-            concurrency: maximum concurrent calls per route. Messages with the same key stay in order.
-            batch: maximum messages per commit.
-            batch_size: an alias of `batch`.
+            functions: The functions, under the names that routes use for them. With asyncio, they may be coroutine
+                functions.
+            concurrency: The maximum number of calls at a time for each route. Messages with the same key stay in order.
+                Default: 1.
+            batch: The maximum number of messages per commit. Default: 100.
+            batch_size: An alias of `batch`.
         """
         from openmessaging.runtime.aio.consuming.router import Router
 
@@ -498,13 +629,17 @@ class AccessPoint(Openable):
         return Router(self, functions, concurrency=concurrency, batch_size=size)
 
     def table(self, queue: str) -> Table:
-        """View a queue as a table of the newest message per key. Raises OMSRuntimeException 1418 for a bad name."""
+        """Return a view of a queue as a table, which holds the newest message for each key.
+
+        Raises:
+            OMSRuntimeException: The queue name is invalid (`ErrorKind.BAD_ARGUMENT`).
+        """
         from openmessaging.runtime.aio.consuming.table import Table
 
         return Table(self, queue)
 
     def create_consumer(self, queue: str | Iterable[str] | None = None, group: str | None = None) -> PullConsumer:
-        """Alias of `create_pull_consumer`, from version 1.0.0-alpha of the standard."""
+        """Create a pull consumer. This is the name of `create_pull_consumer` in version 1.0.0-alpha of the standard."""
         return self.create_pull_consumer(queue, group)
 
     def resource_manager(self) -> ResourceManager:
@@ -514,31 +649,47 @@ class AccessPoint(Openable):
         return ResourceManager(self)
 
     def message_factory(self) -> Producer:
-        """Return a producer for `create_message`; it need not be started."""
+        """Return a producer whose `create_message` you can call without starting it."""
         return self.create_producer()
 
     def full(self, queue: str) -> str:
-        """The full name of a queue. Raises OMSRuntimeException 1418 for an invalid one."""
+        """Return the full name of a queue, which includes its namespace: `default://orders`.
+
+        Raises:
+            OMSRuntimeException: The queue name is invalid (`ErrorKind.BAD_ARGUMENT`).
+        """
         return full_name(queue, self.namespace)
 
     def group_name(self, group: str | None) -> str:
-        """Validate a group name, or return the default for None. Raises OMSRuntimeException 1418."""
+        """Validate a group name, or return the default for None. Raises `Code.BAD_PARAMETER` for an invalid name."""
         return check_name(group or self._attributes.get("CONSUMER_ID", DEFAULT_GROUP), "group")
 
     def producer_id(self, given: str | None) -> str:
-        """Validate a producer id, or return the default for None. Raises OMSRuntimeException 1418."""
+        """Validate a producer id and return it, or return the default id for None.
+
+        Raises:
+            OMSRuntimeException: The id is invalid (`ErrorKind.BAD_ARGUMENT`).
+        """
         return check_name(given or self._attributes.get("PRODUCER_ID", DEFAULT_GROUP), "producer_id")
 
     async def startup(self) -> None:
-        """Open the connection unless it is open. Raises OMSRuntimeException 10000 or the driver's own code."""
+        """Open the connection. This does nothing if it is already open.
+
+        Raises:
+            OMSRuntimeException: The driver is missing, or it cannot open the system (`ErrorKind.CANNOT_CONNECT`). A
+                driver may report a more specific error instead.
+            OMSTimeOutException: The connection did not open within `OPERATION_TIMEOUT` (`ErrorKind.TIMEOUT`).
+            OMSUnsupportException: The system lacks a capability that `requires` names (`ErrorKind.UNSUPPORTED`).
+        """
         self._stopped = False
         self._scopes.setdefault(current_scope(), _Scope())
         await self.get_driver()
 
     async def shutdown(self) -> None:
-        """Stop the producers and consumers and close the connection (with asyncio: those of this event loop).
+        """Stop all producers and consumers, and close the connection.
 
-        Waits at most OPERATION_TIMEOUT in total for an unresponsive system, then raises the first error.
+        If the system does not respond, this waits for at most `OPERATION_TIMEOUT` in total, and then raises the first
+        error. With asyncio, it affects only what was started in the current event loop.
         """
         scope = self._scopes.pop(current_scope(), None)
         if scope is None:
@@ -560,7 +711,7 @@ class AccessPoint(Openable):
                 raise failure
 
     async def close(self) -> None:
-        """Alias of `shutdown`."""
+        """Close the connection. This is an alias of `shutdown`."""
         await self.shutdown()
 
     async def __aenter__(self) -> Self:
@@ -571,7 +722,7 @@ class AccessPoint(Openable):
         await self.shutdown()
 
     async def get_driver(self) -> Driver:
-        """The driver, opened on first use. Raises OMSRuntimeException 1503 after `shutdown`."""
+        """Return the driver, and open it on first use. Raises `ErrorKind.CLOSED` after `shutdown`."""
         scope = self._scope()
         if scope.driver is None:
             attempt = scope.open_failure.attempt()

@@ -29,8 +29,8 @@ async def open_driver(
 ) -> Driver:
     """Open the driver of an access point.
 
-    Raises OMSRuntimeException 10000 if the driver is missing or cannot open, or the driver's own code; 1410 after
-    OPERATION_TIMEOUT; OMSUnsupportException if it lacks a required capability.
+    Raises `Code.CANNOT_BUILD_AN_ACCESS_POINT` if the driver is missing or cannot open, or the driver's own code;
+    `Code.REQUEST_TIMEOUT` after OPERATION_TIMEOUT; OMSUnsupportException if it lacks a required capability.
     """
     factory = find_factory(access_point.driver, str(attributes.get("DRIVER_IMPL", "")), access_point.url)
     try:

@@ -36,11 +36,14 @@ class Service(Entered):
 
     @property
     def current_state(self) -> ServiceState:
-        """The lifecycle state."""
+        """The current state, such as `ServiceState.STARTED`."""
         return self._state
 
     async def start(self) -> None:
-        """Start, unless already started. May be called again after `stop`, or after its event loop has closed."""
+        """Start this object. Nothing happens if it is already started.
+
+        You can start it again after `stop`, or after its event loop has closed.
+        """
         attempt = self._start_failure.attempt()
         async with self._transition:
             if self._state is ServiceState.STARTED:
@@ -59,7 +62,7 @@ class Service(Entered):
             self._enter(ServiceState.STARTED)
 
     async def stop(self) -> None:
-        """Finish work in flight and release resources. Does nothing unless started."""
+        """Finish the work in flight and release all resources. Nothing happens unless this object is started."""
         async with self._transition:
             if self._state is not ServiceState.STARTED:
                 return
@@ -74,15 +77,15 @@ class Service(Entered):
                 self._enter(ServiceState.STOPPED)
 
     async def startup(self) -> None:
-        """Alias of `start`, from older versions of the standard."""
+        """Start this object. This is the name of `start` in older versions of the standard."""
         await self.start()
 
     async def shutdown(self) -> None:
-        """Alias of `stop`, from older versions of the standard."""
+        """Stop this object. This is the name of `stop` in older versions of the standard."""
         await self.stop()
 
     async def close(self) -> None:
-        """Alias of `stop`, for `contextlib.closing` and the like."""
+        """Stop this object. This is an alias of `stop`, for helpers such as `contextlib.closing`."""
         await self.stop()
 
     async def __aenter__(self) -> Self:
@@ -96,12 +99,12 @@ class Service(Entered):
         self._state = state
 
     def _require_started(self) -> None:
-        """Raises OMSRuntimeException 1503 unless started."""
+        """Raise `ErrorKind.CLOSED` unless the service is started."""
         if self._state is not ServiceState.STARTED:
             raise not_started(self._kind, self._state)
 
     def _require_here(self) -> None:
-        """Raises OMSRuntimeException 1503 outside the event loop it was started in."""
+        """Raise `Code.SERVICE_NOT_AVAILABLE` outside the event loop in which the service was started."""
         if current_scope() is not self._scope:
             step = "Start it again in this one" if has_ended(self._scope) else f"Create a {self._kind} for each"
             raise error(
@@ -111,7 +114,10 @@ class Service(Entered):
             )
 
     def leave(self) -> None:
-        """Reset to INITIALIZED without closing anything: in a forked child, or after the event loop has closed."""
+        """Reset the state to `INITIALIZED` without closing anything.
+
+        The library calls this in a forked child process, and after the event loop has closed.
+        """
         self._enter(ServiceState.INITIALIZED)
         self._transition = Lock()
 

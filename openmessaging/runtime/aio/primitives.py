@@ -1,4 +1,9 @@
-"""Concurrency primitives of the asyncio API; `openmessaging.runtime.threads.primitives` has the same names."""
+"""The concurrency primitives of the asyncio API: futures, locks, tasks, timers and fetches.
+
+Producers and consumers are written once, for asyncio, and `scripts/unasync.py` generates the blocking API from them.
+That works because they use this module instead of `asyncio`, and `openmessaging.runtime.threads.primitives` implements
+the same names with threads. A name that you add here needs a counterpart there.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +32,7 @@ from openmessaging.system.loops import is_awaitable
 T = TypeVar("T")
 
 IDLE_WAIT = 3600.0
-"""Longest single wait of a fetch, seconds; closing interrupts it."""
+"""The longest time in seconds that a single fetch waits. Closing the consumer interrupts the wait."""
 AWAITS = True
 """Whether the application's functions may be coroutine functions."""
 
@@ -35,19 +40,25 @@ sleep = asyncio.sleep
 
 
 class Future(asyncio.Future[T]):
-    """The pending result of a call. Await it, or use the methods below."""
+    """The pending result of `Producer.send_async`. It is an `asyncio.Future` that also has the standard's methods."""
 
     def is_done(self) -> bool:
-        """Whether it has a result, an error, or was cancelled."""
+        """Return whether the future has a result, has failed, or was cancelled."""
         return self.done()
 
     def is_cancelled(self) -> bool:
-        """Whether it was cancelled."""
+        """Return whether the future was cancelled."""
         return self.cancelled()
 
     async def get(self, timeout: Seconds | None = None) -> T:
-        """Wait for the result. Raises its error, or OMSTimeOutException 1410 after `timeout` seconds, which does not
-        cancel the call."""
+        """Wait for the result and return it. If the call has failed, this raises its error.
+
+        Args:
+            timeout: Seconds to wait. A timeout does not cancel the call. Default: no limit.
+
+        Raises:
+            OMSTimeOutException: There was no result within `timeout` (`ErrorKind.TIMEOUT`).
+        """
         timeout = None if timeout is None else wait_seconds(timeout, "timeout")
         done, _ = await asyncio.wait([self], timeout=timeout)
         if not done:
@@ -55,11 +66,11 @@ class Future(asyncio.Future[T]):
         return self.result()
 
     def get_throwable(self) -> BaseException | None:
-        """The error; None on success or while it runs."""
+        """Return the error of the call, or None if it has succeeded, was cancelled or is still running."""
         return self.exception() if self.done() and not self.cancelled() else None
 
     def add_listener(self, listener: Callable[[Future[T]], object]) -> None:
-        """Call `listener` with this future when it is done, at once if it is."""
+        """Call `listener(future)` when the future is done. If it is already done, the listener is called at once."""
         if self.done():
             listener(self)
         else:
@@ -99,15 +110,15 @@ class Task:
         self._task = supervisor.detach("client-work", function(*arguments))
 
     def is_done(self) -> bool:
-        """Whether it has ended."""
+        """Return whether the task has ended."""
         return self._task.done()
 
     def is_ending(self) -> bool:
-        """Whether it has ended or is being cancelled."""
+        """Return whether the task has ended or is being cancelled."""
         return self._task.done() or self._task.cancelling() > 0
 
     def is_current(self) -> bool:
-        """Whether the caller runs in it."""
+        """Return whether the caller runs in this task."""
         return self._task is asyncio.current_task()
 
     def cancel(self) -> None:
@@ -137,16 +148,19 @@ def is_failure(raised: BaseException, *, ending: bool) -> bool:
         return True
     if is_interrupt(raised) or asyncio._get_running_loop() is None:
         return False
+
     task = asyncio.current_task()
     if task is None or (ending and task.cancelling()):
         return False
+
+    # The cancellation was the function's own, so the task must go on.
     while task.cancelling():
         task.uncancel()
     return True
 
 
 class Periodic:
-    """Calls a function that renews leases at an interval until stopped, also after it has failed."""
+    """Calls a function that renews leases, at a fixed interval until `stop`. A failed call does not end the series."""
 
     def __init__(self, interval: float, function: Callable[[], object]) -> None:
         self._interval = interval
@@ -194,29 +208,36 @@ class Timer:
 
 
 class Alarm:
-    """One timer for many deadlines: calls a function at the earliest time asked for, and then forgets them all."""
+    """A single timer that serves many deadlines.
+
+    It calls its function at the earliest time that was requested, and then forgets all requests. The function is
+    therefore responsible for requesting the next deadline.
+    """
 
     def __init__(self, function: Callable[[], object]) -> None:
         loop = self._loop = asyncio.get_running_loop()
         self.now = loop.time if isinstance(loop, asyncio.BaseEventLoop) else time.monotonic
-        """Its clock: the loop's, which tests move. That of uvloop stands still while a callback runs."""
+        """The clock of the alarm. This is the event loop's clock, which tests can move. With uvloop it is the monotonic
+        clock, because uvloop's own stands still while a callback runs.
+        """
         self.at = inf
-        """When it rings next."""
+        """The time at which the alarm rings next."""
         self._function = supervisor.SupervisedCallback("time-limits", function)
         self._context = copy_context()
         self._handle: asyncio.TimerHandle | None = None
 
     def ring_by(self, at: float) -> None:
-        """Ring at a time, unless it rings earlier."""
+        """Ring at the given time, unless the alarm is already set to ring earlier."""
         if at < self.at:
             if self._handle is not None:
                 self._handle.cancel()
             self.at = at
-            self._handle = self._loop.call_later(min(at - self.now(), FOREVER), self._ring, context=self._context)
+            delay = min(at - self.now(), FOREVER)
+            self._handle = self._loop.call_later(delay, self._ring, context=self._context)
 
     def ring_soon(self) -> None:
         """Ring at once, but not inside this call. Any thread may call this."""
-        with suppress(RuntimeError):  # the loop is closed
+        with suppress(RuntimeError):  # The event loop is closed.
             self._loop.call_soon_threadsafe(self.ring_by, 0.0)
 
     def _ring(self) -> None:
@@ -238,7 +259,7 @@ class Interrupted(Exception):
 
 
 class Interruptible:
-    """Lets other code abort a wait of a task (None: the current one) without ending the task."""
+    """Lets other code abort one wait of a task, without ending the task. The default is the current task."""
 
     def __init__(self, task: asyncio.Task[Any] | None = None) -> None:
         self._task = task or asyncio.current_task()
@@ -254,12 +275,14 @@ class Interruptible:
         """Await the value if it is awaitable. Raises Interrupted after `interrupt`."""
         if not hasattr(value, "__await__"):
             return value
+
         task = self._task
         cancelled = 0 if task is None else task.cancelling()
         self._inside = True
         try:
             result = await value
         except asyncio.CancelledError:
+            # If anyone else has cancelled the task too, that cancellation must propagate.
             if self._interrupted and task is not None and task.cancelling() == cancelled + 1:
                 raise Interrupted from None
             raise
@@ -281,7 +304,7 @@ class Fetcher:
         self._on_fetched = on_fetched
         self._tasks: list[asyncio.Task[list[Delivery]]] = []
         self._alone: Interruptible | None = None
-        """The current fetch, if it runs in the caller's task."""
+        """The current fetch, if there is only one source and it runs in the caller's task."""
 
     async def run(self, sources: Sequence[tuple[Any, Callable[[float], Any]]], wait: float) -> None:
         """Fetch from all sources until one returns or `wait` seconds have passed; errors propagate.
@@ -291,29 +314,34 @@ class Fetcher:
         if len(sources) == 1:
             await self._run_alone(*sources[0], min(wait, IDLE_WAIT))
             return
+
         tasks = self._tasks = [asyncio.ensure_future(fetch(min(wait, IDLE_WAIT))) for _, fetch in sources]
         for (source, _), task in zip(sources, tasks, strict=True):
             task.add_done_callback(partial(self._done, source))
+
         try:
             await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         finally:
             self.interrupt()
+
         await asyncio.wait(tasks)
         for task in tasks:
             if not task.cancelled():
-                task.result()
+                task.result()  # This raises the error of a failed fetch.
 
     async def _run_alone(self, source: Any, fetch: Callable[[float], Any], wait: float) -> None:
         """Fetch in the caller's task, which saves two event-loop iterations."""
         caller = asyncio.current_task()
         assert caller is not None
         cancelled = caller.cancelling()
+
         self._alone = Interruptible(caller)
         try:
             self._on_fetched(source, await self._alone.run(fetch(wait)))
         except Interrupted:
             return
-        if caller.cancelling() > cancelled:  # cancelled, but the fetch completed
+
+        if caller.cancelling() > cancelled:  # The caller was cancelled, but the fetch still completed.
             raise asyncio.CancelledError
 
     def interrupt(self) -> None:
@@ -341,19 +369,23 @@ def isolated(function: Callable[..., Coroutine[Any, Any, T]], *arguments: Any) -
     coroutine = function(*arguments)
     step: Callable[[Any], Any] = coroutine.send
     value = None
+
     while True:
         try:
             awaited = run(step, value)
         except StopIteration as done:
             result: T = done.value
             return result
+
         try:
-            step, value = coroutine.send, (yield awaited)
+            value = yield awaited
+            step = coroutine.send
         except GeneratorExit:
             run(coroutine.close)
             raise
         except BaseException as thrown:
-            step, value = coroutine.throw, thrown
+            value = thrown
+            step = coroutine.throw
 
 
 async def settled(value: Any) -> Any:
@@ -364,18 +396,18 @@ async def settled(value: Any) -> Any:
 def when_ready(value: T | Awaitable[T], done: Callable[[T], object]) -> None:
     """Call `done` with a value, or with an awaitable's result unless it fails."""
 
-    def came(future: asyncio.Future[T]) -> None:
+    def on_done(future: asyncio.Future[T]) -> None:
         if not future.cancelled() and future.exception() is None:
             done(future.result())
 
     if is_awaitable(value):
-        asyncio.ensure_future(value).add_done_callback(came)
+        asyncio.ensure_future(value).add_done_callback(on_done)
     else:
         done(cast(T, value))
 
 
 async def call_within(timeout: float, function: Callable[..., Awaitable[T]], *arguments: Any) -> T:
-    """Await a send. Raises OMSTimeOutException 1410 after `timeout` seconds."""
+    """Await a send, and raise OMSTimeOutException if it takes more than `timeout` seconds."""
     try:
         async with asyncio.timeout(timeout):
             return await function(*arguments)
@@ -386,12 +418,14 @@ async def call_within(timeout: float, function: Callable[..., Awaitable[T]], *ar
 
 
 async def call_by(deadline: float, function: Callable[..., Any], *arguments: Any) -> Any:
-    """`call` that raises Overdue at `deadline`, a `time.monotonic()`. A call that needs no wait gets no timer."""
+    """Like `call`, but raise Overdue at `deadline`, a `time.monotonic()`. A call that does not wait needs no timer."""
     result = function(*arguments)
     if not is_awaitable(result):
         return result
+
+    timeout = None if deadline == inf else deadline - time.monotonic()
     try:
-        async with asyncio.timeout(None if deadline == inf else deadline - time.monotonic()) as timer:
+        async with asyncio.timeout(timeout) as timer:
             return await result
     except TimeoutError:
         if timer.expired():
@@ -408,7 +442,7 @@ def report(
     function: Callable[..., Coroutine[Any, Any, T]],
     *arguments: Any,
 ) -> None:
-    """Call a coroutine function and, later, `done` with what it returned or raised."""
+    """Run a coroutine function in a task, and then call `done` with its result or its error."""
 
     def ended(task: asyncio.Task[T]) -> None:
         _reporting.discard(task)
@@ -428,7 +462,7 @@ async def finalize(cleanup: Callable[[], object]) -> None:
     """Run the cleanup of a generator. Asyncio closes an abandoned one in a task, so it may take locks."""
     try:
         await call(cleanup)
-    except OMSRuntimeException as failure:  # the connection may be closing; leases then expire
+    except OMSRuntimeException as failure:  # The connection may be closing. The leases then expire.
         logger.debug("cleanup after a receive loop failed: %s", failure)
 
 
@@ -456,12 +490,12 @@ class _Messages(AsyncIterator[T]):
 
 
 def current_scope() -> object:
-    """The scope that a driver is bound to: the running event loop."""
+    """Return the scope that a driver is bound to, which is the running event loop."""
     return asyncio.get_running_loop()
 
 
 def has_ended(scope: object) -> bool:
-    """Whether the scope's event loop is closed."""
+    """Return whether the event loop of a scope is closed."""
     return isinstance(scope, asyncio.AbstractEventLoop) and scope.is_closed()
 
 
@@ -470,7 +504,7 @@ class Entered:
 
     def __enter__(self) -> NoReturn:
         raise TypeError(
-            "this belongs to asyncio: write `async with`, or, in a program without it, "
+            "this belongs to asyncio: write `async with`. In a program without asyncio, write "
             "`import openmessaging.blocking as oms`"
         )
 

@@ -22,7 +22,7 @@ def open_driver(
 ) -> BlockingDriver:
     """Open the driver of an access point.
 
-    Raises OMSRuntimeException 10000 if the driver is missing or cannot open, or the driver's own code;
+    Raises `Code.CANNOT_BUILD_AN_ACCESS_POINT` if the driver is missing or cannot open, or the driver's own code;
     OMSUnsupportException if it lacks a required capability.
     """
     factory = find_factory(access_point.driver, str(attributes.get("DRIVER_IMPL", "")), access_point.url)

@@ -72,7 +72,11 @@ in_callback = ContextVar("in_callback", default=False)
 
 
 class Future(concurrent.futures.Future[T]):
-    """The pending result of a call. It can also be awaited. As in asyncio, an error that nobody reads is logged."""
+    """The pending result of `Producer.send_async`.
+
+    It is a `concurrent.futures.Future` that also has the standard's methods, and can be awaited. As in asyncio, an
+    error that nobody reads is logged.
+    """
 
     _unread: BaseException | None = None
 
@@ -81,18 +85,18 @@ class Future(concurrent.futures.Future[T]):
             logger.error("a send has failed, and nobody has read its future: %s", self._unread)
 
     def set_result(self, result: T) -> None:
-        """Complete it with a result, unless it is done: another thread may cancel it at any time."""
+        """Complete the future with a result. Nothing happens if it is done, since another thread may cancel it."""
         with suppress(concurrent.futures.InvalidStateError):
             super().set_result(result)
 
     def set_exception(self, exception: BaseException | None) -> None:
-        """Complete it with an error, unless it is done."""
+        """Complete the future with an error. Nothing happens if it is already done."""
         self._unread = exception
         with suppress(concurrent.futures.InvalidStateError):
             super().set_exception(exception)
 
     def exception(self, timeout: float | None = None) -> BaseException | None:
-        """Wait for its end, and return its error or None."""
+        """Wait until the future is done, and return its error or None."""
         failure = super().exception(timeout)
         self._unread = None
         return failure
@@ -107,16 +111,22 @@ class Future(concurrent.futures.Future[T]):
             raise
 
     def is_done(self) -> bool:
-        """Whether it has a result, an error, or was cancelled."""
+        """Return whether the future has a result, has failed, or was cancelled."""
         return self.done()
 
     def is_cancelled(self) -> bool:
-        """Whether it was cancelled."""
+        """Return whether the future was cancelled."""
         return self.cancelled()
 
     def get(self, timeout: Seconds | None = None) -> T:
-        """Wait for the result. Raises its error, or OMSTimeOutException 1410 after `timeout` seconds, which does not
-        cancel the call."""
+        """Wait for the result and return it. If the call has failed, this raises its error.
+
+        Args:
+            timeout: Seconds to wait. A timeout does not cancel the call. Default: no limit.
+
+        Raises:
+            OMSTimeOutException: There was no result within `timeout` (`ErrorKind.TIMEOUT`).
+        """
         timeout = None if timeout is None else wait_seconds(timeout, "timeout")
         try:
             return self.result(timeout)
@@ -128,11 +138,11 @@ class Future(concurrent.futures.Future[T]):
             ) from None
 
     def get_throwable(self) -> BaseException | None:
-        """The error; None on success or while it runs."""
+        """Return the error of the call, or None if it has succeeded, was cancelled or is still running."""
         return self.exception() if self.done() and not self.cancelled() else None
 
     def add_listener(self, listener: Callable[[Any], object]) -> None:
-        """Call `listener` with this future when it is done, at once if it is."""
+        """Call `listener(future)` when the future is done. If it is already done, the listener is called at once."""
         self.add_done_callback(listener)
 
     def add_done_callback(self, fn: Callable[[Any], object]) -> None:
@@ -386,8 +396,9 @@ def when_ready(value: T, done: Callable[[T], object]) -> None:
 
 
 def call_within(timeout: float, function: Callable[..., T], *arguments: Any) -> T:
-    """Call a send function. A bridged driver raises OMSTimeOutException 1410 after `timeout` seconds; one that runs in
-    the caller's thread has no limit."""
+    """Call a send function. A bridged driver raises OMSTimeOutException after `timeout` seconds; one that runs in the
+    caller's thread has no limit.
+    """
     if type(function) is not MethodType and isinstance(function, TimedCall):  # the first test is the cheaper one
         result: T = function.within(timeout, *arguments)
         return result

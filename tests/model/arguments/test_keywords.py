@@ -6,7 +6,10 @@ from typing import get_type_hints
 import pytest
 
 import openmessaging as oms
+from openmessaging import blocking
 from openmessaging.model.arguments import keywords
+from openmessaging.model.arguments.conversion import converting
+from openmessaging.model.arguments.signatures import NOT_GIVEN, shows_options
 from openmessaging.model.driver.settings import NATIVE_SETTINGS, QueueConfig
 from openmessaging.model.headers import FIELDS
 from openmessaging.model.timing import Seconds
@@ -17,7 +20,8 @@ from openmessaging.runtime.schedule import scheduled_message
 def options_of(function):
     hints = get_type_hints(function, localns={"PullConsumer": oms.PullConsumer})
     parameters = inspect.signature(function).parameters.values()
-    return {each.name: hints[each.name] for each in parameters if each.kind is each.KEYWORD_ONLY}
+    named = [each for each in parameters if each.kind is each.KEYWORD_ONLY and each.default is not NOT_GIVEN]
+    return {each.name: hints[each.name] for each in named}
 
 
 def test_the_headers_are_those_of_the_standard_that_a_sender_sets():
@@ -64,3 +68,33 @@ def test_a_system_gets_its_own_settings_and_not_those_of_others():
 def test_the_options_of_receive_are_those_of_a_pull_consumer():
     declared = get_type_hints(keywords.ReceiveOptions) | {"prefetch": int}
     assert declared == options_of(oms.AccessPoint.create_pull_consumer)
+
+
+@pytest.mark.parametrize("api", [oms, blocking], ids=["asyncio", "blocking"])
+@pytest.mark.parametrize(
+    ("owner", "method", "options"),
+    [
+        ("AccessPoint", "send", keywords.SendHeaders),
+        ("AccessPoint", "receive", keywords.ReceiveOptions),
+        ("Producer", "create_message", keywords.MessageHeaders),
+        ("Producer", "send", keywords.MessageFields),
+        ("Producer", "send_async", keywords.MessageFields),
+        ("Producer", "send_oneway", keywords.MessageFields),
+        ("Transaction", "send", keywords.MessageFields),
+        ("ResourceManager", "create_queue", keywords.QueueSettings),
+        ("ResourceManager", "update_queue", keywords.QueueSettings),
+        ("ResourceManager", "create_schedule", keywords.ScheduleHeaders),
+    ],
+)
+def test_a_signature_shows_its_options(api, owner, method, options):
+    parameters = inspect.signature(getattr(getattr(api, owner), method)).parameters
+    assert parameters.keys() >= options.__optional_keys__
+
+
+def test_an_option_that_a_signature_only_shows_is_passed_on_unconverted():
+    @converting
+    @shows_options(keywords.ScheduleHeaders)
+    def send(count: int, **headers):
+        return count, headers
+
+    assert send(8 / 2, priority="high") == (4, {"priority": "high"})

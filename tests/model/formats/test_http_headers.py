@@ -85,7 +85,7 @@ def test_whatever_comes_is_read_or_refused_by_name(raw: list[tuple[str, str]]) -
 def test_fields_that_are_ignored_are_not_even_read() -> None:
     fields = [("x-oms-version", "1.0.7"), ("x-oms-h-destination", "orders"), ("x-oms-h-storetimestamp", "soon")]
     assert from_headers(fields, b"", {"storeTimestamp"}).get_header("storeTimestamp") is None
-    with pytest.raises(OMSMessageFormatException, match="x-oms-h-storetimestamp: a decimal integer"):
+    with pytest.raises(OMSMessageFormatException, match="x-oms-h-storetimestamp: must be a decimal integer"):
         from_headers(fields, b"")
 
 

@@ -64,7 +64,7 @@ def test_what_is_missing_is_told_apart_from_what_is_wrong(part: str) -> None:
     right: dict[str, Any] = {"version": "1.0.0", "header": {"destination": "q"}, "properties": {}}
     with pytest.raises(OMSMessageFormatException, match=f"{part}: it is required"):
         from_json({"message": {name: value for name, value in right.items() if name != part}})
-    with pytest.raises(OMSMessageFormatException, match=f"{part}: .* wanted, not 5"):
+    with pytest.raises(OMSMessageFormatException, match=f"{part}: must be .*, not 5"):
         from_json({"message": {**right, part: 5}})
 
 

@@ -61,7 +61,7 @@ async def test_two_access_points_of_one_store_see_each_other(url: str) -> None:
     [
         ("oms://alice@rocketmq.apache.org/us-east", 10001, "oms:"),
         ("redis:localhost", 10001, "redis://localhost"),
-        ("oms:unheard://host/region", 10000, "Installed are: amqp, django, embedded, http, https"),
+        ("oms:unheard://host/region", 10000, "The installed drivers are amqp, django, embedded, http, https"),
     ],
 )
 async def test_a_wrong_url_says_what_is_right(url: str, code: int, words: str) -> None:
@@ -82,7 +82,7 @@ async def test_settings_are_checked(memory: str) -> None:
         lambda: connect(memory).create_pull_consumer("a", group="x/y"),
         lambda: connect(memory, {"CONSUMER_ID": "/"}).create_push_consumer(),
     ):
-        with pytest.raises(OMSRuntimeException, match="no valid name") as caught:
+        with pytest.raises(OMSRuntimeException, match="not a valid name") as caught:
             call()
         assert caught.value.code == 1418
 

@@ -179,7 +179,7 @@ async def test_the_words_of_an_app_and_their_aliases(memory: str, retry: str, ba
 @pytest.mark.parametrize("name", ["concurrency", "batch", "batch_size"])
 async def test_a_router_names_the_argument_that_is_too_small(memory: str, name: str) -> None:
     async with connect(memory) as mq:
-        with pytest.raises(OMSRuntimeException, match=f"{name}: 0 is not at least 1") as refusal:
+        with pytest.raises(OMSRuntimeException, match=f"{name}: must be at least 1, not 0") as refusal:
             mq.create_router({}, **{name: 0})
         assert refusal.value.field == name
 

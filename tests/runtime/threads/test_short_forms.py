@@ -94,7 +94,7 @@ def test_values_travel_as_json_by_every_kind_of_send(tmp_path: Path) -> None:
         (["q"], {}, "send\\('orders', body\\)"),
         (["q", None], {}, "the body is None"),
         (["q", object()], {}, "cannot be encoded"),
-        ([b"x", "q"], {}, "the name of a queue"),
+        ([b"x", "q"], {}, "the queue name must be a string"),
         (["q", b""], {"key": "a", "message_key": "b"}, "two names"),
         ([oms.Message("q", b"x")], {}, "create_message"),
     ],

@@ -31,7 +31,10 @@ _FEW = READ_MESSAGES // 10
 
 async def resolve(driver: Driver, info: QueueInfo, position: Position) -> list[int]:
     """Convert a position to an offset per partition, clamped to the stored range. Partitions that it does not name
-    start at their first message. Raises OMSRuntimeException 1418."""
+    start at their first message.
+
+    Raises `Code.BAD_PARAMETER`.
+    """
     if isinstance(position, str | datetime):
         text = as_text(position)
         if text == "earliest":
@@ -57,7 +60,7 @@ async def resolve(driver: Driver, info: QueueInfo, position: Position) -> list[i
 
 
 async def find_key(driver: Driver, info: QueueInfo, key: str, last: bool) -> list[int | None]:
-    """Find the first or last message with a key. Raises OMSRuntimeException 1418 if there is none."""
+    """Find the first or last message with a key. Raises `Code.BAD_PARAMETER` if there is none."""
     for partition in partitions_of(key, info):
         first, end = info.offsets[partition]
         reader = Reader(driver, info.name, partition)

@@ -19,19 +19,29 @@ from openmessaging.runtime.lease import DeliveryOrigin, Lease, MessageReceipt, S
 
 
 class ReceivedMessage(Message, eq=False, gc=False):
-    """A message delivered to a consumer. Acknowledge it, or it is redelivered when its lease expires."""
+    """A message that was delivered to a consumer.
+
+    The consumer holds it under a lease of `invisible_time` seconds. Call `ack`, `nack` or `reject` before the lease
+    expires, or the message is delivered again.
+
+    ```python
+    async for message in mq.receive("orders"):
+        cook(message.json())
+        await message.ack()
+    ```
+    """
 
     # Repeated without their defaults, so that all fields can be given by position, which is faster.
     origin: Origin | None
     position: int
     lease: Lease
     leased_offset: int
-    """The offset it was received at, which stays the same if the message is sent on."""
+    """The offset at which the message was received. It stays the same if you forward the message."""
     arrival: DeliveryOrigin
 
     @property
     def receipt(self) -> MessageReceipt:
-        """A handle for this delivery. Its text form stays valid across a restart."""
+        """The receipt of this delivery. As a string, `str(message.receipt)`, it stays valid across a restart."""
         arrival = self.arrival
         delivery = arrival.delivery
         return MessageReceipt(
@@ -44,29 +54,54 @@ class ReceivedMessage(Message, eq=False, gc=False):
         )
 
     async def ack(self) -> None:
-        """Acknowledge the message, so that it is not delivered again. Acknowledging twice is allowed.
+        """Acknowledge the message, so that it is not delivered again. A second call does nothing.
 
-        Takes effect at once and is durable after the next sync; `consumer.flush` waits for that.
+        The acknowledgement takes effect at once, and is durable after the next sync. To wait for that, call the
+        consumer's `flush`.
 
-        Raises OMSRuntimeException 1418 if the lease has expired, or the message was nacked or rejected.
+        Raises:
+            OMSRuntimeException: The lease has expired (`ErrorKind.LEASE_EXPIRED`).
+            OMSRuntimeException: The message was already nacked or rejected (`ErrorKind.BAD_ARGUMENT`).
         """
         self.lease.ack_one(self.leased_offset)
 
     async def nack(self, delay: Seconds | None = None, reason: str = "") -> None:
-        """Report a failure: the message is redelivered after `delay` seconds (None: the group's back-off).
+        """Report that handling the message failed, so that it is delivered again.
 
-        After its last allowed delivery it moves to the dead-letter queue with `reason` instead.
+        After its last allowed delivery, the message moves to the dead-letter queue instead.
 
-        Raises OMSRuntimeException 1418 if the lease has expired or the message is already settled.
+        Args:
+            delay: Seconds until the next delivery. Default: the group's back-off.
+            reason: What went wrong. It is stored with the message if that becomes a dead letter. Default: empty.
+
+        Raises:
+            OMSRuntimeException: The lease has expired (`ErrorKind.LEASE_EXPIRED`).
+            OMSRuntimeException: The message was already acknowledged, nacked or rejected (`ErrorKind.BAD_ARGUMENT`).
         """
         self.lease.nack((self.leased_offset,), None if delay is None else length(delay, "delay"), reason)
 
     async def reject(self, reason: str = "") -> None:
-        """Move the message to the dead-letter queue now, with `reason`. Raises as `nack`."""
+        """Move the message to the dead-letter queue at once, without further deliveries.
+
+        Args:
+            reason: What went wrong. It is stored with the dead letter. Default: empty.
+
+        Raises:
+            OMSRuntimeException: The lease has expired (`ErrorKind.LEASE_EXPIRED`).
+            OMSRuntimeException: The message was already acknowledged, nacked or rejected (`ErrorKind.BAD_ARGUMENT`).
+        """
         self.lease.reject((self.leased_offset,), reason)
 
     async def extend(self, seconds: Seconds) -> None:
-        """Extend the lease to `seconds` from now, also for other messages of the same fetch. Raises as `nack`."""
+        """Extend the lease, for a message that needs more time. This also covers other messages of the same fetch.
+
+        Args:
+            seconds: The lease expires this many seconds from now.
+
+        Raises:
+            OMSRuntimeException: The lease has expired (`ErrorKind.LEASE_EXPIRED`).
+            OMSRuntimeException: The message was already acknowledged, nacked or rejected (`ErrorKind.BAD_ARGUMENT`).
+        """
         self.lease.extend(self.leased_offset, length(seconds, "seconds"))
 
     def set_header(self, name: str, value: Any) -> None:
@@ -83,7 +118,7 @@ class ReceivedMessage(Message, eq=False, gc=False):
 
 
 def received(settler: Settler, deliveries: Sequence[Delivery]) -> list[ReceivedMessage]:
-    """Decode all deliveries of one fetch. Raises OMSRuntimeException 1501 for damaged bytes."""
+    """Decode all deliveries of one fetch. Raises `Code.STORAGE_SERVICE_ERROR` for damaged bytes."""
     return [each for lease, delivery in leased(settler, deliveries) for each in lease.decode(delivery, ReceivedMessage)]
 
 
@@ -114,7 +149,7 @@ async def settle_first(messages: Sequence[ReceivedMessage]) -> list[ReceivedMess
     A qos 1 message whose lease has expired is dropped, because another consumer may have it. On failure nothing is
     delivered and the other messages are released.
 
-    Raises OMSRuntimeException 1501 if the flush fails, 1418 if it reveals an expired lease.
+    Raises `Code.STORAGE_SERVICE_ERROR` if the flush fails, `Code.BAD_PARAMETER` if it reveals an expired lease.
     """
     once = [message for message in messages if is_at_most_once(message.record)]
     lost: set[Lease] = set()
@@ -153,10 +188,7 @@ async def begin(messages: Sequence[ReceivedMessage]) -> None:
 
 
 async def settle_deliveries(subscription: Subscription, deliveries: Sequence[Delivery]) -> None:
-    """Like `settle_first`, for callers that forward encoded deliveries.
-
-    Raises OMSRuntimeException 1418 for an expired lease, 1501.
-    """
+    """Like `settle_first`, for callers that forward encoded deliveries. Raises for any expired lease."""
     if any(delivery.data[ATTRIBUTES_AT] & AT_MOST_ONCE for delivery in deliveries):
         messages = received(subscription, deliveries)
         if len(await settle_first(messages)) < len(messages):
@@ -169,7 +201,7 @@ async def settle_deliveries(subscription: Subscription, deliveries: Sequence[Del
 
 
 async def flush_and_close(subscription: Subscription) -> None:
-    """Flush and close a subscription. Late acknowledgements (1418) have been logged and are not raised."""
+    """Flush and close a subscription. Late acknowledgements have already been logged, so they raise no error."""
     try:
         await subscription.flush()
     except OMSRuntimeException as failure:

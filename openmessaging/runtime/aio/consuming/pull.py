@@ -1,7 +1,11 @@
-"""The pull consumer and its prefetch buffer.
+"""The pull consumer and its prefetch buffer, where the path of a receive ends.
 
-One waiting receiver at a time fetches deliveries into the buffer; the others share the result. Deliveries are decoded
-on demand (`message.py`). The buffer renews their leases, and releases them on close without counting the delivery.
+`PullConsumer` is the public interface. It takes its messages from a `PrefetchBuffer`, which has one subscription for
+each queue. When the buffer is empty, one waiting receiver fetches deliveries from the driver, and the others share the
+result. A delivery stays encoded until a receiver needs its messages.
+
+The buffer renews the leases of the messages that it holds. When it closes, it returns them to the group, and their
+delivery does not count.
 
 Source: runtime interface 1.0.0, "pull consumer"; groups, nack, extend, prefetch and iteration are this project's.
 """
@@ -52,7 +56,16 @@ MAX_BYTES = 8 << 20
 
 
 class PullConsumer(Consumer):
-    """A member of a consumer group that you poll for messages. Create it with `access_point.create_pull_consumer`."""
+    """A member of a consumer group that you poll for messages.
+
+    Create one with `AccessPoint.create_pull_consumer`, which describes the options.
+
+    ```python
+    async with mq.create_pull_consumer("orders", "kitchen") as consumer:
+        messages = await consumer.batch_receive(100, timeout=5)
+        await consumer.ack(messages)
+    ```
+    """
 
     _kind = "consumer"
 
@@ -61,6 +74,7 @@ class PullConsumer(Consumer):
     ) -> None:
         super().__init__(access_point, membership)
         self._prefetch = prefetch
+
         names = self._full_names(queues or ())
         self._bound.update(name for name in names if not is_pattern(name))
         self._binder = PatternBinder(access_point, self._unbind)
@@ -71,10 +85,12 @@ class PullConsumer(Consumer):
     async def bind_queue(self, queues: str | Iterable[str]) -> None:
         """Subscribe to more queues. If the consumer is not started, this takes effect when it starts.
 
-        A name with `*` stands for all queues that match, as in `PushConsumer.bind_queue`.
+        Args:
+            queues: One queue or a list of queues. A name with `*` is a pattern, as in `PushConsumer.bind_queue`.
 
-        Raises OMSDestinationException 1404 for a queue that is missing and may not be created, OMSRuntimeException
-        1418 for an invalid name.
+        Raises:
+            OMSDestinationException: A queue does not exist and may not be created (`ErrorKind.NOT_FOUND`).
+            OMSRuntimeException: A queue name is invalid (`ErrorKind.BAD_ARGUMENT`).
         """
         for queue in self._full_names(queues):
             if is_pattern(queue):
@@ -91,7 +107,10 @@ class PullConsumer(Consumer):
     async def unbind_queue(self, queues: str | Iterable[str]) -> None:
         """Unsubscribe from queues. Prefetched messages return to the group and do not count as delivered."""
         for queue in self._full_names(queues):
-            await (self._binder.remove if is_pattern(queue) else self._unbind)(queue)
+            if is_pattern(queue):
+                await self._binder.remove(queue)
+            else:
+                await self._unbind(queue)
 
     async def _unbind(self, queue: str) -> None:
         if queue in self._bound:
@@ -100,38 +119,63 @@ class PullConsumer(Consumer):
                 await self._buffer.unbind(queue)
 
     async def receive(self, timeout: Seconds | None = None) -> ReceivedMessage | None:
-        """Return the next message, or None after `timeout` seconds (None: no limit) or when the consumer stops.
+        """Wait for the next message and return it.
 
-        It stays hidden from the rest of the group for at least two thirds of `invisible_time` from now. Where joining a
-        group takes time, as in Kafka, the timeout begins after that.
+        The message stays hidden from the rest of the group for at least two thirds of `invisible_time` from now.
 
-        Raises OMSRuntimeException 1503 unless started, 1418 when no queue is bound, 1501 for damaged storage.
+        Args:
+            timeout: Seconds to wait. Where joining a group takes time, as in Kafka, the timeout starts after the
+                consumer has joined. Default: no limit.
+
+        Returns:
+            The message, or None if the timeout has passed or the consumer has stopped.
+
+        Raises:
+            OMSRuntimeException: The consumer is not started (`ErrorKind.CLOSED`).
+            OMSRuntimeException: The consumer is not bound to any queue (`ErrorKind.BAD_ARGUMENT`).
+            OMSRuntimeException: The stored message is damaged (`ErrorKind.DAMAGED`).
         """
         buffer = self._buffer
         if buffer is None:
             self._require_started()
+
+        # The fast path: a decoded message is ready, and needs no further step.
         message = None
         with buffer.mutex:
             if buffer.ready and not buffer.needs_check:
                 message = buffer.ready.pop()
+
         if message is None:
             if timeout is not None and not (isinstance(timeout, (int, float)) and 0 <= timeout <= FOREVER):
                 timeout = wait_seconds(timeout, "timeout")
             message = await buffer.take(timeout)
+
         if self._interceptors and message is not None:
             self._intercept([message])
         return message
 
     async def batch_receive(self, max_messages: Limit = 500, timeout: Seconds | None = None) -> list[ReceivedMessage]:
-        """Return up to `max_messages` as soon as one is available; an empty list where `receive` returns None.
+        """Wait until a message is available, and return all available messages up to a limit.
 
-        Raises as `receive`, and OMSRuntimeException 1418 for a `max_messages` below 1.
+        Args:
+            max_messages: The maximum number of messages to return, at least 1. Default: 500.
+            timeout: Seconds to wait for the first message. Default: no limit.
+
+        Returns:
+            The messages. The list is empty if the timeout has passed or the consumer has stopped.
+
+        Raises:
+            OMSRuntimeException: The consumer is not started (`ErrorKind.CLOSED`).
+            OMSRuntimeException: The consumer is not bound to any queue, or `max_messages` is less than 1
+                (`ErrorKind.BAD_ARGUMENT`).
+            OMSRuntimeException: A stored message is damaged (`ErrorKind.DAMAGED`).
         """
         if type(max_messages) is not int or not 0 < max_messages <= sys.maxsize:
             max_messages = count_of(max_messages, "max_messages", 1)
         buffer = self._buffer
         if buffer is None:
             self._require_started()
+
         messages = await buffer.take_many(max_messages, None if timeout is None else wait_seconds(timeout, "timeout"))
         if self._interceptors:
             self._intercept(messages)
@@ -141,10 +185,19 @@ class PullConsumer(Consumer):
     async def receive_from(
         self, queue: str, partition: int, offset: int, *, max_messages: Limit = 500, timeout: Seconds = 0.0
     ) -> list[Message]:
-        """Read from an offset without moving the group. At the end of the partition, wait up to `timeout` seconds.
+        """Read messages from an offset, without moving the position of the group.
 
-        Raises OMSRuntimeException 1503 unless started, 1418 for a partition that does not exist;
-        OMSDestinationException 1404.
+        Args:
+            queue: The name of the queue.
+            partition: The partition, numbered from 0.
+            offset: The offset of the first message to read.
+            max_messages: The maximum number of messages to return. Default: 500.
+            timeout: Seconds to wait for a message at the end of the partition. Default: 0.
+
+        Raises:
+            OMSDestinationException: The queue does not exist (`ErrorKind.NOT_FOUND`).
+            OMSRuntimeException: The partition does not exist (`ErrorKind.BAD_ARGUMENT`).
+            OMSRuntimeException: The consumer is not started (`ErrorKind.CLOSED`).
         """
         self._require_started()
         driver = await self._access_point.get_driver()
@@ -152,10 +205,17 @@ class PullConsumer(Consumer):
         return messages_of(await driver.read(name, partition, offset, max_messages, wait_seconds(timeout, "timeout")))
 
     async def ack(self, what: Settled | Sequence[Settled]) -> None:
-        """Acknowledge one or more messages or receipts. Takes effect at once; `flush` waits until it is durable.
+        """Acknowledge messages, so that they are not delivered again. Acknowledging a message twice is allowed.
 
-        Acknowledging twice is allowed. Raises OMSRuntimeException 1418 if the lease has expired, or the message was
-        nacked or rejected or belongs to another group.
+        The acknowledgement takes effect at once. To wait until it is durable, call `flush`.
+
+        Args:
+            what: A received message, its receipt, the receipt as a string, or a list of these.
+
+        Raises:
+            OMSRuntimeException: The lease has expired (`ErrorKind.LEASE_EXPIRED`).
+            OMSRuntimeException: A message was already nacked or rejected, or belongs to another group
+                (`ErrorKind.BAD_ARGUMENT`).
         """
         if isinstance(what, ReceivedMessage):
             what.lease.ack_one(what.leased_offset)
@@ -164,25 +224,37 @@ class PullConsumer(Consumer):
             self._settler(receipt).ack(receipt.lease_id, [receipt.offset])
         elif what is None:
             step = "A `receive` with a timeout returns None when no message came"
-            raise bad_argument("None was given where a received message belongs", next_step=step, field="message")
+            raise bad_argument("expected a received message, but got None", next_step=step, field="message")
         else:
+            # A list of messages takes one call per lease.
             try:
                 groups = by_lease(cast("Sequence[ReceivedMessage]", what))
-            except (AttributeError, LookupError, TypeError):  # receipts among them, none at all, or not a list
+            except (AttributeError, LookupError, TypeError):  # It has receipts, is empty, or is not a list.
                 if isinstance(what, bytes) or not isinstance(what, Iterable):
-                    as_receipt(what)
+                    as_receipt(what)  # This raises a helpful error.
                 groups = ()
-            for lease, offsets in groups:
-                lease.ack(offsets)
-            for each in () if groups else what:
-                await self.ack(each)
+
+            if groups:
+                for lease, offsets in groups:
+                    lease.ack(offsets)
+            else:
+                for each in what:
+                    await self.ack(each)
 
     async def nack(self, what: Settled, delay: Seconds | None = None, reason: str = "") -> None:
-        """Report a failure: the message is redelivered after `delay` seconds (None: the group's back-off).
+        """Report that handling a message failed, so that it is delivered again.
 
-        After its last allowed delivery it moves to the dead-letter queue with `reason` instead.
+        After its last allowed delivery, the message moves to the dead-letter queue instead.
 
-        Raises as `ack`, and also if the message was acknowledged.
+        Args:
+            what: A received message, its receipt, or the receipt as a string.
+            delay: Seconds until the next delivery. Default: the group's back-off.
+            reason: What went wrong. It is stored with the message if that becomes a dead letter. Default: empty.
+
+        Raises:
+            OMSRuntimeException: The lease has expired (`ErrorKind.LEASE_EXPIRED`).
+            OMSRuntimeException: The message was already acknowledged, nacked or rejected, or belongs to another group
+                (`ErrorKind.BAD_ARGUMENT`).
         """
         if isinstance(what, ReceivedMessage):
             await what.nack(delay, reason)
@@ -192,7 +264,17 @@ class PullConsumer(Consumer):
             self._settler(receipt).nack(receipt.lease_id, [receipt.offset], after, storable(reason))
 
     async def reject(self, what: Settled, reason: str = "") -> None:
-        """Move a message to the dead-letter queue now, with `reason`. Raises as `nack`."""
+        """Move a message to the dead-letter queue at once, without further deliveries.
+
+        Args:
+            what: A received message, its receipt, or the receipt as a string.
+            reason: What went wrong. It is stored with the dead letter. Default: empty.
+
+        Raises:
+            OMSRuntimeException: The lease has expired (`ErrorKind.LEASE_EXPIRED`).
+            OMSRuntimeException: The message was already acknowledged, nacked or rejected, or belongs to another group
+                (`ErrorKind.BAD_ARGUMENT`).
+        """
         if isinstance(what, ReceivedMessage):
             await what.reject(reason)
         else:
@@ -200,7 +282,17 @@ class PullConsumer(Consumer):
             self._settler(receipt).reject(receipt.lease_id, [receipt.offset], storable(reason))
 
     async def extend(self, what: Settled, seconds: Seconds) -> None:
-        """Extend a lease to `seconds` from now, also for other messages of the same fetch. Raises as `nack`."""
+        """Extend the lease of a message that needs more time. This also covers other messages of the same fetch.
+
+        Args:
+            what: A received message, its receipt, or the receipt as a string.
+            seconds: The lease expires this many seconds from now.
+
+        Raises:
+            OMSRuntimeException: The lease has expired (`ErrorKind.LEASE_EXPIRED`).
+            OMSRuntimeException: The message was already acknowledged, nacked or rejected, or belongs to another group
+                (`ErrorKind.BAD_ARGUMENT`).
+        """
         if isinstance(what, ReceivedMessage):
             await what.extend(seconds)
         else:
@@ -208,18 +300,26 @@ class PullConsumer(Consumer):
             self._settler(receipt).extend(receipt.lease_id, length(seconds, "seconds"))
 
     async def flush(self) -> None:
-        """Wait until every acknowledgement made so far is durable.
+        """Wait until all acknowledgements so far are durable.
 
-        Raises OMSRuntimeException 1503 unless started; 1418 listing acknowledgements that arrived too late. Over a
-        network `ack` does not wait for the response, and an outage can outlast a lease.
+        Over a network, `ack` does not wait for the response. An acknowledgement can therefore arrive too late, for
+        example after an outage that outlasts the lease. This call reports those.
+
+        Raises:
+            OMSRuntimeException: Some acknowledgements arrived too late (`ErrorKind.LEASE_EXPIRED`). The error lists
+                them.
+            OMSRuntimeException: The consumer is not started (`ErrorKind.CLOSED`).
         """
         self._require_started()
         await self._buffer.flush()
 
     async def messages(self, timeout: Seconds | None = None) -> AsyncIterator[ReceivedMessage]:
-        """Iterate over messages until none has come for `timeout` seconds (None: until the consumer stops).
+        """Iterate over messages. When you leave the loop, prefetched messages return to the group.
 
-        When the loop is left, prefetched messages go back to the group. Raises as `receive`.
+        The iteration raises the same errors as `receive`.
+
+        Args:
+            timeout: The loop ends after this many seconds without a message. Default: it runs until the consumer stops.
         """
         self._require_started()
         buffer = self._buffer
@@ -240,7 +340,11 @@ class PullConsumer(Consumer):
         return message
 
     def leave(self) -> None:
-        """Reset as in `Service.leave`, and drop the buffer: after a fork its messages belong to the parent."""
+        """Reset the consumer without closing anything, and drop its prefetched messages.
+
+        The library calls this after the event loop has closed, and in a forked child process, where those messages
+        belong to the parent.
+        """
         super().leave()
         self._buffer = None  # type: ignore[assignment] # as before the start
 
@@ -256,7 +360,7 @@ class PullConsumer(Consumer):
                     at += 1
         except BaseException as failure:
             refused = messages[min(at, len(messages) - 1)]
-            if refused.leased_offset in refused.lease.pending:  # a qos 1 message is already settled
+            if refused.leased_offset in refused.lease.pending:  # A message with qos 1 is already settled.
                 refused.lease.nack((refused.leased_offset,), None, text_of(failure))
             for other in messages:
                 if other is not refused:
@@ -264,6 +368,7 @@ class PullConsumer(Consumer):
             raise
 
     def _settler(self, receipt: MessageReceipt) -> Settler:
+        """Return the subscription through which a receipt is settled."""
         self._require_started()
         subscription = self._buffer.subscription(receipt.queue)
         if subscription is None:
@@ -275,6 +380,7 @@ class PullConsumer(Consumer):
         await self._binder.forget()
         buffer = PrefetchBuffer(self._prefetch, self._membership.config.invisible_time, paced=self._access_point.is_own)
         buffer.binder = self._binder
+
         try:
             for queue in sorted(self._bound):
                 buffer.bind(queue, await self._subscribe(queue))
@@ -284,6 +390,7 @@ class PullConsumer(Consumer):
             self._buffer = None  # type: ignore[assignment] # as before the start
             await buffer.close()
             raise
+
         self._access_point.attach(self)
 
     async def _close(self) -> None:
@@ -295,56 +402,77 @@ class PullConsumer(Consumer):
 
 
 def as_receipt(what: Settled) -> MessageReceipt:
-    """The receipt of a message, of a receipt, or of its text. Raises OMSRuntimeException 1418 for anything else."""
+    """Convert a message, a receipt or a receipt's string to a receipt. Raises `Code.BAD_PARAMETER` otherwise."""
     if isinstance(what, ReceivedMessage):
         return what.receipt
-    if isinstance(what, str | MessageReceipt):
-        return MessageReceipt.parse(what) if isinstance(what, str) else what
-    step = "Give a received message, its receipt, or the receipt's text"
+    if isinstance(what, MessageReceipt):
+        return what
+    if isinstance(what, str):
+        return MessageReceipt.parse(what)
+
+    step = "Give a received message, its receipt, or the receipt as a string"
     raise bad_argument(f"what: {shown(what)} is not a received message", next_step=step, field="message")
 
 
+def _deadline_after_joining(sources: Sequence[tuple[Subscription, object]], timeout: float | None) -> float | None:
+    """Return the time `timeout` seconds after the last subscription joined its group, or None if that has passed."""
+    joined = max((subscription.ready_since for subscription, _ in sources), default=0.0)
+    if timeout and joined + timeout > monotonic():
+        return joined + timeout
+    return None
+
+
 class PrefetchBuffer:
-    """Messages that were fetched but not yet returned to the caller. Safe for concurrent receivers."""
+    """Holds the messages that were fetched, but not yet returned to the application.
+
+    Concurrent receivers may share it. `mutex` guards the messages, and `_fetching` lets one receiver fetch at a time.
+    """
 
     def __init__(self, prefetch: int, invisible_time: float, *, paced: bool = False) -> None:
         self.ready: list[ReceivedMessage] = []
-        """Decoded messages in reverse order."""
+        """The decoded messages, in reverse order, so that `pop` returns the next one."""
         self._prefetch = prefetch
         self._paced = paced
         """Whether fetches follow the application's pace. The clients of other systems fetch ahead by themselves."""
         self._sizes: dict[Subscription, FetchSize] = {}
         self._invisible_time = invisible_time
         self._fetched: deque[tuple[Lease, Delivery]] = deque()
+        """The deliveries that are not decoded yet."""
         self._subscriptions: dict[str, Subscription] = {}
+
         self.mutex = threading.Lock()
         self._fetching = Lock()
         self._fetch = Fetcher(self._on_fetched)
         self._keeper = Heartbeat(invisible_time / 3, self._renew, self._renew_from_thread)
         self._closed = False
+
         self.has_qos_1 = False
         """Whether a qos 1 message has arrived; from then on every message is checked."""
         self.needs_check = False
         """Whether ready messages must go through `take`, to be acknowledged or marked in flight first."""
         self._before: DeliveryOrigin | None = None
+        """The delivery that was decoded last. The next one reuses its records if it continues the same batch."""
         self.binder: PatternBinder | None = None
         """The consumer's patterns, whose queues may be deleted at any time."""
         self._queue_added = Event()
 
     async def take(self, timeout: float | None) -> ReceivedMessage | None:
-        """The next message; None after `timeout` seconds without one, or when closed."""
+        """Return the next message, or None after `timeout` seconds or when the buffer is closed."""
         deadline = None if timeout is None else monotonic() + timeout
         while await self._fill(1, deadline, timeout):
             with self.mutex:
-                message = self.ready.pop() if self.ready else None  # another receiver may have been quicker
-            if message is not None and message.lease.per_message:
+                message = self.ready.pop() if self.ready else None
+            if message is None:  # Another receiver was quicker.
+                continue
+
+            if message.lease.per_message:
                 await begin([message])
-            if message is not None and (not self.has_qos_1 or await settle_first([message])):
+            if not self.has_qos_1 or await settle_first([message]):
                 return message
         return None
 
     async def take_many(self, max_messages: int, timeout: float | None) -> list[ReceivedMessage]:
-        """Up to `max_messages`, as soon as there is one; none after `timeout` seconds, or when closed."""
+        """Return up to `max_messages` as soon as there is one, or none after `timeout` seconds or when closed."""
         deadline = None if timeout is None else monotonic() + timeout
         while True:
             found: list[ReceivedMessage] = []
@@ -352,17 +480,21 @@ class PrefetchBuffer:
             with self.mutex:
                 while len(found) < max_messages and (self.ready or (self._fetched and self._decode())):
                     ready = self.ready
-                    part = ready[len(found) - max_messages :]
-                    del ready[len(found) - max_messages :]
+                    missing = max_messages - len(found)
+                    part = ready[-missing:]
+                    del ready[-missing:]
                     part.reverse()
                     per_message |= part[0].lease.per_message
                     found = found + part if found else part
+
             if per_message:
                 await begin(found)
             if found and self.has_qos_1:
                 found = await settle_first(found)
             if found or not await self._fill(max_messages, deadline, timeout):
                 return found
+
+            # The fast path for a fetch that brought a single message.
             with self.mutex:
                 if len(self.ready) == 1 and not self._fetched and not self.needs_check:
                     return [self.ready.pop()]
@@ -385,7 +517,7 @@ class PrefetchBuffer:
         await flush_and_close(subscription)
 
     def is_empty(self) -> bool:
-        """Whether nothing is prefetched. Takes no lock."""
+        """Return whether nothing is prefetched. This takes no lock."""
         return not self.ready and not self._fetched
 
     def release(self) -> None:
@@ -396,14 +528,15 @@ class PrefetchBuffer:
     def _release(self, subscription: Subscription, partitions: Container[int] | None = None) -> None:
         """Release the prefetched messages of a subscription, or of some of its partitions."""
 
-        def goes(lease: Lease, delivery: Delivery) -> bool:
+        def is_released(lease: Lease, delivery: Delivery) -> bool:
             return lease.settler is subscription and (partitions is None or delivery.partition in partitions)
 
         with self.mutex:
-            messages = [message for message in self.ready if goes(message.lease, message.arrival.delivery)]
-            self.ready = [message for message in self.ready if not goes(message.lease, message.arrival.delivery)]
-            fetched = [pair for pair in self._fetched if goes(*pair)]
-            self._fetched = deque(pair for pair in self._fetched if not goes(*pair))
+            messages = [message for message in self.ready if is_released(message.lease, message.arrival.delivery)]
+            self.ready = [message for message in self.ready if not is_released(message.lease, message.arrival.delivery)]
+            fetched = [pair for pair in self._fetched if is_released(*pair)]
+            self._fetched = deque(pair for pair in self._fetched if not is_released(*pair))
+
         release(messages)
         for lease, delivery in fetched:
             lease.release(offsets_of(delivery))
@@ -422,31 +555,38 @@ class PrefetchBuffer:
         for subscription in list(self._subscriptions.values()):
             try:
                 await subscription.flush()
-            except OMSRuntimeException as failure:  # `unbind` may have flushed and closed it meanwhile
-                if failure.code != Code.BAD_PARAMETER or subscription in list(self._subscriptions.values()):
+            except OMSRuntimeException as failure:
+                # `unbind` may have flushed and closed the subscription meanwhile.
+                is_still_bound = subscription in list(self._subscriptions.values())
+                if failure.code != Code.BAD_PARAMETER or is_still_bound:
                     raise
 
     def subscription(self, queue: str) -> Subscription | None:
-        """The subscription of a queue (full name), None when it is not bound."""
+        """Return the subscription for a queue's full name, or None if the queue is not bound."""
         return self._subscriptions.get(queue)
 
     async def _fill(self, at_least: int, deadline: float | None, timeout: float | None) -> bool:
-        """Fetch until a message is ready. Returns False when closed, or at the deadline, which is at least `timeout`
-        seconds after all subscriptions have joined their groups."""
+        """Fetch until a message is ready, and return whether one is.
+
+        Returns False when the buffer is closed or the deadline has passed. The deadline is at least `timeout` seconds
+        after all subscriptions have joined their groups.
+        """
         left = None if deadline is None else max(deadline - monotonic(), 0.0)
         if not await self._fetching.acquire_within(left):
             return bool(self.ready)
+
         try:
             while not self._closed:
                 with self.mutex:
                     if self.ready or self._decode():
                         return True
+
                 left = FOREVER if deadline is None else max(deadline - monotonic(), 0.0)
                 self._queue_added.clear()
                 sources = self._sources(at_least)
-                if not sources and not self.binder:
-                    step = "Call bind_queue, or name one when you create the consumer"
-                    raise bad_argument("the consumer is bound to no queue", next_step=step)
+                if not sources:
+                    self._require_patterns()
+
                 try:
                     if sources:
                         await self._fetch.run(sources, left)
@@ -455,28 +595,37 @@ class PrefetchBuffer:
                 except OMSRuntimeException as failure:
                     if not self._closed and not await self._is_queue_deleted(failure, sources):
                         raise
+
                 if self.ready and not self._closed:
                     return True
-                if deadline is not None and monotonic() >= deadline:
-                    joined = max((each.ready_since for each, _ in sources), default=0.0)
-                    if timeout and (deadline := joined + timeout) > monotonic():
-                        continue
+                if deadline is None or monotonic() < deadline:
+                    continue
+
+                deadline = _deadline_after_joining(sources, timeout)
+                if deadline is None:
                     with self.mutex:
                         return bool(self.ready) or self._decode()
             return False
         finally:
             self._fetching.release()
 
+    def _require_patterns(self) -> None:
+        """Raise unless the consumer has a pattern, through which a queue may still be bound."""
+        if not self.binder:
+            step = "Call bind_queue, or name one when you create the consumer"
+            raise bad_argument("the consumer is not bound to any queue", next_step=step)
+
     async def _is_queue_deleted(
         self, failure: OMSRuntimeException, sources: Sequence[tuple[Subscription, object]]
     ) -> bool:
-        """Whether the failure came from a deleted queue that was bound only by a pattern."""
+        """Return whether the failure came from a deleted queue that was bound only by a pattern."""
         if failure.code != Code.DESTINATION_NOT_FOUND or not self.binder:
             return False
         await self.binder.refresh()
         return [each for each, _ in sources] != list(self._subscriptions.values())
 
     def _sources(self, at_least: int) -> list[tuple[Subscription, Callable[[float], Any]]]:
+        """Pair each subscription with the function that fetches from it, for `Fetcher.run`."""
         return [
             (subscription, partial(self._fetch_from, subscription, at_least))
             for subscription in list(self._subscriptions.values())
@@ -490,33 +639,42 @@ class PrefetchBuffer:
         except Exception:
             if subscription in list(self._subscriptions.values()):
                 raise
-            return []  # `unbind` has closed it: a thread's fetch cannot be cancelled first
+            return []  # `unbind` has closed the subscription, because a thread's fetch cannot be cancelled first.
 
     def _on_fetched(self, subscription: Subscription, deliveries: list[Delivery]) -> None:
+        """Add the deliveries of one fetch to the buffer, or release them if their queue was unbound meanwhile."""
         try:
             reports_each = False
-            if (size := self._sizes.get(subscription)) is not None:
+            size = self._sizes.get(subscription)
+            if size is not None:
                 is_first = size.fetched(sum([each.last - each.first for each in deliveries]), monotonic())
-                # A server asks that of the first fetch, which here is split into several.
+                # A server wants a report for each message of the first fetch, which pacing splits into several.
                 reports_each = is_first and subscription.reported is not None
+
+            # The fast path: a single message arrives in an empty buffer.
             if len(deliveries) == 1 and not reports_each:
                 with self.mutex:
-                    alone = not self.ready and not self._fetched and subscription in self._subscriptions.values()
-                    if alone and (message := leased_one(subscription, deliveries[0], ReceivedMessage)) is not None:
-                        self.needs_check = self.has_qos_1
-                        self.ready = [message]
-                        return
+                    if not self.ready and not self._fetched and subscription in self._subscriptions.values():
+                        message = leased_one(subscription, deliveries[0], ReceivedMessage)
+                        if message is not None:
+                            self.needs_check = self.has_qos_1
+                            self.ready = [message]
+                            return
+
             arrived = leased(subscription, deliveries)
-            for lease, _ in arrived if reports_each else ():
-                lease.per_message = True
-        except BaseException:  # Ctrl-C, for example: release them for immediate redelivery
+            if reports_each:
+                for lease, _ in arrived:
+                    lease.per_message = True
+        except BaseException:  # After Ctrl-C, for example, the messages should be delivered again at once.
             for lease_id in {delivery.lease_id for delivery in deliveries}:
                 subscription.release(lease_id, None)
             raise
+
         with self.mutex:
             if subscription in self._subscriptions.values():
                 self._fetched.extend(arrived)
                 return
+
         for lease, delivery in arrived:
             lease.release(offsets_of(delivery))
 
@@ -524,16 +682,18 @@ class PrefetchBuffer:
         """Decode the next delivery into `ready`; return whether there was one. Called under the mutex."""
         if not self._fetched:
             return False
+
         lease, delivery = self._fetched[0]
         if not lease.per_message:
             lease.begin(delivery.base_offset + delivery.last)
         messages = lease.decode(delivery, ReceivedMessage, self._before)
         messages.reverse()
+
         self._before = messages[-1].arrival
         self.has_qos_1 |= self._before.at_most_once
         self.needs_check = self.has_qos_1 or lease.per_message
         self.ready = messages
-        self._fetched.popleft()  # last, so that Ctrl-C above loses nothing
+        self._fetched.popleft()  # This comes last, so that Ctrl-C in the lines above loses nothing.
         return True
 
     def _renew(self) -> None:

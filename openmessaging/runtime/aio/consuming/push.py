@@ -34,9 +34,11 @@ if TYPE_CHECKING:
 
 
 class PushConsumer(Consumer):
-    """Calls listeners with messages as they arrive.
+    """A member of a consumer group that calls a listener for each message.
 
-    Create it with `access_point.create_push_consumer`, where its settings are described."""
+    Create one with `AccessPoint.create_push_consumer`, which describes the options. By default, a message is
+    acknowledged when the listener returns, and delivered again if the listener raises an exception.
+    """
 
     _kind = "consumer"
 
@@ -55,21 +57,21 @@ class PushConsumer(Consumer):
     ) -> None:
         super().__init__(access_point, membership)
         self.concurrency = concurrency
-        """Maximum concurrent listener calls; None: one per partition."""
+        """The maximum number of listener calls at a time. None means one call per partition."""
         self.batch_size = batch_size
-        """Maximum messages per call of a batch listener."""
+        """The maximum number of messages per call of a batch listener."""
         self.auto_ack = auto_ack
         """Whether messages are acknowledged when the listener returns."""
         self.max_processing = max_processing if max_processing > 0 else inf
         """Seconds after which a listener call is cancelled."""
         self.invisible_time = membership.config.invisible_time
-        """Lease duration in seconds; renewed while a listener runs."""
+        """The length of a lease in seconds. The consumer renews it while a listener runs."""
         self.transacts = False
         """Whether the listener acknowledges in a transaction with its output, even for qos 1."""
         self.prefetch = prefetch
-        """Maximum messages per queue fetched while all listeners are busy."""
+        """The maximum number of messages per queue to fetch while all listeners are busy."""
         self.resumed = Event()
-        """Set unless the consumer is suspended."""
+        """An event that is set unless the consumer is suspended."""
         self.resumed.set()
         self.intervals = intervals
         self._slots: Slots | None = None
@@ -87,17 +89,24 @@ class PushConsumer(Consumer):
     async def bind_queue(
         self, queues: str | Iterable[str], listener: Callable[..., Any], *, batch: bool = False
     ) -> None:
-        """Subscribe to queues with `listener(message, context)`, or `listener(messages, context)` if `batch` is set.
+        """Subscribe to queues with a listener. If the consumer is not started, this takes effect when it starts.
 
-        With asyncio the listener may be a coroutine function; a plain function runs in the event loop and must not
-        block. Binding again replaces the listener. If the consumer is not started, this takes effect when it starts.
+        Binding a queue again replaces its listener.
 
-        `*` in a name matches any characters, and new matching queues are picked up within seconds. Queues ending in
-        `.dead-letter`, `.answers`, `.job-states`, `.job-notes`, `.job-cancellations`, `.schedule-owners` or
-        `app.task-queues` match only a pattern with the same ending.
+        A `*` in a name matches any characters, and new queues that match are picked up within seconds. A pattern skips
+        the library's auxiliary queues, unless it has the same ending as they do: `.dead-letter`, `.answers`,
+        `.job-states`, `.job-notes`, `.job-cancellations`, `.schedule-owners` or `app.task-queues`.
 
-        Raises OMSDestinationException 1404 for a missing queue that may not be created, OMSRuntimeException 1418 for an
-        invalid name or a listener that yields; OMSUnsupportException for a pattern if the system cannot list queues.
+        Args:
+            queues: One queue, a list of queues, or a pattern such as `orders.*`.
+            listener: The function to call, as `listener(message, context)`. With asyncio, it may be a coroutine
+                function. A plain function runs in the event loop there, and must not block.
+            batch: Call `listener(messages, context)` with a list of messages instead. Default: False.
+
+        Raises:
+            OMSDestinationException: A queue does not exist and may not be created (`ErrorKind.NOT_FOUND`).
+            OMSRuntimeException: A queue name is invalid, or the listener is a generator (`ErrorKind.BAD_ARGUMENT`).
+            OMSUnsupportException: A name is a pattern, and the system cannot list its queues (`ErrorKind.UNSUPPORTED`).
         """
         check_listener(listener, awaits=AWAITS)
         for queue in self._full_names(queues):
@@ -121,7 +130,7 @@ class PushConsumer(Consumer):
 
     @converting
     async def unbind_queue(self, queues: str | Iterable[str]) -> None:
-        """Unsubscribe from queues, waiting up to `grace` for running listener calls."""
+        """Unsubscribe from queues. This waits up to `grace` seconds for running listener calls."""
         for queue in self._full_names(queues):
             await (self._binder.remove if is_pattern(queue) else self._unbind)(queue)
 
@@ -132,9 +141,13 @@ class PushConsumer(Consumer):
             await self._dispatchers.pop(queue).stop(self._grace)
 
     def suspend(self, timeout: Seconds | None = None) -> None:
-        """Pause receiving for `timeout` seconds (None or 0: until `resume`). Running listener calls finish.
+        """Pause receiving. Listener calls that are already running finish.
 
-        Raises OMSRuntimeException 1503 when it is not running.
+        Args:
+            timeout: Resume after this many seconds. With None or 0, the consumer waits for `resume`. Default: None.
+
+        Raises:
+            OMSRuntimeException: The consumer is not started (`ErrorKind.CLOSED`).
         """
         self._require_started()
         length = wait_seconds(timeout or 0.0, "timeout")
@@ -146,20 +159,30 @@ class PushConsumer(Consumer):
             self._timer = Timer(length, self.resumed.set)
 
     def resume(self) -> None:
-        """Resume receiving. Raises OMSRuntimeException 1400 if the consumer is not suspended."""
+        """Resume receiving after `suspend`.
+
+        Raises:
+            OMSRuntimeException: The consumer is not suspended (`ErrorKind.BAD_ARGUMENT`).
+        """
         if not self.is_suspended():
             raise error(Code.BAD_REQUEST, "the consumer is not suspended", next_step="Call is_suspended() first")
         self._stop_timer()
         self.resumed.set()
 
     def is_suspended(self) -> bool:
-        """Whether it is suspended."""
+        """Return whether the consumer is suspended."""
         return not self.resumed.is_set()
 
     def problems(self, *, outages: bool = True) -> list[str]:
-        """List current problems, each prefixed with its queue. Empty when healthy or suspended.
+        """List the consumer's current problems, for a health check.
 
-        Without `outages`, leave out that the broker is away: a restart may help with those that remain.
+        Args:
+            outages: Also report that the broker is unavailable. Pass False to get only the problems that a restart may
+                fix. Default: True.
+
+        Returns:
+            One string for each problem, which starts with its queue. The list is empty if the consumer is healthy or
+            suspended.
         """
         return [
             f"{queue}: {problem}"
@@ -170,7 +193,7 @@ class PushConsumer(Consumer):
     troubles = problems  # its name up to 0.2.0
 
     def obstacles(self) -> list[str]:
-        """List what holds up some messages although the consumer works, each prefixed with its queue."""
+        """List what blocks some messages although the consumer is healthy. Each entry starts with its queue."""
         found = [(queue, self._subscriptions[queue].obstacle()) for queue in list(self._dispatchers)]
         return [f"{queue}: {obstacle}" for queue, obstacle in found if obstacle is not None]
 
@@ -180,7 +203,7 @@ class PushConsumer(Consumer):
             await dispatcher.flush()
 
     def interceptors(self) -> Sequence[ConsumerInterceptor]:
-        """The current interceptors, in order."""
+        """Return the consumer's interceptors, in the order in which they were added."""
         return self._interceptors
 
     async def _serve(self, queue: str) -> None:

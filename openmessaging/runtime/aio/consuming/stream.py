@@ -22,9 +22,10 @@ if TYPE_CHECKING:
 
 @converting
 class StreamingConsumer(Service):
-    """Reads a queue forwards and backwards, without groups and acknowledgements.
+    """A consumer that reads a queue forwards and backwards, without a group or acknowledgements.
 
-    Create it with `access_point.create_streaming_consumer`."""
+    Create one with `AccessPoint.create_streaming_consumer`. Each partition of a queue is one stream.
+    """
 
     _kind = "streaming consumer"
 
@@ -33,16 +34,24 @@ class StreamingConsumer(Service):
         self._access_point = access_point
 
     async def list_streams(self, queue: str) -> list[str]:
-        """List a queue's streams, one per partition or priority partition. Raises OMSDestinationException 1404."""
+        """List the streams of a queue. There is one for each partition and each priority partition.
+
+        Raises:
+            OMSDestinationException: The queue does not exist (`ErrorKind.NOT_FOUND`).
+        """
         self._require_started()
         return await self._access_point.resource_manager().list_streams(queue)
 
     async def seek(self, stream: str, position: str) -> StreamingIterator:
-        """Return an iterator at `offset:<n>` or `ts:<ms>`, clamped to the ends of the stream.
+        """Return an iterator whose `next` returns the first message at or after a position.
 
-        Its `next` returns the first message at or after that position.
+        Args:
+            stream: One of the names that `list_streams` returned.
+            position: `offset:<n>`, or `ts:<ms>` for a time. A position outside the stream means its nearer end.
 
-        Raises OMSRuntimeException 1418 for a wrong stream or position; OMSDestinationException 1404.
+        Raises:
+            OMSDestinationException: The queue does not exist (`ErrorKind.NOT_FOUND`).
+            OMSRuntimeException: The stream or the position is invalid (`ErrorKind.BAD_ARGUMENT`).
         """
         kind, number = split_position(position)
         iterator, first, following = await self._at_beginning(stream)
@@ -52,12 +61,12 @@ class StreamingConsumer(Service):
         return await iterator._placed_at(min(max(number, first), following))
 
     async def seek_to_beginning(self, stream: str) -> StreamingIterator:
-        """Return an iterator before the first message. Raises as `seek`."""
+        """Return an iterator before the first message of a stream. It raises the same errors as `seek`."""
         iterator, first, _ = await self._at_beginning(stream)
         return await iterator._placed_at(first)
 
     async def seek_to_end(self, stream: str) -> StreamingIterator:
-        """Return an iterator after the last message. Raises as `seek`."""
+        """Return an iterator after the last message of a stream. It raises the same errors as `seek`."""
         iterator, _, following = await self._at_beginning(stream)
         return await iterator._placed_at(following)
 
@@ -81,15 +90,15 @@ class StreamingConsumer(Service):
 
 
 class StreamingIterator:
-    """A position in a partition of a queue, from which messages are read forwards and backwards.
+    """A position in one partition of a queue, from which you read messages forwards and backwards.
 
-    On a directory or `oms serve`, reading raises OMSRuntimeException 1418 once the queue was made again or the store
-    was restored to before the position.
+    A position becomes invalid if the queue is deleted and created again, or if the store is restored to an earlier
+    state. On a directory or `oms serve`, reading then raises `OMSRuntimeException` with `ErrorKind.BAD_ARGUMENT`.
     """
 
     def __init__(self, driver: Driver, queue: str, partition: int, offset: int) -> None:
         self.queue = queue
-        """Full name."""
+        """The full name of the queue."""
         self.partition = partition
         """The partition being read."""
         self.offset = offset
@@ -103,33 +112,49 @@ class StreamingIterator:
         self._placed = -1
 
     async def has_next(self) -> bool:
-        """Whether there is a next message now; may become true when more arrive."""
+        """Return whether there is a next message. The answer can change to True when more messages arrive."""
         return await self._ahead() is not None
 
     async def has_previous(self) -> bool:
-        """Whether there is a previous message."""
+        """Return whether there is a previous message."""
         return await self._behind() is not None
 
     async def next(self) -> Message:
-        """Return the next message and advance. Raises OMSRuntimeException 1414 at the end."""
+        """Return the next message, and move past it.
+
+        Raises:
+            OMSRuntimeException: The iterator is at the end of the stream (`ErrorKind.NO_MESSAGE`).
+        """
         message, self.offset = await self._next()
         self._at += 1
         self._placed = self.offset
         return message
 
     async def previous(self) -> Message:
-        """Return the previous message and move before it. Raises OMSRuntimeException 1414 at the beginning."""
+        """Return the previous message, and move before it.
+
+        Raises:
+            OMSRuntimeException: The iterator is at the beginning of the stream (`ErrorKind.NO_MESSAGE`).
+        """
         message, self.offset = await self._previous()
         self._at -= 1
         self._placed = self.offset
         return message
 
     async def next_position(self) -> str:
-        """The position of the next message, for `seek`. Raises as `next`."""
+        """Return the position of the next message, in the form that `seek` takes.
+
+        Raises:
+            OMSRuntimeException: The iterator is at the end of the stream (`ErrorKind.NO_MESSAGE`).
+        """
         return f"offset:{(await self._next())[1] - 1}"
 
     async def previous_position(self) -> str:
-        """The position of the previous message, for `seek`. Raises as `previous`."""
+        """Return the position of the previous message, in the form that `seek` takes.
+
+        Raises:
+            OMSRuntimeException: The iterator is at the beginning of the stream (`ErrorKind.NO_MESSAGE`).
+        """
         return f"offset:{(await self._previous())[1]}"
 
     async def _placed_at(self, offset: int) -> StreamingIterator:

@@ -33,25 +33,35 @@ TOMBSTONE_AGE = 86_400.0
 
 
 class Table:
-    """A view of a queue as the newest message per key. Create it with `access_point.table`.
+    """A view of a queue as a table, which holds the newest message for each key.
 
-    It is fastest on a compacted queue and correct on any that keeps all messages. Messages without a key are ignored.
-    Where tables are emulated, the access point keeps in memory each one that is read, as `follow` does.
+    Create one with `AccessPoint.table`:
+
+    ```python
+    prices = mq.table("prices")
+    await prices.put("pizza", {"eur": 9})
+    message = await prices.get("pizza")
+    ```
+
+    A table is fastest on a compacted queue, but works on any queue that keeps all its messages. Messages without a key
+    are ignored. Where tables are emulated, the access point keeps each table that you read in memory, as `follow` does.
     """
 
     def __init__(self, access_point: AccessPoint, queue: str) -> None:
         self._access_point = access_point
         self.queue = access_point.full(queue)
-        """Full name."""
+        """The full name of the queue."""
 
     @converting
     async def get(self, key: Key) -> Message | None:
         """Return the newest message with a key, or None if there is none or its body is empty.
 
-        Scans backwards, starting with the partition that the key hashes to. Messages that were sent in batches are
-        scanned much faster than those sent singly. For many keys, use `follow`.
+        This scans the queue backwards, starting with the partition of the key. To look up many keys, use `follow`
+        instead. Messages that were sent in batches are scanned much faster than those sent singly.
 
-        Raises OMSDestinationException 1404; OMSUnsupportException.
+        Raises:
+            OMSDestinationException: The queue does not exist (`ErrorKind.NOT_FOUND`).
+            OMSUnsupportException: The system does not support tables (`ErrorKind.UNSUPPORTED`).
         """
         driver = await self._driver()
         if Capability.TABLE in driver.emulated:
@@ -86,17 +96,22 @@ class Table:
     async def put(
         self, key: Key, body: object, *, properties: Properties | None = None, transaction: Transaction | None = None
     ) -> None:
-        """Set the value of a key. A missing queue is created compacted; an existing one keeps its settings.
+        """Set the value of a key.
+
+        If the queue does not exist, it is created as a compacted queue. An existing queue keeps its settings.
 
         Args:
-            key: the key.
-            body: bytes, text (sent as UTF-8), or a dict, list, dataclass, Struct or pydantic model (sent as JSON).
-            properties: your own fields.
-            transaction: one from `producer.transaction()`. The value takes effect with its commit, and `get` returns
-                the old one until then. None: return when the value is stored.
+            key: The key to set.
+            body: Bytes, a string (sent as UTF-8), or a dict, list, dataclass, Struct or pydantic model (sent as JSON).
+            properties: Your own fields, as a mapping from names to strings, bytes, booleans or numbers. Default: none.
+            transaction: A transaction from `Producer.transaction`. The value takes effect when it commits, and `get`
+                returns the old value until then. Default: store the value before returning.
 
-        Raises OMSRuntimeException 1418 for an empty body; OMSUnsupportException; otherwise as `Producer.send` or
-        `Transaction.send`.
+        Raises:
+            OMSRuntimeException: The body is empty, which would delete the key (`ErrorKind.BAD_ARGUMENT`).
+            OMSUnsupportException: The system does not support tables (`ErrorKind.UNSUPPORTED`).
+            OMSRuntimeException: The send failed for one of the reasons that `Producer.send` and `Transaction.send`
+                list.
         """
         if not (data := as_body(body)):
             step = "Call delete(key) to remove it"
@@ -105,7 +120,10 @@ class Table:
 
     @converting
     async def delete(self, key: Key, *, transaction: Transaction | None = None) -> None:
-        """Remove a key, if it is there, by sending a tombstone. Otherwise as `put`."""
+        """Delete a key by sending a tombstone, which is a message with an empty body. The key need not exist.
+
+        `transaction` and the errors are the same as for `put`.
+        """
         await self._write(key, b"", None, transaction)
 
     async def _write(
@@ -121,12 +139,13 @@ class Table:
             await transaction.send(self.queue, data, key=key, properties=properties)
 
     async def __aiter__(self) -> AsyncIterator[Message]:
-        """Iterate over a snapshot of the table in offset order.
+        """Iterate over a snapshot of the table, in the order of offsets.
 
-        Reads the queue twice, and uses 24 to 72 bytes per key; twice that with several partitions.
+        This reads the queue twice. It needs 24 to 72 bytes of memory per key, or twice that with several partitions.
 
-        Raises OMSDestinationException 1404; OMSRuntimeException 1418 when the caller takes more than a minute between
-        two messages.
+        Raises:
+            OMSDestinationException: The queue does not exist (`ErrorKind.NOT_FOUND`).
+            OMSRuntimeException: The loop took more than a minute between two messages (`ErrorKind.SNAPSHOT_EXPIRED`).
         """
         driver = await self._driver()
         if Capability.TABLE in driver.emulated:  # its views do not hold compaction back
@@ -155,7 +174,12 @@ class Table:
             await driver.close_view(view.id)
 
     async def follow(self) -> LiveTable:
-        """Load the table into memory and follow changes. Raises OMSDestinationException 1404; OMSUnsupportException."""
+        """Load the table into memory, and return a `LiveTable` that follows its changes.
+
+        Raises:
+            OMSDestinationException: The queue does not exist (`ErrorKind.NOT_FOUND`).
+            OMSUnsupportException: The system does not support tables (`ErrorKind.UNSUPPORTED`).
+        """
         driver = await self._driver()
         table = LiveTable(driver, self.queue, [], TOMBSTONE_AGE)
         await table._catch_up()
@@ -214,15 +238,16 @@ _COPIES: WeakKeyDictionary[AccessPoint, dict[tuple[object, str], _Copy]] = WeakK
 
 
 class LiveTable:
-    """A table held in memory. Each call first reads the changes since the last one.
+    """A table that is held in memory. Create one with `Table.follow`.
 
-    It follows added partitions and purges. It loads all rows again if the queue was made again, the store was restored,
-    or the last call was longer ago than the queue's `tombstone_age`.
+    Each call first reads the changes since the previous call, including added partitions and purges. The table loads
+    all its rows again if the queue was deleted and created again, if the store was restored, or if the previous call
+    was longer ago than the queue's `tombstone_age`.
     """
 
     def __init__(self, driver: Driver, queue: str, offsets: list[int], tombstone_age: float) -> None:
         self.queue = queue
-        """Full name."""
+        """The full name of the queue."""
         self._driver = driver
         self._offsets = {Reader(driver, queue, partition): offset for partition, offset in enumerate(offsets)}
         """The next offset of each partition; empty if the table has to be loaded."""
@@ -238,9 +263,10 @@ class LiveTable:
         """The keys whose rows went without a tombstone, until that is reported."""
 
     async def refresh(self) -> list[Message]:
-        """Read and return the changes since the last call, tombstones included.
+        """Read the changes since the previous call and return them, including tombstones.
 
-        After loading again these are all rows. A row that went without a tombstone gets one, which has only its key.
+        If the table had to be loaded again, all rows count as changes. A row that disappeared without a tombstone is
+        reported with one that has only its key.
         """
         changes: list[Message] = []
         await self._catch_up(changes.append)
@@ -310,7 +336,11 @@ class LiveTable:
         return True
 
     async def changes(self, timeout: Seconds | None = None) -> list[Message]:
-        """Wait for changes and return them; an empty list after `timeout` seconds (None: no limit)."""
+        """Wait for changes and return them.
+
+        Args:
+            timeout: Return an empty list after this many seconds. Default: no limit.
+        """
         deadline = None if timeout is None else monotonic() + seconds(timeout, "timeout")
         while not (found := await self.refresh()):
             left = ROUND_ROBIN_WAIT if deadline is None else deadline - monotonic()
@@ -326,12 +356,12 @@ class LiveTable:
 
     @converting
     async def get(self, key: Key) -> Message | None:
-        """The newest message of a key, None when there is none or it is empty."""
+        """Return the newest message with a key, or None if there is none or its body is empty."""
         await self.refresh()
         return self._messages.get(key)
 
     async def messages(self) -> dict[str, Message]:
-        """The newest message of each key, by key: a copy."""
+        """Return a new dict with the newest message for each key."""
         await self.refresh()
         return dict(self._messages)
 

@@ -1,7 +1,15 @@
-"""The send buffer of an asyncio producer: sends to one queue in one event-loop iteration become one batch.
+"""The send buffer of an asyncio producer, which gathers single messages into batches.
 
-`put` appends to the queue's open batch and returns a future. At the end of the iteration (or after the linger) the open
-batches are split by partition and submitted to the driver, whose response resolves the futures.
+All sends to one queue in one event-loop iteration become one batch. `put` appends a message to the queue's open batch
+and returns a future. At the end of the iteration, or after the linger, the open batches are split by partition and
+submitted to the driver. The driver's response resolves the futures.
+
+There are three special cases:
+
+- A lone sequential sender gains nothing from batching, so `_put_now` sends its messages at once.
+- A batch with keys can only be split when the queue's partition count is known. It waits in `_waiting` until then.
+- A list of messages is stored atomically, on another path than batches. While a list from `submit_many` is unanswered,
+  later sends wait behind it in `_backlog`, so that they stay in order.
 """
 
 from __future__ import annotations
@@ -58,6 +66,7 @@ class Outbox:
         packer.capabilities = driver.capabilities
         packer.max_delay = driver.traits.max_delay
         self.capabilities = driver.capabilities
+
         self._linger = linger
         self._batch_bytes = batch_bytes
         self._buffer_bytes = buffer_bytes
@@ -65,29 +74,39 @@ class Outbox:
         self._max_body = driver.max_body_bytes
         self._plain_bytes = min(batch_bytes, self._max_body)
         """Below this size, neither the batch limit nor the body limit needs checking."""
+
         self._open: dict[str, OpenBatch] = {}
+        """The batch that is being filled, for each destination."""
         self._used = 0
+        """The size of all bodies that are in the buffer or in flight."""
         self._scheduled = False
         self._room: deque[tuple[int, asyncio.Future[None]]] = deque()
+        """The senders that wait for space in the buffer, each with the size that it needs."""
+
         self._recent_count = driver.recent_partition_count
         self._waiting: dict[str, list[OpenBatch]] = {}
         """Batches that wait for their queue's partition count."""
         self._counting: set[asyncio.Task[None]] = set()
         """The tasks that fetch those counts."""
+
         self._lists_in_order = asyncio.Lock()
-        self._line: deque[OpenBatch | _List] = deque()
-        """The lists of `submit_many`, and all that is sent while one is unanswered."""
-        self._line_task: asyncio.Task[None] | None = None
-        self._line_moved = asyncio.Event()
-        self._lists = self._list_bytes = self._list_kind = 0
-        """The number, size and kind of those lists that are in flight."""
+        self._backlog: deque[OpenBatch | _List] = deque()
+        """The lists from `submit_many`, and everything that is sent while one of them is unanswered."""
+        self._backlog_task: asyncio.Task[None] | None = None
+        self._backlog_moved = asyncio.Event()
+        self._lists = 0
+        """The number of lists from the backlog that are in flight."""
+        self._list_bytes = 0
+        self._list_kind = 0
         self._list_stored_at = 0.0
+
         self._in_flight: dict[_Batch, float] = {}
         """Submitted batches, oldest first, with their deadlines in loop time."""
         self._flush_waiters: list[_FlushWaiter] = []
         self._alone = 0
         """Consecutive event-loop iterations with a single message."""
         self._watch: asyncio.TimerHandle | None = None
+        """The timer for the earliest deadline in `_in_flight`."""
         self._tasks: set[asyncio.Future[Any]] = set()
         self._loop = asyncio.get_running_loop()
         _outboxes.add(self)
@@ -97,22 +116,33 @@ class Outbox:
 
     def warn_unsent(self) -> None:
         """Warn about messages that were still unsent when the event loop ended."""
-        left: list[_Batch] = [*self._open.values(), *(each for batches in self._waiting.values() for each in batches)]
-        if not self._driver.in_process:  # an in-process store already has the submitted ones
-            left += self._in_flight
-        self._open, self._waiting, self._in_flight = {}, {}, {}
-        if count := sum(not future.done() for batch in left for future in batch.futures):
-            text = "%d message(s) are lost, or may be: the event loop ended before they were stored. "
+        unsent: list[_Batch] = list(self._open.values())
+        for batches in self._waiting.values():
+            unsent += batches
+        if not self._driver.in_process:  # An in-process store already has the submitted batches.
+            unsent += self._in_flight
+
+        self._open = {}
+        self._waiting = {}
+        self._in_flight = {}
+
+        count = sum(not future.done() for batch in unsent for future in batch.futures)
+        if count:
+            text = "%d message(s) may be lost: the event loop ended before they were stored. "
             logger.warning(text + "End with `await producer.flush()`, or use `async with`", count)
 
     def put(self, message: Message) -> Awaitable[SendResult]:
         """Add a message, waiting for space if the buffer is full. The awaitable completes when it is stored."""
-        if self._alone >= _UNBATCHED_AFTER and (stored := self._put_now(message)) is not None:
-            return stored
+        if self._alone >= _UNBATCHED_AFTER:
+            stored = self._put_now(message)
+            if stored is not None:
+                return stored
+
         record = message.record
         size = len(record.data)
         if self._used + size > self._buffer_bytes and self._used:
             return self._put_later(message)
+
         future: asyncio.Future[SendResult] = _Future(loop=self._loop)
         batch = self._open.get(message.destination) or self._begin(message.destination)
         if (
@@ -122,6 +152,8 @@ class Outbox:
             or batch.size + size >= self._plain_bytes
         ):
             return self._append(message, future)
+
+        # The message has only a body, and fits. This is `_append` without its calls, which would slow every send.
         batch.records.append(record)
         batch.messages.append(message)
         batch.futures.append(future)
@@ -130,11 +162,13 @@ class Outbox:
         return future
 
     def submit(self, message: Message) -> Future[SendResult]:
-        """Add a message without waiting; the future fails with 1502 if the buffer is full."""
+        """Add a message without waiting. The future fails with `ErrorKind.BUSY` if the buffer is full."""
         future: Future[SendResult] = Future(loop=self._loop)
         record = message.record
         size = len(record.data)
         batch = self._open.get(message.destination)
+
+        # The same fast path as in `put`, for a message that has only a body and fits into an open batch.
         if (
             batch is not None
             and not (record.headers or record.message_key is not None or record.properties)
@@ -147,12 +181,13 @@ class Outbox:
             batch.size += size
             self._used += size
             return future
+
         if self._used + size > self._buffer_bytes and self._used:
+            reason = f"the producer's buffer is full with {self._used:,} unsent bytes"
             step = "Use `await send(…)`, which waits, or `await flush()` first"
-            future.set_exception(
-                error(Code.STORAGE_SERVICE_BUSY, f"the producer holds {self._used:,} bytes unsent", next_step=step)
-            )
+            future.set_exception(error(Code.STORAGE_SERVICE_BUSY, reason, next_step=step))
             return future
+
         try:
             self._append(message, future)
         except OMSRuntimeException as failure:
@@ -170,40 +205,63 @@ class Outbox:
         except Exception as failure:
             future.set_exception(failure)
             return future
-        self._line.append(_List(tuple(messages), checked, settlements, future, self._loop.time()))
-        self._line_moved.set()
-        if self._line_task is None:
-            self._line_task = self._spawn(self._send_line())
-            self._line_task.add_done_callback(self._fail_line)
+
+        self._backlog.append(_List(tuple(messages), checked, settlements, future, self._loop.time()))
+        self._backlog_moved.set()
+        if self._backlog_task is None:
+            self._backlog_task = self._spawn(self._send_backlog())
+            self._backlog_task.add_done_callback(self._fail_backlog)
         return future
 
-    async def _send_line(self) -> None:
-        """Submit the lists and batches of `_line` in order, until all lists have their answers."""
-        while self._line or self._lists:
-            item = self._line[0] if self._line else None
-            joins = isinstance(item, _List) and item.kind == self._list_kind and self._list_bytes < self._buffer_bytes
-            if item is None or (self._lists and not joins):
-                self._line_moved.clear()
-                await self._line_moved.wait()
+    async def _send_backlog(self) -> None:
+        """Submit the lists and batches of `_backlog` in order, until all lists have their answers."""
+        while self._backlog or self._lists:
+            if not self._can_send_next():
+                self._backlog_moved.clear()
+                await self._backlog_moved.wait()
                 continue
+
+            item = self._backlog[0]
             if isinstance(item, OpenBatch):
                 self._route(item)
-            elif not item.kind:
-                settle(item.future, SendResults((), 0), None)
-            elif self._loop.time() >= max(item.since, self._list_stored_at) + self._timeout:  # or timeouts would add up
-                reason = f"a list was not sent, since earlier sends had no answer within {self._timeout:g} s"
-                settle(item.future, None, error(Code.REQUEST_TIMEOUT, reason, next_step="Send it again later"))
             else:
-                await self._wait_for_batches()
-                try:
-                    counts = await partition_counts(self._driver, self._packer, item.messages, item.checked)
-                    self._start_list(item, counts)
-                except Exception as failure:
-                    settle(item.future, None, failure)
-            self._line.popleft()
-        self._line_task = None
+                await self._send_list(item)
+            self._backlog.popleft()
+
+        self._backlog_task = None
+
+    def _can_send_next(self) -> bool:
+        """Return whether the first item of the backlog can be sent without overtaking the lists in flight."""
+        if not self._backlog:
+            return False
+        if not self._lists:
+            return True
+
+        item = self._backlog[0]
+        return isinstance(item, _List) and item.kind == self._list_kind and self._list_bytes < self._buffer_bytes
+
+    async def _send_list(self, item: _List) -> None:
+        """Start storing a list from the backlog, or complete its future if it is empty or has waited too long."""
+        if not item.kind:
+            settle(item.future, SendResults((), 0), None)
+            return
+
+        # Without this check, each list would wait for the timeouts of all lists before it.
+        deadline = max(item.since, self._list_stored_at) + self._timeout
+        if self._loop.time() >= deadline:
+            reason = f"a list was not sent, since earlier sends had no answer within {self._timeout:g} s"
+            settle(item.future, None, error(Code.REQUEST_TIMEOUT, reason, next_step="Send it again later"))
+            return
+
+        await self._wait_for_batches()
+        try:
+            counts = await partition_counts(self._driver, self._packer, item.messages, item.checked)
+            self._start_list(item, counts)
+        except Exception as failure:
+            settle(item.future, None, failure)
 
     def _start_list(self, item: _List, counts: dict[str, int]) -> None:
+        """Start storing a list in its own task."""
         messages, checked, settlements, future, _ = item
 
         def ended(task: asyncio.Task[Any]) -> None:
@@ -213,7 +271,7 @@ class Outbox:
                 self._list_stored_at = self._loop.time()
             self._lists -= 1
             self._list_bytes -= checked.size
-            self._line_moved.set()
+            self._backlog_moved.set()
 
         self._lists += 1
         self._list_bytes += checked.size
@@ -221,20 +279,26 @@ class Outbox:
         sending = send_whole(self._driver, self._packer, messages, checked, self._timeout, settlements, counts)
         self._spawn(sending).add_done_callback(ended)
 
-    def _fail_line(self, task: asyncio.Task[None]) -> None:
-        """Fail the rest of `_line` if its task was cancelled, as at the end of the event loop."""
-        if task is self._line_task:
-            self._line_task, line, self._line = None, self._line, deque()
-            for item in line:
-                if isinstance(item, _List):
-                    settle(item.future, None, _cancelled())
-                else:
-                    self._fail(item, _cancelled())
+    def _fail_backlog(self, task: asyncio.Task[None]) -> None:
+        """Fail the rest of `_backlog` if its task was cancelled, as at the end of the event loop."""
+        if task is not self._backlog_task:
+            return
+
+        backlog = self._backlog
+        self._backlog = deque()
+        self._backlog_task = None
+        for item in backlog:
+            if isinstance(item, _List):
+                settle(item.future, None, _cancelled())
+            else:
+                self._fail(item, _cancelled())
 
     def _append(self, message: Message, future: asyncio.Future[SendResult]) -> asyncio.Future[SendResult]:
+        """Add a message to its open batch. This is the general path, which validates keys, headers and properties."""
         record = message.record
         size = len(record.data)
         batch = self._open.get(message.destination) or self._begin(message.destination)
+
         if record.headers or record.message_key is not None or record.properties or size > self._max_body:
             record = checked_record(message, self._max_body, self._packer.once)
             if is_timed(message.record.headers):
@@ -242,6 +306,7 @@ class Outbox:
                 batch.timed = True
             batch.directed |= is_directed(message.record)
             batch.marked = True
+
         batch.add(record, message, future)
         self._used += size
         if batch.size >= self._batch_bytes:
@@ -260,14 +325,17 @@ class Outbox:
         return batch
 
     def _put_now(self, message: Message) -> Awaitable[SendResult] | None:
-        """The fast path: send a message without header fields at once, since batching gains nothing for a single
-        sequential sender. Returns None if it needs the general path."""
+        """Send a message without header fields at once, or return None if it needs the general path.
+
+        This is the fast path for a single sequential sender, which gains nothing from batching.
+        """
         record = message.record
-        if self._used or self._open or self._waiting or self._line_task:
+        if self._used or self._open or self._waiting or self._backlog_task:
             self._alone = 0
             return None
         if record.headers or len(record.data) > self._max_body:
             return None
+
         partition = None
         if record.properties:
             check_size(record.properties)
@@ -276,43 +344,48 @@ class Outbox:
             if count is None:
                 return None
             partition = partition_of_key(record.message_key, count)
+
         outgoing, origin = self._packer.pack_one(message.destination, partition, record)
         placement = self._driver.send_now(outgoing)
-        if placement is None:
+        if placement is None:  # The driver cannot store it synchronously.
             future: asyncio.Future[SendResult] = _Future(loop=self._loop)
             single = SingleBatch(message, future, len(record.data))
             self._used += single.size
             self._submit_packed(single, outgoing, origin)
             return future
+
         origin.placement = placement
         message.origin = origin
         message.position = 0
         return _yield_once(SendResult(origin, 0))
 
     async def _put_later(self, message: Message) -> SendResult:
+        """Wait until the buffer has space for a message, and then send it."""
         size = len(message.record.data)
         while self._used and self._used + size > self._buffer_bytes:
             await self._wait_for_room(size)
         return await self._append(message, self._loop.create_future())
 
     async def _wait_for_room(self, size: int) -> None:
-        """Wait in line until `size` bytes may be free. Raises OMSTimeOutException 1410."""
+        """Wait behind earlier senders until `size` bytes may be free. Raises OMSTimeOutException."""
         self._flush_open()
         room: asyncio.Future[None] = self._loop.create_future()
         self._room.append((size, room))
+
         try:
             async with asyncio.timeout(self._timeout):
                 await room
         except TimeoutError:
             step = "The broker is slow or unavailable: try again later"
             raise error(
-                Code.REQUEST_TIMEOUT, f"no room in the producer for {self._timeout} s", next_step=step
+                Code.REQUEST_TIMEOUT, f"the producer's buffer stayed full for {self._timeout} s", next_step=step
             ) from None
         finally:
             if room.cancelled():
                 self._give_room()
 
     def _give_room(self) -> None:
+        """Wake the waiting senders in order, as far as their messages fit into the buffer."""
         free = self._buffer_bytes - self._used
         while self._room:
             size, room = self._room[0]
@@ -324,16 +397,23 @@ class Outbox:
             self._room.popleft()
 
     def _flush_open(self) -> None:
+        """Close all open batches and dispatch them."""
         self._scheduled = False
         opened, self._open = self._open, {}
-        self._alone = self._alone + 1 if not self._linger and _is_one_message(opened) else 0
+
+        if not self._linger and _is_one_message(opened):
+            self._alone += 1
+        else:
+            self._alone = 0
+
         for batch in opened.values():
-            if batch.records:  # the message it was opened for may have been refused
+            if batch.records:  # The message that it was opened for may have been refused.
                 self._dispatch(batch)
 
     def _dispatch(self, batch: OpenBatch) -> None:
-        if self._line_task:
-            self._line.append(batch)
+        """Send a closed batch, or add it to the backlog if a list must be stored first."""
+        if self._backlog_task:
+            self._backlog.append(batch)
         else:
             self._route(batch)
 
@@ -342,22 +422,25 @@ class Outbox:
         name = batch.name
         if name in self._waiting:
             self._waiting[name].append(batch)
-        elif not batch.directed:
+            return
+        if not batch.directed:
             self._submit(ANYWHERE, batch)
-        else:
-            try:
-                count = self._count_or_hold(name, [batch])
-            except OMSRuntimeException as failure:
-                self._fail(batch, failure)
-                return
-            if count is not None:
-                self._split(batch, count)
+            return
+
+        try:
+            count = self._count_or_hold(name, [batch])
+        except OMSRuntimeException as failure:
+            self._fail(batch, failure)
+            return
+        if count is not None:
+            self._split(batch, count)
 
     def _count_or_hold(self, name: str, batches: list[OpenBatch]) -> int | None:
         """Return a queue's number of partitions. If it must be fetched, return None and hold `batches` until then."""
         count = self._recent_count(name) or self._driver.partition_count(name)
         if isinstance(count, int):
             return count
+
         self._waiting[name] = batches
         task = self._spawn(self._resolve(name, count))
         self._counting.add(task)
@@ -365,20 +448,24 @@ class Outbox:
         return None
 
     async def _resolve(self, name: str, counting: Awaitable[int]) -> None:
+        """Wait for a queue's partition count, and then submit the batches that were held for it."""
         try:
             count = await counting
         except Exception as failure:
             for batch in self._waiting.pop(name):
                 self._fail(batch, failure)
             return
+
         for batch in self._waiting.pop(name):
             self._split(batch, count)
 
     def _split(self, batch: OpenBatch, count: int) -> None:
+        """Split a batch by partition, delay and priority, and submit the parts."""
         for route, part in batch.split(count, self._release).items():
             self._submit(route, part)
 
     def _submit(self, route: Route, batch: OpenBatch) -> None:
+        """Encode a batch and hand it to the driver. A batch that turns out too large is halved."""
         partition, _, priority = route
         try:
             outgoing, origin = self._packer.pack(
@@ -387,6 +474,7 @@ class Outbox:
         except Exception as failure:
             self._fail(batch, failure)
             return
+
         if outgoing.batch.size > GATHERED_BYTES and len(batch.messages) > 1:
             for half in batch.halves():
                 self._submit(route, half)
@@ -394,25 +482,30 @@ class Outbox:
             self._submit_packed(batch, outgoing, origin)
 
     def _submit_packed(self, batch: _Batch, outgoing: OutgoingBatch, origin: SentOrigin) -> None:
-        late = self._in_flight[batch] = self._loop.time() + self._timeout  # first: a driver may refuse it at once
+        """Hand an encoded batch to the driver, and watch its deadline."""
+        # Record the batch first, because a driver may call `_arrived` before `submit` returns.
+        deadline = self._in_flight[batch] = self._loop.time() + self._timeout
         try:
             self._driver.submit(outgoing, partial(self._arrived, batch, origin))
         except Exception as failure:
             self._in_flight.pop(batch, None)
             self._fail(batch, failure)
             return
+
         if self._watch is None:
-            self._watch = self._loop.call_at(late, self._expire)
+            self._watch = self._loop.call_at(deadline, self._expire)
 
     def _arrived(
         self, batch: _Batch, origin: SentOrigin, placement: Placement | None, failure: BaseException | None
     ) -> None:
+        """Handle the driver's response to a batch."""
         del self._in_flight[batch]
         if placement is not None:
             batch.stored(origin, placement)
             self._release(batch.size)
         elif failure is not None:
             self._fail(batch, failure)
+
         for waiter in self._flush_waiters:
             waiter.completed(batch)
 
@@ -421,9 +514,10 @@ class Outbox:
         self._watch = None
         now = self._loop.time()
         failure = error(Code.REQUEST_TIMEOUT, f"no answer within {self._timeout:g} s", next_step=MAY_BE_STORED)
-        for batch, late in self._in_flight.items():
-            if late > now:
-                self._watch = self._loop.call_at(late, self._expire)
+
+        for batch, deadline in self._in_flight.items():
+            if deadline > now:
+                self._watch = self._loop.call_at(deadline, self._expire)
                 return
             batch.fail(failure)
             for waiter in self._flush_waiters:
@@ -434,6 +528,7 @@ class Outbox:
         self._release(batch.size)
 
     def _release(self, size: int) -> None:
+        """Free space in the buffer."""
         self._used -= size
         if self._room:
             self._give_room()
@@ -448,20 +543,27 @@ class Outbox:
         self, messages: Sequence[Message], settlements: Sequence[Settlement] | None = None
     ) -> SendResults:
         """Store a list atomically, after earlier sends; with `settlements`, in one commit with those."""
-        if self._line_task:
+        if self._backlog_task:
             return await self.submit_many(messages, settlements)
+
         self._flush_open()
         checked = checked_records(messages, self._max_body, self._packer.once)
+
         async with self._lists_in_order:
             if self._counting:
                 await asyncio.wait(self._counting)
-        if self._in_flight and not self._driver.in_process:  # a system may store lists on another path than batches
+
+        # A system may store lists on another path than batches, so this list could overtake earlier `submit` calls.
+        if self._in_flight and not self._driver.in_process:
             names = {self._packer.full(message.destination) for message in messages}
-            same = [each for each in self._in_flight if isinstance(each, OpenBatch) and each.name in names]
-            await self._wait_for([each for each in same if Future in map(type, each.futures)])  # those of `submit`
+            same_queue = [each for each in self._in_flight if isinstance(each, OpenBatch) and each.name in names]
+            from_submit = [each for each in same_queue if Future in map(type, each.futures)]
+            await self._wait_for(from_submit)
+
         size = checked.size
         while self._used and self._used + size > self._buffer_bytes:
             await self._wait_for_room(size)
+
         self._used += size
         try:
             return await send_whole(self._driver, self._packer, messages, checked, self._timeout, settlements)
@@ -471,24 +573,29 @@ class Outbox:
     async def flush(self) -> None:
         """Wait until all earlier sends are stored or have failed."""
         self._flush_open()
-        if self._line_task:  # an empty list marks this place, since others may keep the line going
+        if self._backlog_task:  # An empty list marks this place, since later sends may keep the backlog going.
             await asyncio.wait([self.submit_many(())])
         await self._wait_for_batches()
 
     async def _wait_for_batches(self) -> None:
+        """Wait until all dispatched batches are stored or have failed."""
         if self._counting:
             await asyncio.wait(self._counting)
         await self._wait_for(self._in_flight)
 
     async def _wait_for(self, batches: Iterable[_Batch]) -> None:
+        """Wait until those of the given batches that are not overdue are stored or have failed."""
         now = self._loop.time()
-        if flights := [batch for batch in batches if self._in_flight[batch] > now]:
-            waiter = _FlushWaiter(flights, self._loop.create_future())
-            self._flush_waiters.append(waiter)
-            try:
-                await waiter.done
-            finally:
-                self._flush_waiters.remove(waiter)
+        pending = [batch for batch in batches if self._in_flight[batch] > now]
+        if not pending:
+            return
+
+        waiter = _FlushWaiter(pending, self._loop.create_future())
+        self._flush_waiters.append(waiter)
+        try:
+            await waiter.done
+        finally:
+            self._flush_waiters.remove(waiter)
 
     def close(self) -> None:
         """Cancel background tasks; call `flush` first."""
@@ -522,7 +629,10 @@ class _List(NamedTuple):
 
     @property
     def kind(self) -> int:
-        """0 if empty, 1 for one message, else 2. Kinds can overtake each other: on Kafka, 2 is a transaction."""
+        """0 for an empty list, 1 for a single message, and 2 for several messages or a commit.
+
+        Lists of different kinds can overtake each other: on Kafka, kind 2 is a transaction.
+        """
         return min(len(self.messages), 2) if self.settlements is None else 2
 
 
@@ -537,12 +647,12 @@ def _is_one_message(opened: dict[str, OpenBatch]) -> bool:
 class _FlushWaiter:
     """A `flush` call that waits for the batches in flight when it began."""
 
-    def __init__(self, flights: Iterable[_Batch], done: asyncio.Future[None]) -> None:
-        self._in_flight = set(flights)
+    def __init__(self, batches: Iterable[_Batch], done: asyncio.Future[None]) -> None:
+        self._in_flight = set(batches)
         self.done = done
 
     def completed(self, batch: _Batch) -> None:
-        """A batch was stored, or failed."""
+        """Record that a batch was stored or has failed, and wake the caller after the last one."""
         self._in_flight.discard(batch)
         if not self._in_flight and not self.done.done():
             self.done.set_result(None)

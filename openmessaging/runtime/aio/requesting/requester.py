@@ -82,7 +82,7 @@ class Requester:
         return self
 
     async def close(self) -> None:
-        """Fail pending calls (1503) and close the mailbox."""
+        """Fail pending calls (`Code.SERVICE_NOT_AVAILABLE`) and close the mailbox."""
         self.calls.fail_all(
             closed_error("the producer was stopped", next_step="Send the request again with a started producer")
         )
@@ -196,7 +196,7 @@ class Requester:
         return True
 
     async def ping(self, service: ServiceInfo, timeout: float, spent: float = 0.0) -> Message:
-        """Return a service's statistics as JSON. Raises OMSRuntimeException 1503 if it is gone, 1410."""
+        """Return a service's statistics as JSON. Raises `ErrorKind.NO_SERVICE` if it is gone, or a timeout."""
         slot: Slot[RpcMessage | BaseException] = Slot(self._slots)
         deadline = monotonic() + timeout - spent
         call_id = self.calls.begin(slot)
@@ -229,7 +229,9 @@ class Requester:
         record = checked_request(message, self._max_body)
         if idempotent and is_at_most_once(record):
             step = "Send it without `idempotent`, or without qos 1"
-            raise bad_argument("qos 1 is handled at most once", next_step=step, field="qos")
+            raise bad_argument(
+                "a request with qos 1 is handled at most once, so it cannot be idempotent", next_step=step, field="qos"
+            )
         partition = priority = None
         deadline = inf if self._in_process else monotonic() + timeout
         now_ms = clock.time_ns() // 1_000_000
@@ -311,14 +313,14 @@ class ReplyStream:
         self.message = message
         """The request."""
         self.timeout = timeout
-        """Seconds to wait for each item."""
+        """Seconds to wait for each reply."""
         self.idempotent = idempotent
         """Whether the request may be redelivered."""
         self.call_id = ""
-        """The correlation id, once the request is sent."""
+        """The correlation id of the request. It is empty until the request is sent."""
         self._changed = Event()
         self.items = ItemsInOrder(window, self._changed.set)
-        """Received items that have not been read."""
+        """The replies that have arrived, but have not been read yet."""
         self._get_requester = requester
         self._requester: Requester = None  # type: ignore[assignment] # set once begun
         self._queue: str | None = None
@@ -361,7 +363,7 @@ class ReplyStream:
         return rpc_message
 
     async def close(self) -> None:
-        """Close the stream and cancel the remaining items. Closing twice is allowed."""
+        """Close the stream and cancel the remaining replies. A second call does nothing."""
         await self._end(over=False, wait=min(self.timeout, CANCEL_WAIT))
 
     async def _end(self, *, over: bool, wait: float = 0.0) -> None:

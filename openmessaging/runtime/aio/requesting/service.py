@@ -74,7 +74,7 @@ STALL = 60.0
 
 
 class ServiceEndpoint(Service):
-    """Answers requests. Create it with `access_point.create_service`, where its settings are described."""
+    """A service that answers requests. Create one with `AccessPoint.create_service`, which describes the options."""
 
     _kind = "service"
 
@@ -90,15 +90,15 @@ class ServiceEndpoint(Service):
     ) -> None:
         super().__init__()
         self.queue = access_point.full(queue)
-        """Full name."""
+        """The full name of the queue that receives the requests."""
         self.group = membership.group
         """The consumer group whose members share the requests."""
         self.concurrency = concurrency
-        """Requests handled at once."""
+        """The maximum number of requests that are handled at a time."""
         self.statistics = Statistics()
-        """Request counters."""
+        """The counters of handled, failed, expired and cancelled requests."""
         self.address = ""
-        """Its mailbox, once started."""
+        """The address of the service's mailbox. It is empty until the service has started."""
         self._access_point = access_point
         self._membership = membership
         self._handler = handler
@@ -107,12 +107,15 @@ class ServiceEndpoint(Service):
         self._invisible_time = membership.config.invisible_time
 
     def add_interceptor(self, interceptor: ConsumerInterceptor) -> None:
-        """Append an interceptor; its hooks run around the handler."""
+        """Add an interceptor, whose hooks run around every call of the handler."""
         self._interceptors = [*self._interceptors, interceptor]
 
     def problems(self, *, outages: bool = True) -> list[str]:
-        """List current problems, each prefixed with the queue: receiving fails, or all handlers are busy with expired
-        requests. Empty when healthy. `outages` is as for `PushConsumer.problems`."""
+        """List the service's current problems, for a health check.
+
+        A service has a problem if receiving fails, or if all its handlers are busy with expired requests. The argument
+        and the result are the same as for `PushConsumer.problems`.
+        """
         found = self._workers.problems(outages=outages)
         now_ms = clock.time_ns() // 1_000_000
         # A handler that has returned is not stuck, though its reply may wait for the broker.
@@ -125,7 +128,7 @@ class ServiceEndpoint(Service):
     troubles = problems  # its name up to 0.2.0
 
     def remove_interceptor(self, interceptor: ConsumerInterceptor) -> None:
-        """Remove an interceptor if it is present."""
+        """Remove an interceptor. Nothing happens if it was not added."""
         self._interceptors = [each for each in self._interceptors if each is not interceptor]
 
     async def _open(self) -> None:
@@ -278,14 +281,16 @@ class ServiceEndpoint(Service):
             if request.reply_to is not None and not request.window:
                 step = "Use request_stream"
                 raise error(
-                    Code.BAD_REQUEST, "the service answers with a stream, and one answer was asked for", next_step=step
+                    Code.BAD_REQUEST,
+                    "the service answers with a stream, but the request expects one reply",
+                    next_step=step,
                 )
             async for item in items:
                 record = answer_record(item, self._max_body)
                 while running.sent >= running.credit + request.window and not running.cancelled:
                     changed.clear()
                     if running.sent >= running.credit + request.window and not await changed.wait_within(STALL):
-                        raise error(Code.REQUEST_TIMEOUT, f"the reader of the stream took nothing for {STALL:g} s")
+                        raise error(Code.REQUEST_TIMEOUT, f"the reader of the stream has read nothing for {STALL:g} s")
                 rpc_message = RpcMessage(RpcKind.ITEM, request.call_id, running.sent, self.address, self.group, record)
                 if running.cancelled or not await call(self._mailboxes.post, request.reply_to, rpc_message):
                     break
@@ -295,7 +300,7 @@ class ServiceEndpoint(Service):
         return RpcMessage(RpcKind.END, request.call_id, running.sent, self.address, self.group)
 
     async def _refuse(self, request: Request, running: ActiveRequest, why: str) -> None:
-        step = "It may have been handled, or in part; requests that are idempotent are handled again"
+        step = "It may have been handled, fully or in part. Only idempotent requests are handled again"
         record = error_record(error(Code.SERVICE_NOT_AVAILABLE, f"{why}. {step}"))
         rpc_message = RpcMessage(RpcKind.ERROR, request.call_id, 0, self.address, self.group, record)
         await settled(self._answer(request, running, rpc_message))

@@ -46,8 +46,10 @@ Chosen = Callable[[Message], bool]
 def letters(
     driver: Driver, queue: str, group: str, maximum: int = MAX_LETTERS, max_bytes: int = MAX_LETTER_BYTES
 ) -> list[Message]:
-    """List a group's dead letters that have not been redriven, oldest first, up to about `max_bytes`. Raises
-    OMSDestinationException 1404."""
+    """List a group's dead letters that have not been redriven, oldest first, up to about `max_bytes`.
+
+    Raises `Code.DESTINATION_NOT_FOUND`.
+    """
     name = _dead_letter_queue(driver, queue, group)
     if not _moves(driver):
         if not exists(driver, name):
@@ -110,7 +112,9 @@ class Redrive:
         self, driver: Driver, target: str | None, chosen: Chosen, rate: float | None, limit: int, max_redrives: int
     ) -> None:
         if rate is not None and rate <= 0:
-            raise bad_argument(f"rate: {rate!r} is not over 0", next_step="Leave it out for no limit", field="rate")
+            raise bad_argument(
+                f"rate: must be more than 0, not {rate!r}", next_step="Leave it out for no limit", field="rate"
+            )
         self._driver = driver
         self._target = target
         self._chosen = chosen

@@ -17,6 +17,7 @@ from openmessaging.drivers.interface import advice_for, advising
 from openmessaging.model.arguments.conversion import Key, Limit, converting
 from openmessaging.model.arguments.keywords import Properties, QueueSettings, ScheduleHeaders, settings_for
 from openmessaging.model.arguments.rate import per_second
+from openmessaging.model.arguments.signatures import shows_options
 from openmessaging.model.destination import check_namespace, full_name, split_name
 from openmessaging.model.driver.replay import CopyInfo
 from openmessaging.model.driver.routing import Explanation, Operator, Route, RouteInfo
@@ -61,48 +62,88 @@ if TYPE_CHECKING:
 
 @converting
 class ResourceManager:
-    """Manages namespaces, queues, consumer groups, schedules and routes.
+    """The admin client, which manages namespaces, queues, consumer groups, schedules and routes.
 
-    Get it from `access_point.resource_manager()`. A queue name is bare (`orders`, in the current namespace) or full
-    (`shop://orders`).
+    Get it from `AccessPoint.resource_manager`:
+
+    ```python
+    admin = mq.resource_manager()
+    admin.create_queue("orders", partitions=4)
+    print((admin.describe_queue("orders")).messages)
+    ```
+
+    A queue name is either bare (`orders`, in the current namespace) or full (`shop://orders`).
     """
 
     def __init__(self, access_point: AccessPoint) -> None:
         self._access_point = access_point
 
     def create_namespace(self, namespace: str) -> None:
-        """Create a namespace. Raises OMSDestinationException 1407 if it exists, OMSRuntimeException 1418."""
+        """Create a namespace.
+
+        Raises:
+            OMSDestinationException: The namespace already exists (`ErrorKind.ALREADY_EXISTS`).
+            OMSRuntimeException: The name is invalid (`ErrorKind.BAD_ARGUMENT`).
+        """
         driver = self._access_point.get_driver()
         driver.create_namespace(check_namespace(namespace))
 
     def delete_namespace(self, namespace: str) -> None:
-        """Delete an empty namespace. Raises OMSDestinationException 1405 when missing, 1400 when it has queues."""
+        """Delete an empty namespace.
+
+        Raises:
+            OMSDestinationException: The namespace does not exist (`ErrorKind.NOT_FOUND`).
+            OMSRuntimeException: The namespace still has queues (`ErrorKind.BAD_ARGUMENT`).
+        """
         driver = self._access_point.get_driver()
         driver.delete_namespace(check_namespace(namespace))
 
     def switch_namespace(self, namespace: str) -> None:
-        """Make a namespace the current one of the access point. Raises OMSDestinationException 1405 when missing."""
+        """Make a namespace the current one of the access point, so that bare queue names refer to it.
+
+        Raises:
+            OMSDestinationException: The namespace does not exist (`ErrorKind.NOT_FOUND`).
+        """
         if namespace not in self.list_namespaces():
             raise error(Code.NAMESPACE_NOT_FOUND, f"there is no namespace {namespace!r}", next_step="Create it first")
         self._access_point.namespace = namespace
 
     def list_namespaces(self) -> set[str]:
-        """Names of all namespaces."""
+        """Return the names of all namespaces."""
         driver = self._access_point.get_driver()
         return set(driver.list_namespaces())
 
+    @shows_options(QueueSettings)
     def create_queue(self, queue: str, partitions: int = 1, **config: Unpack[QueueSettings]) -> None:
-        """Create a queue; `config` are its settings, such as `retention="keep"`.
+        """Create a queue.
 
-        Raises OMSDestinationException 1406 if it exists, 1405 when its namespace is missing; OMSRuntimeException
-        1418 for a wrong name, number of partitions or setting.
+        Queues are usually created on first use. Create one yourself to choose its partitions or settings.
+
+        Args:
+            queue: The name of the queue.
+            partitions: The number of partitions. Default: 1.
+            **config: The settings of the queue, such as `retention="keep"`.
+
+        Raises:
+            OMSDestinationException: The queue already exists (`ErrorKind.ALREADY_EXISTS`).
+            OMSDestinationException: The namespace does not exist (`ErrorKind.NOT_FOUND`).
+            OMSRuntimeException: The name, the number of partitions or a setting is invalid (`ErrorKind.BAD_ARGUMENT`).
         """
         driver = self._access_point.get_driver()
         with advising(driver):
             driver.create_queue(self._access_point.full(queue), partitions, self._settings(config))
 
+    @shows_options(QueueSettings)
     def update_queue(self, queue: str, **config: Unpack[QueueSettings]) -> None:
-        """Change the given settings of a queue. Raises OMSDestinationException 1404 when missing."""
+        """Change settings of a queue. Settings that you leave out keep their values.
+
+        Args:
+            queue: The name of the queue.
+            **config: The settings to change, as for `create_queue`.
+
+        Raises:
+            OMSDestinationException: The queue does not exist (`ErrorKind.NOT_FOUND`).
+        """
         driver = self._access_point.get_driver()
         with advising(driver):
             driver.update_queue(self._access_point.full(queue), self._settings(config))
@@ -111,23 +152,40 @@ class ResourceManager:
         return settings_for(self._access_point._settings_key, config)
 
     def delete_queue(self, queue: str) -> None:
-        """Delete a queue with its messages and groups. Raises OMSDestinationException 1404 when missing."""
+        """Delete a queue, with its messages and consumer groups.
+
+        Raises:
+            OMSDestinationException: The queue does not exist (`ErrorKind.NOT_FOUND`).
+        """
         driver = self._access_point.get_driver()
         driver.delete_queue(self._access_point.full(queue))
 
     def purge_queue(self, queue: str) -> int:
-        """Drop all messages; returns how many. Raises OMSDestinationException 1404 when missing."""
+        """Delete all messages of a queue, and return their number.
+
+        Raises:
+            OMSDestinationException: The queue does not exist (`ErrorKind.NOT_FOUND`).
+        """
         driver = self._access_point.get_driver()
         return driver.purge_queue(self._access_point.full(queue))
 
     def list_queues(self, namespace: str | None = None) -> set[str]:
-        """Full names of the queues of a namespace, by default the current one. Raises OMSDestinationException 1405."""
+        """Return the full names of the queues in a namespace, by default the current one.
+
+        Raises:
+            OMSDestinationException: The namespace does not exist (`ErrorKind.NOT_FOUND`).
+        """
         driver = self._access_point.get_driver()
         return set(driver.list_queues(namespace or self._access_point.namespace))
 
     def describe_queues(self, namespace: str | None = None) -> list[QueueInfo]:
-        """Describe all queues of a namespace (by default the current one), sorted by name, in one round trip if the
-        system allows. Raises OMSDestinationException 1405."""
+        """Describe all queues in a namespace, by default the current one.
+
+        The result is sorted by name. It takes one round trip if the system allows that.
+
+        Raises:
+            OMSDestinationException: The namespace does not exist (`ErrorKind.NOT_FOUND`).
+        """
         driver = self._access_point.get_driver()
         name = namespace or self._access_point.namespace
         try:
@@ -144,70 +202,108 @@ class ResourceManager:
         return found
 
     def describe_queue(self, queue: str) -> QueueInfo:
-        """Return a queue's partitions, offsets, groups and settings. Raises OMSDestinationException 1404."""
+        """Return the partitions, offsets, groups and settings of a queue.
+
+        Raises:
+            OMSDestinationException: The queue does not exist (`ErrorKind.NOT_FOUND`).
+        """
         driver = self._access_point.get_driver()
         return driver.describe_queue(self._access_point.full(queue))
 
     def list_streams(self, queue: str) -> list[str]:
-        """List a queue's streams, one per partition or priority partition. Raises OMSDestinationException 1404."""
+        """List the streams of a queue. There is one for each partition and each priority partition.
+
+        Raises:
+            OMSDestinationException: The queue does not exist (`ErrorKind.NOT_FOUND`).
+        """
         info = self.describe_queue(queue)
         return [stream_name(info.name, partition) for partition in range(len(info.offsets))]
 
     def list_groups(self, queue: str | None = None) -> list[GroupInfo]:
-        """Consumer groups of a queue, or all. Raises OMSDestinationException 1404 when the queue is missing."""
+        """Describe the consumer groups of a queue, or by default those of all queues.
+
+        Raises:
+            OMSDestinationException: The queue does not exist (`ErrorKind.NOT_FOUND`).
+        """
         driver = self._access_point.get_driver()
         return driver.list_groups(None if queue is None else self._access_point.full(queue))
 
     def describe_group(self, queue: str, group: str) -> GroupInfo:
-        """Return a group's lag, messages in flight and settings. Raises OMSDestinationException 1404."""
+        """Return the lag, the number of messages in flight and the settings of a consumer group.
+
+        Raises:
+            OMSDestinationException: The queue or the group does not exist (`ErrorKind.NOT_FOUND`).
+        """
         driver = self._access_point.get_driver()
         return driver.describe_group(self._access_point.full(queue), group)
 
     def delete_group(self, queue: str, group: str) -> None:
-        """Delete a group. Raises OMSDestinationException 1404 when missing."""
+        """Delete a consumer group.
+
+        Raises:
+            OMSDestinationException: The queue or the group does not exist (`ErrorKind.NOT_FOUND`).
+        """
         driver = self._access_point.get_driver()
         driver.delete_group(self._access_point.full(queue), group)
 
     def pause_group(self, queue: str, group: str) -> GroupInfo:
-        """Stop delivering to all consumers of a group until `resume_group`, through restarts too. Sending goes on.
+        """Stop deliveries to all consumers of a group, until you call `resume_group`.
 
-        Messages that consumers have already fetched are still handled. Pausing twice is allowed.
+        The pause survives restarts, and producers can still send. Messages that consumers have already fetched are
+        still handled. Pausing a paused group does nothing.
 
-        Raises OMSDestinationException 1404 when missing; OMSUnsupportException where the system cannot do it.
+        Raises:
+            OMSDestinationException: The queue or the group does not exist (`ErrorKind.NOT_FOUND`).
+            OMSUnsupportException: The system cannot pause groups (`ErrorKind.UNSUPPORTED`).
         """
         driver = self._driver_with(Capability.PAUSE)
         return driver.pause_group(self._access_point.full(queue), group, True)
 
     def resume_group(self, queue: str, group: str) -> GroupInfo:
-        """Resume a paused group; its waiting consumers go on at once. Raises as `pause_group`."""
+        """Resume a paused group. Its waiting consumers continue at once.
+
+        Raises:
+            OMSDestinationException: The queue or the group does not exist (`ErrorKind.NOT_FOUND`).
+            OMSUnsupportException: The system cannot pause groups (`ErrorKind.UNSUPPORTED`).
+        """
         driver = self._driver_with(Capability.PAUSE)
         return driver.pause_group(self._access_point.full(queue), group, False)
 
     def limit_group(self, queue: str, group: str, rate_limit: float | str | None) -> GroupInfo:
-        """Limit how many messages the consumers of a group get together, through restarts too. Retries count.
+        """Set a rate limit that all consumers of a group share.
 
-        Deliveries are spread evenly: `"60/m"` is one a second. After idle time a group gets one message at once, and
-        what the limit allows in a tenth of a second.
+        The limit survives restarts, and retries count towards it. Deliveries are spread evenly, so `"60/m"` means one
+        every second. After an idle period, the group gets one message at once, plus what the limit allows in a tenth of
+        a second.
 
         Args:
-            queue: bare or full name.
-            group: the consumer group.
-            rate_limit: messages per second, or a text such as `50/s`, `100/m`, `10/h` or `500/d`; None removes it.
+            queue: The name of the queue.
+            group: The name of the consumer group.
+            rate_limit: Messages per second, or a string such as `50/s`, `100/m`, `10/h` or `500/d`. None removes the
+                limit.
 
-        Raises OMSDestinationException 1404 when missing; OMSRuntimeException 1418 for an invalid rate;
-        OMSUnsupportException where the system cannot do it.
+        Raises:
+            OMSDestinationException: The queue or the group does not exist (`ErrorKind.NOT_FOUND`).
+            OMSRuntimeException: The rate is invalid (`ErrorKind.BAD_ARGUMENT`).
+            OMSUnsupportException: The system does not support rate limits (`ErrorKind.UNSUPPORTED`).
         """
         rate = per_second(rate_limit)
         driver = self._driver_with(Capability.RATE_LIMIT)
         return driver.limit_group(self._access_point.full(queue), group, rate)
 
     def list_delayed(self, queue: str, maximum: Limit = 100) -> list[DelayedInfo]:
-        """Delayed messages of a queue that are not due yet, at most `maximum`.
+        """List the delayed messages of a queue that are not due yet.
 
-        They are ordered by due time on PostgreSQL, on RocketMQ and with emulated priorities; elsewhere as they were
-        sent, per partition.
+        On PostgreSQL, on RocketMQ and with emulated priorities, the list is ordered by due time. Elsewhere, it has each
+        partition's messages in the order in which they were sent.
 
-        Raises OMSDestinationException 1404 when the queue is missing, OMSUnsupportException.
+        Args:
+            queue: The name of the queue.
+            maximum: The maximum number of messages to list. Default: 100.
+
+        Raises:
+            OMSDestinationException: The queue does not exist (`ErrorKind.NOT_FOUND`).
+            OMSUnsupportException: The system cannot list delayed messages (`ErrorKind.UNSUPPORTED`).
         """
         driver = self._access_point.get_driver()
         if Capability.RECALL not in driver.capabilities:
@@ -215,27 +311,43 @@ class ResourceManager:
         return driver.list_delayed(self._access_point.full(queue), maximum)
 
     def list_transactions(self) -> list[InDoubt]:
-        """Prepared messages that were neither committed nor rolled back, the oldest first, up to 8 MiB of them. Raises
-        OMSUnsupportException."""
+        """List the prepared messages that are neither committed nor rolled back, oldest first and up to 8 MiB.
+
+        Raises:
+            OMSUnsupportException: The system does not support prepared messages (`ErrorKind.UNSUPPORTED`).
+        """
         driver = self._driver_with(Capability.PREPARE)
         return driver.list_transactions()
 
     def end_transaction(self, transaction_id: Key, *, commit: bool) -> None:
-        """Commit or roll back a prepared message whose producer is gone. Repeating the call is allowed.
+        """Commit or roll back a prepared message whose producer is gone. Repeating the call does nothing.
 
-        Raises OMSTransactionException if the transaction is unknown or was decided the other way;
-        OMSUnsupportException.
+        Args:
+            transaction_id: An id from `list_transactions`.
+            commit: True delivers the message, and False drops it.
+
+        Raises:
+            OMSTransactionException: The transaction is unknown, or was decided the other way
+                (`ErrorKind.TRANSACTION_STATE`).
+            OMSUnsupportException: The system does not support prepared messages (`ErrorKind.UNSUPPORTED`).
         """
         driver = self._driver_with(Capability.PREPARE)
         driver.end_transaction(transaction_id, commit)
 
     def filter(self, queue: str, sql: str) -> None:
-        """Set an SQL filter for all groups of a queue; an empty string removes it.
+        """Set a filter for all consumer groups of a queue.
 
-        It applies to later receives. Messages that a group has skipped are not delivered again.
+        The filter applies to later receives. Messages that a group has already skipped are not delivered again.
 
-        Raises OMSDestinationException 1404 for a missing queue, OMSRuntimeException 1418 (field `filter`) pointing at
-        the mistake in the condition, OMSUnsupportException if the system has no filters.
+        Args:
+            queue: The name of the queue.
+            sql: An SQL condition that messages must match. An empty string removes the filter.
+
+        Raises:
+            OMSDestinationException: The queue does not exist (`ErrorKind.NOT_FOUND`).
+            OMSRuntimeException: The condition is invalid (`ErrorKind.BAD_ARGUMENT`). The error points at the mistake,
+                and its `field` is `filter`.
+            OMSUnsupportException: The system does not support filters (`ErrorKind.UNSUPPORTED`).
         """
         driver = self._access_point.get_driver()
         if Capability.FILTER not in driver.capabilities:
@@ -245,34 +357,54 @@ class ResourceManager:
             driver.update_queue(self._access_point.full(queue), {"filter": sql.strip() or None})
 
     def get_filter(self, queue: str) -> str | None:
-        """Return a queue's filter, or None. Raises OMSDestinationException 1404 for a missing queue."""
+        """Return the filter of a queue, or None if it has none.
+
+        Raises:
+            OMSDestinationException: The queue does not exist (`ErrorKind.NOT_FOUND`).
+        """
         return (self.describe_queue(queue)).config.get("filter") or None
 
     def delete_filter(self, queue: str) -> None:
-        """Remove a queue's filter. Raises OMSDestinationException 1404 for a missing queue."""
+        """Remove the filter of a queue.
+
+        Raises:
+            OMSDestinationException: The queue does not exist (`ErrorKind.NOT_FOUND`).
+        """
         self.filter(queue, "")
 
     def list_filters(self, namespace: str | None = None) -> dict[str, str]:
-        """Return the filters of a namespace (by default the current one) by full queue name. Raises
-        OMSDestinationException 1405."""
+        """Return the filters in a namespace (by default the current one), keyed by the full name of their queue.
+
+        Raises:
+            OMSDestinationException: The namespace does not exist (`ErrorKind.NOT_FOUND`).
+        """
         found = [(queue, self.get_filter(queue)) for queue in sorted(self.list_queues(namespace))]
         return {queue: sql for queue, sql in found if sql}
 
     def seek_group(self, queue: str, group: str, to: Position) -> None:
-        """Move a group's position. Leases in the moved partitions end: a later `ack` under one fails with 1418.
+        """Move a consumer group to another position, to replay or skip messages.
+
+        Leases in the moved partitions end. Acknowledging one of their messages then fails with
+        `ErrorKind.LEASE_EXPIRED`.
+
+        A position is one of these:
+
+        - `earliest`, `latest` or `offset:<n>`, which applies to every partition.
+        - `ts:<ms>` or a datetime, for the first message that was stored at or after that time.
+        - `key:<k>` or `last-key:<k>`, for the first or last message with a key. Only its partition moves.
+        - A mapping from partition to offset.
+
+        A key is found by scanning the queue, starting with the partition of the key. Messages that were sent in batches
+        are scanned much faster than those sent singly.
 
         Args:
-            queue: bare or full name.
-            group: the consumer group.
-            to: `earliest`, `latest` or `offset:<n>` in every partition; `ts:<ms>` or a datetime for the first message
-                stored at or after it; `key:<k>` or `last-key:<k>` for the first or last message with a key (only its
-                partition moves); or a mapping from partition to offset.
+            queue: The name of the queue.
+            group: The name of the consumer group.
+            to: The new position.
 
-        A key is found by scanning, starting with the partition it hashes to. Messages that were sent in batches are
-        scanned much faster than those sent singly.
-
-        Raises OMSDestinationException 1404 for a missing queue or group, OMSRuntimeException 1418 for an invalid
-        position or a key that no message has.
+        Raises:
+            OMSDestinationException: The queue or the group does not exist (`ErrorKind.NOT_FOUND`).
+            OMSRuntimeException: The position is invalid, or no message has the key (`ErrorKind.BAD_ARGUMENT`).
         """
         driver = self._access_point.get_driver()
         name = self._access_point.full(queue)
@@ -284,9 +416,16 @@ class ResourceManager:
             driver.seek_group(name, group, as_text(to))
 
     def peek(self, queue: str, group: str, max_messages: Limit = 10) -> list[Message]:
-        """Return the messages that the group would receive next, without consuming them; fewer if they are large.
+        """Return the messages that a group would receive next, without consuming them.
 
-        Raises OMSDestinationException 1404 when missing; OMSUnsupportException where the system cannot do it.
+        Args:
+            queue: The name of the queue.
+            group: The name of the consumer group.
+            max_messages: The maximum number of messages. Fewer are returned if they are large. Default: 10.
+
+        Raises:
+            OMSDestinationException: The queue or the group does not exist (`ErrorKind.NOT_FOUND`).
+            OMSUnsupportException: The system does not support peeking (`ErrorKind.UNSUPPORTED`).
         """
         driver = self._driver_with(Capability.PEEK)
         name = self._access_point.full(queue)
@@ -301,16 +440,20 @@ class ResourceManager:
         key: Key | None = None,
         partition: int | None = None,
     ) -> Iterator[Message]:
-        """Iterate over stored messages, partition by partition and in order, without affecting any group.
+        """Iterate over the stored messages of a queue, without affecting any consumer group.
+
+        The partitions are read one after the other, each in order.
 
         Args:
-            queue: bare or full name.
-            start: the first position, as in `seek_group`.
-            end: the end position, exclusive; `latest` is the end of the queue when the iteration begins.
-            key: only messages with this key. The whole range is still scanned.
-            partition: only this partition.
+            queue: The name of the queue.
+            start: The first position, in any form that `seek_group` takes. Default: `earliest`.
+            end: The position before which to stop. Default: `latest`, the end of the queue when the iteration begins.
+            key: Return only the messages with this key. The whole range is still scanned. Default: all messages.
+            partition: Read only this partition. Default: all partitions.
 
-        Raises OMSDestinationException 1404; OMSRuntimeException 1418 for an invalid position or partition.
+        Raises:
+            OMSDestinationException: The queue does not exist (`ErrorKind.NOT_FOUND`).
+            OMSRuntimeException: A position or the partition is invalid (`ErrorKind.BAD_ARGUMENT`).
         """
         driver = self._access_point.get_driver()
         if Capability.TABLE not in driver.capabilities:  # where tables can be read, so can queues that keep messages
@@ -339,22 +482,27 @@ class ResourceManager:
         name: Key | None = None,
         progress: Callable[[CopyInfo], object] | None = None,
     ) -> CopyInfo:
-        """Copy messages to another queue, keeping their keys, properties, ids and order. Groups are not affected.
+        """Copy messages to another queue. They keep their keys, properties, ids and order.
 
-        To resume a copy after an interruption or a crash, call this again with the same name, or without a name for the
-        same queues. It keeps its original range, and skips and duplicates nothing. A completed named copy is remembered
-        and not repeated; see `list_copies` and `end_copy`.
+        Consumer groups are not affected. To resume a copy after an interruption or a crash, call this again with the
+        same name, or for the same queues if it had no name. A resumed copy keeps its original range, and neither skips
+        nor duplicates a message.
+
+        A named copy is remembered after it has completed, so it is not repeated. See `list_copies` and `end_copy`.
 
         Args:
-            source: the queue to copy from.
-            target: the queue to copy to, created if missing.
-            start: the first position, as in `seek_group`.
-            end: the end position, exclusive; `latest` is the end of the queue when the copy begins.
-            name: identifies the copy.
-            progress: called after each batch.
+            source: The queue to copy from.
+            target: The queue to copy to. It is created if it does not exist.
+            start: The first position, in any form that `seek_group` takes. Default: `earliest`.
+            end: The position before which to stop. Default: `latest`, the end of the queue when the copy begins.
+            name: A name that identifies the copy. Default: no name.
+            progress: A function that is called with a `CopyInfo` after each batch. Default: none.
 
-        Raises OMSDestinationException 1404; OMSRuntimeException 1418 for an invalid position, a name used by another
-        copy, or a message without a key for a compacted queue; OMSUnsupportException.
+        Raises:
+            OMSDestinationException: The source does not exist (`ErrorKind.NOT_FOUND`).
+            OMSRuntimeException: A position is invalid, another copy has the name, or the target is compacted and a
+                message has no key (`ErrorKind.BAD_ARGUMENT`).
+            OMSUnsupportException: The system does not support copies (`ErrorKind.UNSUPPORTED`).
         """
         driver = self._driver_with(Capability.COPY)
         info = driver.describe_queue(self._access_point.full(source))
@@ -372,19 +520,24 @@ class ResourceManager:
                 return copy
 
     def list_copies(self) -> list[CopyInfo]:
-        """List unfinished copies and completed named ones."""
+        """List the unfinished copies, and the completed copies that have a name."""
         driver = self._driver_with(Capability.COPY)
         return driver.list_copies()
 
     def end_copy(self, name: Key) -> None:
-        """Abandon an unfinished copy, or forget a completed one. Raises OMSDestinationException 1404."""
+        """Abandon an unfinished copy, or forget a completed one.
+
+        Raises:
+            OMSDestinationException: There is no copy with this name (`ErrorKind.NOT_FOUND`).
+        """
         driver = self._driver_with(Capability.COPY)
         driver.end_copy(name)
 
     def dead_letters(self, queue: str, group: str) -> list[Message]:
-        """List a group's dead letters that have not been redriven, oldest first, at most 100,000.
+        """List the dead letters of a group that have not been redriven, oldest first and at most 100,000.
 
-        Raises OMSDestinationException 1404 for a missing queue or group.
+        Raises:
+            OMSDestinationException: The queue or the group does not exist (`ErrorKind.NOT_FOUND`).
         """
         driver = self._driver_with(Capability.REDRIVE)
         return letters(driver, self._access_point.full(queue), group)
@@ -401,27 +554,35 @@ class ResourceManager:
         max_redrives: Limit = MAX_REDRIVES,
         progress: Callable[[int], object] | None = None,
     ) -> RedriveReport:
-        """Move dead letters back to their queue, for this group only.
+        """Move the dead letters of a group back to their queue, so that this group receives them again.
 
-        A crash loses none. The embedded store and `oms serve` duplicate none either; other systems may repeat a few.
+        ```python
+        report = admin.redrive("orders", "kitchen", limit=100)
+        print(report.redriven)
+        ```
 
-        Messages keep their id, key, body and own properties. The `dead-letter.*` properties are removed, except the
-        counter `dead-letter.redrives`. A message that cannot be moved is skipped. Where the queue's other groups get
-        them too, as in a compacted queue, a warning names those groups.
+        Messages keep their id, key, body and own properties. The `dead-letter.*` properties are removed, except for the
+        counter `dead-letter.redrives`. A message that cannot be moved is skipped.
+
+        A crash loses no message. The embedded store and `oms serve` also duplicate none, while other systems may repeat
+        a few. In some cases, such as a compacted queue, other groups receive the messages too. A warning then names
+        those groups.
 
         Args:
-            queue: the queue that the group consumes.
-            group: the consumer group.
-            to: send them to this queue instead, for all its groups.
-            where: selects messages: an SQL condition, a predicate, or a mapping of required property values (`key`
-                stands for the message key).
-            rate: maximum messages per second.
-            limit: maximum number of messages, oldest first.
-            max_redrives: skip messages that were already redriven this many times.
-            progress: called with the number of messages moved since its last call.
+            queue: The queue that the group consumes.
+            group: The name of the consumer group.
+            to: Send the messages to this queue instead, for all its groups. Default: their original queue.
+            where: Selects the messages to move. It is an SQL condition, a function that takes a message, or a mapping
+                of required property values, in which `key` means the message key. Default: all.
+            rate: The maximum number of messages per second. Default: no limit.
+            limit: The maximum number of messages, oldest first. Default: no limit.
+            max_redrives: Skip messages that were already redriven this many times. Default: 3.
+            progress: A function that is called with the number of messages moved since its last call. Default: none.
 
-        Raises OMSDestinationException 1404 for a missing queue, 1404 or 1405 for a missing target; OMSRuntimeException
-        1418 (field `filter`) for an invalid condition; OMSUnsupportException.
+        Raises:
+            OMSDestinationException: The queue, the target or its namespace does not exist (`ErrorKind.NOT_FOUND`).
+            OMSRuntimeException: The condition is invalid (`ErrorKind.BAD_ARGUMENT`). The error's `field` is `filter`.
+            OMSUnsupportException: The system cannot redrive dead letters (`ErrorKind.UNSUPPORTED`).
         """
         driver = self._access_point.get_driver()
         target = None if to is None else self._access_point.full(to)
@@ -429,7 +590,10 @@ class ResourceManager:
         return job.run(self._access_point.full(queue), group, progress)
 
     def routing(self, source: str, target: str) -> None:
-        """Create the route `<source>-to-<target>`, which copies each new message. Raises as `create_routing`."""
+        """Create a route named `<source>-to-<target>`, which copies each new message to the target.
+
+        This is the standard's short form of `create_routing`, and it raises the same errors.
+        """
         name = f"{split_name(source)[1]}-to-{split_name(target)[1]}"
         self.create_routing(name, source, target)
 
@@ -445,23 +609,34 @@ class ResourceManager:
         retry: Backoff | None = None,
         backoff: Backoff | None = None,
     ) -> RouteInfo:
-        """Create a route, which passes a queue's messages through operators to other queues.
+        """Create a route, which passes the messages of a queue through operators to other queues.
 
-        It runs whenever the store is open. A route that calls functions also needs a router (`create_router`).
+        ```python
+        admin.create_routing("large", "orders", "review", ["filter amount > 100"])
+        ```
+
+        The route runs whenever the store is open. A route that calls functions also needs a router, from
+        `AccessPoint.create_router`.
 
         Args:
-            name: the route's name, in the namespace of the source.
-            source: bare or full name; created on first use, like the targets.
-            targets: one queue or up to 8; each gets every message that passes.
-            operators: applied in order; from `openmessaging.routing`, or as text: `filter amount > 100`, `deduplicate
-                by key within 60`, `sample 10%`, `set region = 'EU'`, `call enrich`.
-            start: the start position in the source, as for a consumer group; `latest`: new messages only.
-            trace: record each message's path in the property `route.hops`.
-            retry: redelivery delays after a function fails, and the deliveries before a message is dead-lettered.
-            backoff: an alias of `retry`.
+            name: The name of the route, in the namespace of the source.
+            source: The queue to read. Like the targets, it is created on first use.
+            targets: One queue, or a list of up to 8. Each gets every message that passes the operators.
+            operators: The operators to apply, in order. Each is an object from `openmessaging.routing`, or a string
+                such as `filter amount > 100`, `deduplicate by key within 60`, `sample 10%`, `set region = 'EU'` or
+                `call enrich`. Default: none.
+            start: Where the route starts in the source, as for a consumer group. Default: `latest`, which routes only
+                new messages.
+            trace: Record the path of each message in its property `route.hops`. Default: False.
+            retry: The delays after a function fails, and the number of deliveries before a message moves to the
+                dead-letter queue. Default: `Backoff()`.
+            backoff: An alias of `retry`.
 
-        Raises OMSDestinationException 1406 if it exists, 1404 or 1405 for a queue that may not be created;
-        OMSRuntimeException 1418 for an invalid operator or a cycle of routes, which it names; OMSUnsupportException.
+        Raises:
+            OMSDestinationException: The route already exists (`ErrorKind.ALREADY_EXISTS`).
+            OMSDestinationException: A queue does not exist and may not be created (`ErrorKind.NOT_FOUND`).
+            OMSRuntimeException: An operator is invalid, or the routes would form a cycle (`ErrorKind.BAD_ARGUMENT`).
+            OMSUnsupportException: The system does not support routes (`ErrorKind.UNSUPPORTED`).
         """
         driver = self._driver_with(Capability.ROUTING)
         full = self._access_point.full
@@ -479,39 +654,64 @@ class ResourceManager:
         return driver.describe_route(named)
 
     def delete_routing(self, name: str) -> None:
-        """Remove a route; its queues stay. Raises OMSDestinationException 1404 when missing, OMSUnsupportException."""
+        """Delete a route. Its queues are kept.
+
+        Raises:
+            OMSDestinationException: The route does not exist (`ErrorKind.NOT_FOUND`).
+            OMSUnsupportException: The system does not support routes (`ErrorKind.UNSUPPORTED`).
+        """
         driver = self._driver_with(Capability.ROUTING)
         driver.delete_route(self._access_point.full(name))
 
     def pause_routing(self, name: str) -> RouteInfo:
-        """Pause a route; new messages wait in the source. Pausing twice is allowed.
+        """Pause a route, so that new messages wait in its source. Pausing a paused route does nothing.
 
-        Raises OMSDestinationException 1404 when missing, OMSUnsupportException.
+        Raises:
+            OMSDestinationException: The route does not exist (`ErrorKind.NOT_FOUND`).
+            OMSUnsupportException: The system does not support routes (`ErrorKind.UNSUPPORTED`).
         """
         return (self._driver_with(Capability.ROUTING)).pause_route(self._access_point.full(name), True)
 
     def resume_routing(self, name: str) -> RouteInfo:
-        """Resume a route from where it was paused. Raises as `pause_routing`."""
+        """Resume a route from where it was paused.
+
+        Raises:
+            OMSDestinationException: The route does not exist (`ErrorKind.NOT_FOUND`).
+            OMSUnsupportException: The system does not support routes (`ErrorKind.UNSUPPORTED`).
+        """
         return (self._driver_with(Capability.ROUTING)).pause_route(self._access_point.full(name), False)
 
     def list_routings(self, namespace: str | None = None) -> list[RouteInfo]:
-        """The routes of a namespace, by default the current one. Raises OMSDestinationException 1405."""
+        """Describe the routes in a namespace, by default the current one.
+
+        Raises:
+            OMSDestinationException: The namespace does not exist (`ErrorKind.NOT_FOUND`).
+        """
         driver = self._driver_with(Capability.ROUTING)
         return driver.list_routes(namespace or self._access_point.namespace)
 
     def describe_routing(self, name: str) -> RouteInfo:
-        """Return a route's definition, lag and counters. Raises OMSDestinationException 1404 when missing."""
+        """Return the definition, lag and counters of a route.
+
+        Raises:
+            OMSDestinationException: The route does not exist (`ErrorKind.NOT_FOUND`).
+        """
         driver = self._driver_with(Capability.ROUTING)
         return driver.describe_route(self._access_point.full(name))
 
     def explain_routing(self, queue: str, message: Message) -> list[Explanation]:
-        """Dry-run a message through the routes of a queue and of their targets, and report each operator's result.
+        """Show what the routes of a queue would do with a message, without sending it.
 
-        Raises OMSDestinationException 1404 for a missing queue, OMSMessageFormatException for a bad message.
+        The result has the verdict of each operator, and also follows the routes of the targets.
+
+        Raises:
+            OMSDestinationException: The queue does not exist (`ErrorKind.NOT_FOUND`).
+            OMSMessageFormatException: The message is invalid (`ErrorKind.BAD_MESSAGE`).
         """
         driver = self._driver_with(Capability.ROUTING)
         return driver.explain_route(self._access_point.full(queue), encode_single(message_of(message)))
 
+    @shows_options(ScheduleHeaders)
     def create_schedule(
         self,
         name: str,
@@ -534,34 +734,46 @@ class ResourceManager:
     ) -> ScheduleInfo:
         """Create a schedule, which sends a message to a queue repeatedly and survives restarts.
 
-        Each message has the properties `schedule.name` and `schedule.time`, its scheduled time in ms.
+        ```python
+        admin.create_schedule("nightly", "reports", b"build", cron="0 3 * * *")
+        ```
+
+        Give either `cron` or `every`. Each message has the property `schedule.name`, and its scheduled time in
+        milliseconds as `schedule.time`.
 
         Args:
-            name: the schedule's name; the rules for queue names apply.
-            queue: bare or full name; created on first use.
-            body: the body of each message, as for `send`; at most 64 KiB.
-            cron: five fields (minute, hour, day of month, month, day of week) as in Debian's cron, or six with seconds
-                first. Needs the extra `openmessaging[cron]`.
-            every: instead of `cron`, the interval in seconds, from 0.1 to a century.
-            growth: multiplies the interval after each message (1.1 to 1,000), up to a day. With `every=2, growth=2` the
-                intervals are 2, 4, 8, 16 … seconds.
-            zone: the time zone of `cron`, such as `Europe/Berlin`.
-            start: the first send of `every` (by default one interval from now), or the earliest send of `cron`: a
-                datetime (a naive one is local) or seconds since the epoch.
-            end: nothing is scheduled after this time.
-            count: stop after this many messages.
-            catch_up: how many missed messages (the newest, at most 10,000) are sent after the store was closed or its
-                clock jumped forward. With 1 they collapse into one. A worker that starts also applies this to the
-                jobs of a task that were sent while it was down.
-            replace: update an existing schedule of this name; identical settings change nothing.
-            key: the key of each message.
-            message_key: the standard's name for `key`.
-            properties: the properties of each message.
-            **headers: as in `create_message`, except delay, expiry and partition.
+            name: The name of the schedule. The rules for queue names apply.
+            queue: The queue to send to. It is created on first use.
+            body: The body of each message, as for `send`. It may have up to 64 KiB.
+            cron: A cron expression with five fields (minute, hour, day of month, month, day of week) as in Debian's
+                cron, or with six fields that start with seconds. It needs the extra `openmessaging[cron]`.
+            every: The interval in seconds, from 0.1 to a century.
+            growth: The interval is multiplied by this factor after each message, until it reaches a day. The factor is
+                from 1.1 to 1,000. With `every=2, growth=2`, the intervals are 2, 4, 8, 16 … seconds. Default: the
+                interval is constant.
+            zone: The time zone of `cron`, such as `Europe/Berlin`. Default: `UTC`.
+            start: With `every`, the time of the first message. With `cron`, no message is sent before this time. It is
+                a datetime (local time if naive) or seconds since the epoch. Default: `every` starts one interval from
+                now, and `cron` at its next match.
+            end: No message is scheduled after this time. Default: no end.
+            count: The schedule ends after this many messages. Default: no limit.
+            catch_up: How many missed messages are sent after the store was closed or its clock jumped forward. The
+                newest are sent, up to 10,000. With 1, all missed messages collapse into one. A worker that starts also
+                applies this limit to the jobs that were sent while it was down. Default: 1,000.
+            replace: Update an existing schedule with this name. Identical settings change nothing. Default: False.
+            key: The key of each message. Default: no key.
+            message_key: The standard's name for `key`.
+            properties: The properties of each message. Default: none.
+            **headers: Header fields as in `Producer.create_message`, except for delay, expiry and partition.
 
-        Raises OMSRuntimeException 1418 for a name in use, a rule that is invalid or never fires, or a number out of
-        range; OMSDestinationException 1404, 1405, 1416 for the queue; OMSMessageFormatException for the message;
-        OMSUnsupportException if the system has no schedules or the extra is not installed.
+        Raises:
+            OMSRuntimeException: The name is in use, the rule is invalid or never fires, or a number is out of range
+                (`ErrorKind.BAD_ARGUMENT`).
+            OMSDestinationException: The queue does not exist and may not be created (`ErrorKind.NOT_FOUND`).
+            OMSRuntimeException: The store has too many queues to create this one (`ErrorKind.LIMIT_REACHED`).
+            OMSMessageFormatException: The message is invalid or too large.
+            OMSUnsupportException: The system does not support schedules, or the extra for `cron` is not installed
+                (`ErrorKind.UNSUPPORTED`).
         """
         message = scheduled_message(queue, body, message_key, properties, {"key": key, **headers})
         rule = Rule(cron, every, zone, start, end, count, catch_up, growth)
@@ -569,11 +781,15 @@ class ResourceManager:
         return (self._driver_with(Capability.SCHEDULE)).create_schedule(spec, replace)
 
     def list_schedules(self) -> list[ScheduleInfo]:
-        """List all schedules by name. Finished ones remain until they are deleted."""
+        """Describe all schedules, sorted by name. Finished schedules are listed until you delete them."""
         return (self._driver_with(Capability.SCHEDULE)).list_schedules()
 
     def describe_schedule(self, name: str) -> ScheduleInfo:
-        """Return a schedule's next send time and counters. Raises OMSDestinationException 1404."""
+        """Return the next send time and the counters of a schedule.
+
+        Raises:
+            OMSDestinationException: The schedule does not exist (`ErrorKind.NOT_FOUND`).
+        """
         for info in self.list_schedules():
             if info.name == name:
                 return info
@@ -585,15 +801,27 @@ class ResourceManager:
         )
 
     def pause_schedule(self, name: str) -> ScheduleInfo:
-        """Pause a schedule. Raises OMSDestinationException 1404."""
+        """Pause a schedule, until you call `resume_schedule`.
+
+        Raises:
+            OMSDestinationException: The schedule does not exist (`ErrorKind.NOT_FOUND`).
+        """
         return (self._driver_with(Capability.SCHEDULE)).pause_schedule(name, True)
 
     def resume_schedule(self, name: str) -> ScheduleInfo:
-        """Resume a schedule; sends missed while it was paused are skipped. Raises OMSDestinationException 1404."""
+        """Resume a schedule. The messages that it missed while it was paused are not sent.
+
+        Raises:
+            OMSDestinationException: The schedule does not exist (`ErrorKind.NOT_FOUND`).
+        """
         return (self._driver_with(Capability.SCHEDULE)).pause_schedule(name, False)
 
     def delete_schedule(self, name: str) -> None:
-        """Delete a schedule; messages already sent remain. Raises OMSDestinationException 1404."""
+        """Delete a schedule. The messages that it has already sent are kept.
+
+        Raises:
+            OMSDestinationException: The schedule does not exist (`ErrorKind.NOT_FOUND`).
+        """
         (self._driver_with(Capability.SCHEDULE)).delete_schedule(name)
 
     def _driver_with(self, capability: Capability) -> Driver:
@@ -604,13 +832,17 @@ class ResourceManager:
 
 
 class Extension:
-    """Access to queue metadata, returned by `get_extension` of a producer or consumer."""
+    """The standard's accessor for queue metadata. Get it from `get_extension` of a producer or consumer."""
 
     def __init__(self, access_point: AccessPoint) -> None:
         self._access_point = access_point
 
     def get_queue_meta_data(self, queue: str) -> list[QueueMetaData]:
-        """One entry per partition. Raises OMSDestinationException 1404 when the queue is missing."""
+        """Return the first and next offset of each partition of a queue.
+
+        Raises:
+            OMSDestinationException: The queue does not exist (`ErrorKind.NOT_FOUND`).
+        """
         driver = self._access_point.get_driver()
         info = driver.describe_queue(self._access_point.full(queue))
         return [

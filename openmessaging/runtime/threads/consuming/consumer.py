@@ -51,27 +51,27 @@ class Consumer(Service):
 
     @property
     def group(self) -> str:
-        """The consumer group; a generated name for a broadcast consumer."""
+        """The name of the consumer group. A broadcast consumer has a generated name."""
         return self._membership.group
 
     def get_bind_queues(self) -> set[str] | None:
-        """Full names of the bound queues; None when there are none."""
+        """Return the full names of the bound queues, or None if no queue is bound."""
         return set(self._bound) or None
 
     def is_bind_queue(self, queue: str) -> bool:
-        """Whether a queue is bound."""
+        """Return whether the consumer is bound to a queue."""
         return self._access_point.full(queue) in self._bound
 
     def add_interceptor(self, interceptor: ConsumerInterceptor) -> None:
-        """Append an interceptor."""
+        """Add an interceptor, whose hooks run around every message of this consumer."""
         self._interceptors = [*self._interceptors, interceptor]
 
     def remove_interceptor(self, interceptor: ConsumerInterceptor) -> None:
-        """Remove an interceptor if it is present."""
+        """Remove an interceptor. Nothing happens if it was not added."""
         self._interceptors = [each for each in self._interceptors if each is not interceptor]
 
     def get_extension(self) -> Extension:
-        """Return the accessor for queue metadata."""
+        """Return the standard's `Extension`, which reads the metadata of queues."""
         return Extension(self._access_point)
 
     def _full_names(self, queues: str | Iterable[str]) -> list[str]:
@@ -94,8 +94,8 @@ class Consumer(Service):
         except OMSRuntimeException:  # the right to receive may not include describing
             return
         if others := self._membership.overruled(theirs):
-            text = "the group %s of %s already exists and keeps its settings: %s. Give update=True, or, for another "
-            text += "order, take another group"
+            text = "the group %s of %s already exists and keeps its settings: %s. Pass update=True to change them, "
+            text += "or use another group to change the order"
             logger.warning(text, self.group, queue, "; ".join(others))
 
 

@@ -571,7 +571,9 @@ class Dispatcher:
         interceptors = self._consumer.interceptors()
         for message, context in zip(unit, contexts, strict=True):
             if is_at_most_once(message.record):
-                logger.warning("a listener failed on %s, of qos 1: it is lost", message.message_id, exc_info=failure)
+                logger.warning(
+                    "a listener failed on %s, which has qos 1: it is lost", message.message_id, exc_info=failure
+                )
                 run_post(interceptors, ON_ERROR, message, context, failure)
 
     def _settle(self, unit: Unit) -> None:

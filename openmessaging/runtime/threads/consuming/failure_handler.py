@@ -104,7 +104,7 @@ class FailureHandler:
         """Log the number of suppressed failures, once per interval."""
         for kind, count in self._limiter.suppressed(monotonic()):
             what = "exceptions of other kinds" if kind is None else kind[0]
-            then = f"dead letters are in {self._dead_letters}" if kind and kind[1] else "they come again"
+            then = f"dead letters are in {self._dead_letters}" if kind and kind[1] else "they will be delivered again"
             text = "the listener of %s (group %s) failed %d more times within %g s with %s; %s"
             logger.error(text, self._queue, self._group, count, self._limiter.interval, what, then)
 
@@ -123,9 +123,16 @@ class FailureHandler:
                 "%s of %s is %s, because its listener rejected it: %s", what, self._queue, where, failure.reason
             )
         elif isinstance(failure, Retry) and returned and not dead:
-            logger.info("%s of %s comes again, as its listener asked: %s", what, self._queue, failure.reason)
+            logger.info(
+                "%s of %s will be delivered again, as its listener asked: %s", what, self._queue, failure.reason
+            )
         else:
-            then = f"it is {where}" if dead else "it comes again" if returned else "it was settled before"
+            if dead:
+                then = f"it is {where}"
+            elif returned:
+                then = "it will be delivered again"
+            else:
+                then = "it was already settled"
             text = "the listener of %s (group %s) failed on delivery %d of %d of %s; %s"
             logger.error(text, self._queue, self._group, count, most, what, then, exc_info=for_log(failure))
 

@@ -39,7 +39,7 @@ Function = Callable[[Message], Any]
 
 
 class Router(Service):
-    """Runs routes that call Python functions. Create it with `access_point.create_router`."""
+    """A router runs the routes that call Python functions. Create one with `AccessPoint.create_router`."""
 
     _kind = "router"
 
@@ -58,11 +58,11 @@ class Router(Service):
 
     @property
     def running(self) -> list[str]:
-        """Full names of the routes that it is running."""
+        """The full names of the routes that this router is running."""
         return sorted(self._running)
 
     def problems(self, *, outages: bool = True) -> list[str]:
-        """List current problems, each prefixed with its route and queue; as `PushConsumer.problems`."""
+        """List the current problems, as `PushConsumer.problems` does. Each starts with its route and queue."""
         return [
             f"{name}, {problem}"
             for name, (_, consumer) in list(self._running.items())

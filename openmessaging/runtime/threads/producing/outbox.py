@@ -242,7 +242,7 @@ class Outbox:
         return send_whole(self._driver, self._packer, messages, checked, self._timeout, settlements)
 
     def submit(self, message: Message) -> Future[SendResult]:
-        """Add a message, waiting only for space and for this thread's last list. Raises OMSTimeOutException 1410."""
+        """Add a message, waiting only for space and for this thread's last list. Raises OMSTimeOutException."""
         future: Future[SendResult] = Future()
         try:
             record = checked_record(message, self._max_body, self._packer.once)
@@ -259,7 +259,9 @@ class Outbox:
                 lambda: not self._used or self._used + size <= self._buffer_bytes, self._timeout
             ):
                 step = "The broker is slow or unavailable: try again later"
-                raise error(Code.REQUEST_TIMEOUT, f"no room in the producer for {self._timeout} s", next_step=step)
+                raise error(
+                    Code.REQUEST_TIMEOUT, f"the producer's buffer stayed full for {self._timeout} s", next_step=step
+                )
             batch = self._open.setdefault(name, OpenBatch(name))
             batch.add(record, message, future)
             batch.directed |= is_directed(message.record)

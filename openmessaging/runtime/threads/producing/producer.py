@@ -1,5 +1,9 @@
 # Generated from openmessaging/runtime/aio/producing/producer.py by scripts/unasync.py: change that file instead.
-"""The producer. `send` validates a message, `outbox.py` batches it, `runtime/packer.py` encodes it, a driver stores it.
+"""The producer, where the path of a send begins.
+
+`Producer.send` builds and validates a message, and runs the interceptors. It then hands the message to the outbox
+(`outbox.py`), which gathers messages into batches. The packer (`runtime/packer.py`) encodes each batch, and the driver
+stores it. Transactions and requests also start here, but are implemented in their own modules.
 
 Source: runtime interface 1.0.0, "producer"; batches and one-way sends as chosen there.
 """
@@ -15,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Unpack, cast, overload
 from openmessaging.model.arguments.conversion import Key, Limit, convert, converting
 from openmessaging.model.arguments.keywords import MessageFields, MessageHeaders, Properties
 from openmessaging.model.arguments.other_words import explains_attributes
+from openmessaging.model.arguments.signatures import shows_options
 from openmessaging.model.driver.rpc import ServiceInfo
 from openmessaging.model.driver.transaction import TransactionCheck
 from openmessaging.model.errors import OMSRuntimeException, transaction_error, unsupported
@@ -46,7 +51,15 @@ if TYPE_CHECKING:
 
 @explains_attributes("producer")
 class Producer(Service):
-    """Sends messages. Create it with `access_point.create_producer`, then call `start` or use `with`."""
+    """A producer sends messages, transactions and requests.
+
+    Create one with `AccessPoint.create_producer`. Then call `start`, or use it as a context manager:
+
+    ```python
+    with mq.create_producer() as producer:
+        producer.send("orders", b"two pizzas", key="alice")
+    ```
+    """
 
     _kind = "producer"
 
@@ -65,30 +78,41 @@ class Producer(Service):
         name: str | None = None,
     ) -> None:
         super().__init__()
-        self._failures = LogLimiter()
+        self._access_point = access_point
         self._timeout = timeout
         self._compression = compression
+        self._settings = (linger, batch_bytes, buffer_bytes, timeout)
+        """The arguments for the outbox, which is created anew on each start."""
+        self._failures = LogLimiter()
+
+        # Requests. The requester is opened when the first one is made.
         self._opening = Lock()
         self._requester: Requester | None = None
         self._opener: tuple[Task, list[Exception]] | None = None
         """The task that opens the requester, and its error."""
-        self._access_point = access_point
-        self._settings = (linger, batch_bytes, buffer_bytes, timeout)
+
+        # Encoding.
         namespace = access_point.namespace
         self._packer = Packer(namespace, compression) if name is None else NamedPacker(namespace, compression, name)
         self._sequences: dict[str, int] = {}
         self._max_body = access_point.max_body_bytes
+
+        # Prepared messages.
         self._producer_id = producer_id
         self._listener = listener
         self._transaction_check = check_times(transaction_check or TransactionCheck())
         self._checker: Checker | None = None
         self._preparer: Preparer = None  # type: ignore[assignment] # set once started
+
+        # Sending.
         self._interceptors: list[ProducerInterceptor] = [make(access_point.server) for make in for_producers]
         self._plain = False
+        """Whether sends may take the fast path: the producer is started and has no interceptors."""
         self._layered_driver: Driver | None = None
         """The driver to send through, if that has more layers than the access point's."""
         self._outbox: Outbox = None  # type: ignore[assignment] # set once started, which `_plain` and checks ensure
 
+    @shows_options(MessageHeaders)
     def create_message(
         self,
         queue: str,
@@ -103,19 +127,22 @@ class Producer(Service):
         """Create a message without sending it.
 
         Args:
-            queue: bare or full name.
-            body: bytes, text (sent as UTF-8), or a dict, list, dataclass, Struct or pydantic model (sent as JSON).
-            key: messages with the same key go to the same partition, in order.
-            message_key: the standard's name for `key`.
-            properties: your own fields.
-            delay_time: the standard's delay field, in ms.
-            **headers: header fields by their Python names, such as `correlation_id` or `priority`. Also `delay`
-                (seconds from sending to delivery), `deliver_at` (a datetime, local if naive, or seconds since the
-                epoch) and `ttl` (seconds until it expires, counted from its due time if delayed, otherwise from now).
+            queue: The name of the queue, with or without its namespace.
+            body: Bytes, a string (sent as UTF-8), or a dict, list, dataclass, Struct or pydantic model (sent as JSON).
+            key: Messages with the same key go to the same partition and stay in order. Default: no key.
+            message_key: The standard's name for `key`.
+            properties: Your own fields, as a mapping from names to strings, bytes, booleans or numbers. Default: none.
+            delay_time: The standard's form of `delay`, in milliseconds. Default: no delay.
+            **headers: Header fields by their Python names, such as `correlation_id` and `priority`, and the times
+                `delay`, `deliver_at` and `ttl`.
 
-        Raises OMSMessageFormatException 1413 for a body over the driver's limit, otherwise 1400 naming the field;
-        OMSRuntimeException 1418 for an invalid time.
+        Raises:
+            OMSMessageFormatException: The body, a property or a header field is invalid (`ErrorKind.BAD_MESSAGE`). The
+                error's `field` names it.
+            OMSMessageFormatException: The body or a header field exceeds its size limit (`ErrorKind.TOO_LARGE`).
+            OMSRuntimeException: A time is invalid (`ErrorKind.BAD_ARGUMENT`).
         """
+        # The fast path: a body of bytes with at most a `delay_time` needs no conversion.
         if (
             type(body) is bytes
             and key is None
@@ -128,11 +155,13 @@ class Producer(Service):
                 return Message(Record(body), queue)
             if type(delay_time) is int and 0 <= delay_time <= LONG_MAX:
                 return Message(Record(body, None, None, {"delayTime": delay_time}), queue)
+
         fields: Any = headers
         if key is not None:
             fields["key"] = key
         if delay_time is not None:
             fields["delay_time"] = delay_time
+
         message = new_message(queue, body, message_key, properties, fields)
         if len(message.data) > self._max_body:
             raise body_too_large(len(message.data), self._max_body)
@@ -146,26 +175,47 @@ class Producer(Service):
     def send(
         self, queue: str, body: object, *, connection: object = None, **fields: Unpack[MessageFields]
     ) -> SendResult: ...
-    def send(  # type: ignore[misc]  # `queue=` arrives in `fields`
-        self, message: Any = None, body: object = NO_BODY, **fields: Any
-    ) -> SendResult | Sequence[SendResult]:
-        """Send a message and return when it is stored.
+    @shows_options(MessageFields)  # type: ignore[misc]  # `queue=` arrives in `fields`
+    def send(self, message: Any = None, body: object = NO_BODY, **fields: Any) -> SendResult | Sequence[SendResult]:
+        """Send a message, and return when it is stored.
 
-        `send("orders", body, key=…)` takes the arguments of `create_message`; `send(message)` takes its result.
-        `send([…])` stores a list of messages atomically.
+        You can pass the arguments of `create_message`, a message, or a list of messages. A list is stored atomically.
 
-        With `connection`, the send is a statement in the transaction of that database connection or session, and takes
-        effect when you commit. The queues must be in the same PostgreSQL database. Of the result, only `message_id` and
-        `destination` are known. A wrong connection raises 1418; errors of the database are those of its library.
+        ```python
+        producer.send("orders", b"two pizzas", key="alice")
+        producer.send(message)
+        producer.send([first, second])
+        ```
 
-        Waits while the buffer is full. When the caller is cancelled, the message may still be stored.
+        The call waits while the producer's buffer is full. If it is cancelled, the message may still be stored.
 
-        Raises OMSRuntimeException 1503 unless started, 1410 on a timeout (full buffer or no response), 1418 for a
-        partition that does not exist; OMSMessageFormatException 1400, 1411, 1413; OMSDestinationException 1404;
-        OMSUnsupportException naming a header field that is not provided here.
+        Pass `connection=` to send inside the transaction of a database connection or session. The send then takes
+        effect when you commit. The queues must be in the same PostgreSQL database. The result has only its `message_id`
+        and `destination`, and database errors are raised as your database library raises them.
+
+        Args:
+            message: A message, a list of messages, or the name of the queue for `body`.
+            body: Bytes, a string (sent as UTF-8), or a dict, list, dataclass, Struct or pydantic model (sent as JSON).
+            **fields: With a queue and a body, the fields of the message, such as `key`, `properties`, `delay`, `ttl`
+                and `priority`. See `create_message`.
+
+        Returns:
+            The result for one message, or a sequence of results for a list.
+
+        Raises:
+            OMSMessageFormatException: The body, a property or a header field is invalid (`ErrorKind.BAD_MESSAGE`).
+            OMSMessageFormatException: The message exceeds a size limit (`ErrorKind.TOO_LARGE`).
+            OMSDestinationException: The queue does not exist and may not be created (`ErrorKind.NOT_FOUND`).
+            OMSTimeOutException: The buffer stayed full, or the system did not answer in time (`ErrorKind.TIMEOUT`).
+                Without an answer, the message may still have been stored.
+            OMSUnsupportException: The system does not support a header field that the message sets
+                (`ErrorKind.UNSUPPORTED`).
+            OMSRuntimeException: The partition does not exist, or `connection` cannot be used
+                (`ErrorKind.BAD_ARGUMENT`).
+            OMSRuntimeException: The producer is not started (`ErrorKind.CLOSED`).
         """
         if body is not NO_BODY or fields:
-            connection = fields.pop("connection", None)  # as a parameter, it would slow `send(message)`
+            connection = fields.pop("connection", None)  # As a parameter, it would slow down `send(message)`.
             if body is not NO_BODY or fields:
                 message = self._message(message, body, fields)
             if connection is not None:
@@ -173,6 +223,8 @@ class Producer(Service):
                 self._require_here()
                 results = self._send_joined(connection, messages_of(message))
                 return results[0] if isinstance(message, Message) else results
+
+        # The fast path checks nothing in advance. If it fails, the checks run afterwards to give a helpful error.
         if self._plain:
             try:
                 if isinstance(message, Message):
@@ -185,23 +237,28 @@ class Producer(Service):
             except AttributeError:
                 messages_of(message)
                 raise
+
         self._require_started()
         messages = messages_of(message)
         with SendHooks(self._interceptors, messages):
             if isinstance(message, Message):
                 return self._outbox.put(message)
-            return self._outbox.put_many(messages) if messages else []
+            if not messages:
+                return []
+            return self._outbox.put_many(messages)
 
     def _send_joined(self, connection: object, messages: Sequence[Message]) -> Sequence[SendResult]:
+        """Send messages inside the transaction of a database connection."""
         from openmessaging.runtime.threads.producing.joined_send import send_joined  # Most programs need none of it.
 
         return send_joined(self, connection, messages)
 
     def _pack(self, messages: Sequence[Message]) -> PackedSend:
-        """Do all of a send but storing it."""
+        """Run the interceptors, validate the messages and encode them, but leave storing them to the caller."""
         self._require_started()
         hooks = SendHooks(self._interceptors, messages)
         packed = PackedSend(hooks)
+
         try:
             if messages:
                 checked = checked_records(messages, self._max_body)
@@ -212,6 +269,7 @@ class Producer(Service):
         return packed
 
     def _message(self, queue: object, body: object, fields: dict[str, Any]) -> Message:
+        """Create the message for the form `send(queue, body, …)`."""
         return self.create_message(queue_of(fields.pop("queue", queue)), None if body is NO_BODY else body, **fields)
 
     @overload
@@ -220,45 +278,54 @@ class Producer(Service):
     def send_async(self, message: Sequence[Message]) -> Future[SendResults]: ...
     @overload
     def send_async(self, queue: str, body: object, **fields: Unpack[MessageFields]) -> Future[SendResult]: ...
-    def send_async(  # type: ignore[misc]  # `queue=` arrives in `fields`
+    @shows_options(MessageFields)  # type: ignore[misc]  # `queue=` arrives in `fields`
+    def send_async(
         self, message: Any = None, body: object = NO_BODY, **fields: Any
     ) -> Future[SendResult] | Future[SendResults]:
-        """Start a `send` and return a future of its result. Do not change the message until the future is done.
+        """Start a send, and return a future of its result without waiting.
 
-        The future may also fail with OMSRuntimeException 1502 if the buffer is full. Raises OMSRuntimeException 1503
-        unless started.
+        It takes the same messages and fields as `send`. Do not change a message until its future is done.
+
+        Returns:
+            A future that has the result or the error of the send. If the producer's buffer is full, the future fails
+            with `ErrorKind.BUSY`.
+
+        Raises:
+            OMSRuntimeException: The producer is not started (`ErrorKind.CLOSED`).
         """
         if body is not NO_BODY or fields:
             message = self._message(message, body, fields)
         if self._plain and isinstance(message, Message):
             return self._outbox.submit(message)
+
         self._require_started()
         messages = messages_of(message)
         hooks = SendHooks(self._interceptors, messages) if self._interceptors else None
+
         future: Future[Any]
         future = self._outbox.submit(message) if isinstance(message, Message) else self._outbox.submit_many(messages)
+
         if hooks is not None:
             future.add_listener(lambda done: None if done.is_cancelled() else hooks.finish(done.get_throwable()))
-            future.add_listener(self._log_if_failed)  # the hooks read the error, so the future would not log it
+            future.add_listener(self._log_if_failed)  # The hooks read the error, so the future would not log it.
         return future
 
     @overload
     def send_oneway(self, message: Message | Sequence[Message]) -> None: ...
     @overload
     def send_oneway(self, queue: str, body: object, **fields: Unpack[MessageFields]) -> None: ...
-    def send_oneway(  # type: ignore[misc]  # `queue=` arrives in `fields`
-        self, message: Any = None, body: object = NO_BODY, **fields: Any
-    ) -> None:
-        """Fire and forget: never raises, and drops the message if the buffer is full.
+    @shows_options(MessageFields)  # type: ignore[misc]  # `queue=` arrives in `fields`
+    def send_oneway(self, message: Any = None, body: object = NO_BODY, **fields: Any) -> None:
+        """Send a message without waiting for the result (fire and forget).
 
-        Failures are logged as warnings.
+        This never raises an exception. It drops the message if the buffer is full, and logs failures as warnings.
         """
         try:
             if body is not NO_BODY or fields:
                 message = self._message(message, body, fields)
             for each in messages_of(message):
                 future = self.send_async(each)
-                if not self._interceptors:  # with them, `send_async` logs
+                if not self._interceptors:  # With interceptors, `send_async` logs the failure.
                     future.add_listener(self._log_if_failed)
         except Exception as failure:
             self._log_failure(failure)
@@ -266,27 +333,42 @@ class Producer(Service):
     def send_once(
         self, message: Message, *, once_key: Key | None = None, sequence: int | None = None, key: Key | None = None
     ) -> SendResult:
-        """Send a message unless it is a duplicate; then the result describes the original and has `duplicate` set.
+        """Send a message unless it is a duplicate of an earlier one.
+
+        ```python
+        message = producer.create_message("payments", order)
+        result = producer.send_once(message, once_key=order.id)
+        ```
 
         Args:
-            message: the message.
-            once_key: a deduplication key, such as an order number, remembered for the queue's `deduplication_window`.
-            sequence: for a named producer, a number that increases per queue (gaps are allowed), such as a line number.
-                After a restart, continue after `last_sequence`.
-            key: an alias of `once_key`. It is not the key of the message.
+            message: The message to send.
+            once_key: The deduplication key, such as an order number. The queue remembers it for its
+                `deduplication_window`.
+            sequence: A number that increases for each queue, such as a line number. Gaps are allowed. It needs a
+                producer with a `name`. After a restart, continue after `last_sequence`.
+            key: An alias of `once_key`. It does not set the key of the message.
 
-        Raises as `send`; OMSRuntimeException 1409 if another producer has taken this one's name, 1418 for a key without
-        a window, a sequence without a producer name, or neither key nor sequence; OMSUnsupportException.
+        Returns:
+            The result of the send. For a duplicate, it describes the original message and has `duplicate` set.
+
+        Raises:
+            OMSRuntimeException: Neither a key nor a sequence was given, the queue has no `deduplication_window` for the
+                key, or the producer has no name for the sequence (`ErrorKind.BAD_ARGUMENT`).
+            OMSRuntimeException: Another producer has taken over this producer's name (`ErrorKind.FENCED`).
+            OMSUnsupportException: The system does not support deduplication (`ErrorKind.UNSUPPORTED`).
+            OMSRuntimeException: The send failed for one of the reasons that `send` lists.
         """
         self._require_started()
         self._require(Capability.UNIQUE)
         message_of(message)
+
         if key is not None and not (type(key) is str and key.isascii()):
             key = convert(key, Key, "key")
         if once_key is not None:
             key = either("once_key", convert(once_key, Key, "once_key"), "key", key)
         if sequence is not None and type(sequence) is not int:
             sequence = convert(sequence, int, "sequence")
+
         if not self._interceptors:
             return send_once(self._driver, self._packer, message, key, sequence, self._timeout)
         with SendHooks(self._interceptors, (message,)):
@@ -294,26 +376,39 @@ class Producer(Service):
 
     @converting
     def last_sequence(self, queue: str) -> int:
-        """The last sequence number stored in a queue under this producer's name before it started, or -1."""
+        """Return the last sequence number that was stored in a queue under this producer's name, or -1 if none was.
+
+        The number is read when the producer starts. Later sends do not change it.
+        """
         return self._sequences.get(self._packer.full(queue), -1)
 
     def transaction(self) -> Transaction:
-        """Begin a transaction of sends and acknowledgements on any queues. Use it with `with`.
+        """Begin a transaction of sends and acknowledgements, on any queues. Use it with `with`.
 
-        Raises OMSRuntimeException 1503 unless started, OMSUnsupportException where the system has none.
+        Raises:
+            OMSRuntimeException: The producer is not started (`ErrorKind.CLOSED`).
+            OMSUnsupportException: The system does not support transactions (`ErrorKind.UNSUPPORTED`).
         """
         self._require_started()
         self._require(Capability.TRANSACTIONS)
         return Transaction(self._outbox, self._interceptors, self._settings[2])
 
     def prepare(self, message: Message) -> TransactionalResult:
-        """Store a message that stays invisible until you call `commit` on the result; `rollback` drops it.
+        """Store a message that consumers do not see until you commit it.
 
-        If neither is called, the transaction state check listener of a producer with the same producer id decides, even
-        after a restart of either side; see `TransactionCheck`. The message gets a `transaction_id`.
+        Call `commit` on the result to deliver the message, or `rollback` to drop it. If you call neither, the
+        transaction state check listener of a producer with the same producer id decides. That works even after the
+        producer or the broker has restarted. `TransactionCheck` sets when the listener is asked.
 
-        Raises as `send`; OMSTransactionException if this producer has no such listener; OMSRuntimeException 1502 if too
-        many prepared messages are undecided.
+        Returns:
+            The prepared message, with its `transaction_id`.
+
+        Raises:
+            OMSTransactionException: The producer has no transaction state check listener
+                (`ErrorKind.TRANSACTION_STATE`).
+            OMSRuntimeException: Too many prepared messages are undecided (`ErrorKind.BUSY`).
+            OMSUnsupportException: The system does not support prepared messages (`ErrorKind.UNSUPPORTED`).
+            OMSRuntimeException: The send failed for one of the reasons that `send` lists.
         """
         self._require_started()
         self._require(Capability.PREPARE)
@@ -321,10 +416,12 @@ class Producer(Service):
         if self._listener is None:
             step = "Give create_producer a transaction_state_check_listener"
             raise transaction_error("this producer has no listener for transaction checks", next_step=step)
+
         with SendHooks(self._interceptors, (message,)):
             return self._preparer.prepare(message)
 
     def _driver_with_recall(self) -> Driver:
+        """Return the driver, after checking that it can cancel and reschedule delayed messages."""
         self._require_started()
         self._require(Capability.RECALL)
         return self._access_point.get_driver()
@@ -335,11 +432,20 @@ class Producer(Service):
 
     @converting
     def cancel(self, queue: str, message_id: str) -> bool:
-        """Cancel a delayed message. Returns True if it will never be delivered, False if it was already due, already
-        cancelled or is unknown.
+        """Cancel a delayed message.
 
-        Raises OMSDestinationException 1404 for a missing queue, OMSRuntimeException 1418 for an invalid message id,
-        1503 unless started; OMSUnsupportException.
+        Args:
+            queue: The queue that the message was sent to.
+            message_id: The id from the result of the send.
+
+        Returns:
+            True if the message will never be delivered. False if it is already due, already cancelled or unknown.
+
+        Raises:
+            OMSDestinationException: The queue does not exist (`ErrorKind.NOT_FOUND`).
+            OMSRuntimeException: The message id is invalid (`ErrorKind.BAD_ARGUMENT`).
+            OMSRuntimeException: The producer is not started (`ErrorKind.CLOSED`).
+            OMSUnsupportException: The system cannot cancel delayed messages (`ErrorKind.UNSUPPORTED`).
         """
         driver = self._driver_with_recall()
         return driver.cancel_delayed(self._access_point.full(queue), message_id)
@@ -348,9 +454,23 @@ class Producer(Service):
     def reschedule(
         self, queue: str, message_id: str, *, delay: Seconds | None = None, deliver_at: datetime | float | None = None
     ) -> bool:
-        """Move a delayed message to `delay` seconds from now, or to `deliver_at`. It keeps its id.
+        """Change when a delayed message is delivered. The message keeps its id.
 
-        Returns and raises as `cancel`; OMSRuntimeException 1418 unless exactly one of the two is given.
+        Args:
+            queue: The queue that the message was sent to.
+            message_id: The id from the result of the send.
+            delay: Deliver the message this many seconds from now.
+            deliver_at: Deliver the message at this time, which is a datetime or seconds since the epoch.
+
+        Returns:
+            True if the message was rescheduled. False if it is already due, cancelled or unknown.
+
+        Raises:
+            OMSDestinationException: The queue does not exist (`ErrorKind.NOT_FOUND`).
+            OMSRuntimeException: The message id is invalid, or you gave both or neither of `delay` and `deliver_at`
+                (`ErrorKind.BAD_ARGUMENT`).
+            OMSRuntimeException: The producer is not started (`ErrorKind.CLOSED`).
+            OMSUnsupportException: The system cannot reschedule delayed messages (`ErrorKind.UNSUPPORTED`).
         """
         due_ms = due_from_now(delay, deliver_at)
         driver = self._driver_with_recall()
@@ -359,33 +479,45 @@ class Producer(Service):
     def request(
         self, message: Message, timeout: Seconds | None = None, *, idempotent: bool = False, call_id: Key | None = None
     ) -> Message:
-        """Send a request to a service and return its reply.
+        """Send a request to a service, and return its reply.
 
-        Cancellation or a timeout cancels the request: a coroutine handler is cancelled, and a waiting request is never
-        handled.
+        ```python
+        request = producer.create_message("greetings", "Alice")
+        reply = producer.request(request, timeout=5)
+        ```
+
+        If the call is cancelled or times out, the request is cancelled too. A request that is still waiting is never
+        handled, and a running coroutine handler is cancelled.
 
         Args:
-            message: the request. The library sets its `correlation_id` and `expire_time`.
-            timeout: seconds that the whole call may take; None: the producer's timeout.
-            idempotent: allow redelivery if a service crashes while handling it. Otherwise it is handled at most once,
-                and the error says what is known.
-            call_id: makes the call durable under this id: it survives a timeout and the end of this process. Repeating
-                it, from any process, returns the same reply without sending again; see `resume`. The queue needs a
-                `deduplication_window`.
+            message: The request. The library sets its `correlation_id` and `expire_time`.
+            timeout: Seconds that the whole call may take. Default: the producer's timeout.
+            idempotent: Allow the request to be delivered again if a service crashes while handling it. Otherwise the
+                request is handled at most once, and the error says what is known about it. Default: False.
+            call_id: An id that makes the call durable, so that it survives a timeout and the end of this process.
+                Repeating the call from any process returns the same reply, without sending the request again. The queue
+                needs a `deduplication_window`. See also `resume`. Default: the call is not durable.
 
-        Raises OMSRemoteException with the service's code and text; OMSRuntimeException 1503 if the queue has no
-        service, the service stopped during the request, or the producer is not started; OMSTimeOutException 1410;
-        otherwise as `send`.
+        Raises:
+            OMSRemoteException: The handler raised an exception, or the service stopped while it handled the request.
+                The error has the service's code and reason.
+            OMSRuntimeException: No service answers requests to the queue (`ErrorKind.NO_SERVICE`).
+            OMSTimeOutException: No reply arrived in time (`ErrorKind.TIMEOUT`).
+            OMSRuntimeException: The send failed for one of the reasons that `send` lists.
         """
         timeout = check_timeout(self._timeout if timeout is None else timeout)
         message_of(message)
-        requester, spent = self._requester, 0.0
+
+        requester = self._requester
+        spent = 0.0
         if requester is None:
             requester, spent = self._requester_within(message.destination, timeout)
+
         if type(idempotent) is not bool:
             idempotent = convert(idempotent, bool, "idempotent")
         if call_id is not None:
             call_id = convert(call_id, Key | None, "call_id")
+
         if not self._interceptors:
             return requester.request(message, timeout, idempotent, call_id, spent)
         with SendHooks(self._interceptors, (message,)):
@@ -393,17 +525,21 @@ class Producer(Service):
 
     @converting
     def resume(self, queue: str, call_id: Key, timeout: Seconds | None = None) -> Message:
-        """Return the reply to an earlier request with a `call_id`, made by any process.
+        """Return the reply to an earlier durable request, which any process may have made.
 
-        Replies are stored in the queue `<queue>.answers` with the `call_id` as key, for a week unless that queue was
-        created with other settings.
+        Replies are stored in the queue `<queue>.answers`, with the `call_id` as their key. They are kept for a week,
+        unless you created that queue with other settings.
 
         Args:
-            queue: the service's queue.
-            call_id: as given to `request`.
-            timeout: seconds to wait for the reply; None: the producer's timeout.
+            queue: The queue of the service.
+            call_id: The id that was passed to `request`.
+            timeout: Seconds to wait for the reply. Default: the producer's timeout.
 
-        Raises as `request`; OMSDestinationException 1404 if no durable call was ever made to the queue.
+        Raises:
+            OMSRemoteException: The service answered with an error.
+            OMSTimeOutException: No reply arrived in time (`ErrorKind.TIMEOUT`).
+            OMSDestinationException: No durable request was ever made to the queue (`ErrorKind.NOT_FOUND`).
+            OMSRuntimeException: The producer is not started (`ErrorKind.CLOSED`).
         """
         self._require_started()
         timeout = check_timeout(self._timeout if timeout is None else timeout)
@@ -415,16 +551,21 @@ class Producer(Service):
     def request_all(
         self, message: Message, timeout: Seconds | None = None, *, count: Limit | None = None, idempotent: bool = False
     ) -> Replies:
-        """Send a request to every service group of a queue and collect one reply from each.
+        """Send a request to every group of services on a queue, and collect one reply from each group.
 
         Args:
-            message: the request.
-            timeout: seconds after which the replies so far are returned; None: the producer's timeout.
-            count: replies to wait for; None: one per group that serves the queue now.
-            idempotent: see `request`.
+            message: The request.
+            timeout: After this many seconds, the replies that have arrived are returned. Default: the producer's
+                timeout.
+            count: The number of replies to wait for. Default: one for each group that currently serves the queue.
+            idempotent: Allow the request to be delivered again, as in `request`. Default: False.
 
-        Raises OMSRuntimeException 1503 if the queue has no service; OMSTimeOutException 1410 if the time runs out
-        before the request is sent. Errors from services are part of the result.
+        Returns:
+            The replies. Errors from services are part of this result, and are not raised.
+
+        Raises:
+            OMSRuntimeException: No service answers requests to the queue (`ErrorKind.NO_SERVICE`).
+            OMSTimeOutException: The time ran out before the request was sent (`ErrorKind.TIMEOUT`).
         """
         timeout = check_timeout(self._timeout if timeout is None else timeout)
         requester, spent = self._requester_within(message_of(message).destination, timeout)
@@ -434,97 +575,143 @@ class Producer(Service):
     def request_stream(
         self, message: Message, timeout: Seconds | None = None, *, window: Limit = 64, idempotent: bool = False
     ) -> ReplyStream:
-        """Request a stream of replies. Enter the result with `with` and iterate over it.
+        """Request a stream of replies from a service whose handler is a generator.
 
-        The request is sent when the iteration begins. Items arrive once and in order; a service error ends the stream.
+        ```python
+        with producer.request_stream(request) as replies:
+            for reply in replies:
+                print(reply.text)
+        ```
+
+        The request is sent when the iteration begins. Each reply arrives once, and in order. An error from the service
+        ends the stream. The iteration raises the same errors as `request`.
 
         Args:
-            message: the request.
-            timeout: seconds to wait for each item; None: the producer's timeout.
-            window: maximum items in transit or unread before the service waits.
-            idempotent: see `request`. A stream that has begun is never restarted.
+            message: The request.
+            timeout: Seconds to wait for each reply. Default: the producer's timeout.
+            window: The service waits when this many replies are in transit or unread. Default: 64.
+            idempotent: Allow the request to be delivered again, as in `request`. A stream that has begun is never
+                restarted. Default: False.
 
-        Raises OMSRuntimeException 1418 for a window below 1; the iteration raises as `request`.
+        Raises:
+            OMSRuntimeException: `window` is less than 1 (`ErrorKind.BAD_ARGUMENT`).
         """
         timeout = check_timeout(self._timeout if timeout is None else timeout)
-        message, window = message_of(message), count_of(window, "window", 1)
+        message = message_of(message)
+        window = count_of(window, "window", 1)
         return ReplyStream(self._requester_within, message, timeout, window, idempotent)
 
     @converting
     def services(self, queue: str | None = None) -> list[ServiceInfo]:
-        """List the running services of one queue, or all. Raises OMSRuntimeException 1503 unless started."""
+        """List the running services.
+
+        Args:
+            queue: List only the services of this queue. Default: all queues.
+
+        Raises:
+            OMSRuntimeException: The producer is not started (`ErrorKind.CLOSED`).
+        """
         requester = self._requester or self._open_requester()
         return requester.services(None if queue is None else self._access_point.full(queue))
 
     @converting
     def ping(self, service: ServiceInfo, timeout: Seconds | None = None) -> Message:
-        """Ask a service for its `Statistics`, as JSON. Raises OMSRuntimeException 1503 when it is gone, 1410."""
+        """Ask a service for its statistics.
+
+        Args:
+            service: One of the services that `services` returned.
+            timeout: Seconds to wait for the reply. Default: the producer's timeout.
+
+        Returns:
+            A message whose body has the service's counters as JSON.
+
+        Raises:
+            OMSRuntimeException: The service has stopped (`ErrorKind.NO_SERVICE`).
+            OMSTimeOutException: No reply arrived in time (`ErrorKind.TIMEOUT`).
+        """
         timeout = check_timeout(self._timeout if timeout is None else timeout)
         requester, spent = self._requester_within(service.queue, timeout)
         return requester.ping(service, timeout, spent)
 
     @property
     def late_replies(self) -> int:
-        """The number of replies dropped because their request had ended or was already answered."""
+        """The number of replies that were dropped because their request had ended or was already answered."""
         return self._requester.calls.late if self._requester is not None else 0
 
     def flush(self) -> None:
-        """Wait until everything given to `send_async` and `send_oneway` before is stored or has failed.
+        """Wait until all earlier calls of `send_async` and `send_oneway` have succeeded or failed.
 
-        Raises OMSRuntimeException 1503 unless started.
+        Raises:
+            OMSRuntimeException: The producer is not started (`ErrorKind.CLOSED`).
         """
         self._require_started()
         self._outbox.flush()
 
     def add_interceptor(self, interceptor: ProducerInterceptor) -> None:
-        """Append an interceptor."""
+        """Add an interceptor, whose hooks run around every send of this producer."""
         self._interceptors.append(interceptor)
         self._enter(self._state)
 
     def remove_interceptor(self, interceptor: ProducerInterceptor) -> None:
-        """Remove an interceptor if it is present."""
+        """Remove an interceptor. Nothing happens if it was not added."""
         self._interceptors = [each for each in self._interceptors if each is not interceptor]
         self._enter(self._state)
 
     def _intercept_like(self, other: Producer) -> None:
+        """Use the same interceptors as another producer."""
         if self._interceptors != other._interceptors:
             self._interceptors = list(other._interceptors)
             self._enter(self._state)
 
     def get_extension(self) -> Extension:
-        """Return the accessor for queue metadata."""
+        """Return the standard's `Extension`, which reads the metadata of queues."""
         from openmessaging.runtime.threads.admin.resources import Extension
 
         return Extension(self._access_point)
 
     def leave(self) -> None:
-        """Reset as in `Service.leave`, and forget the reply mailbox."""
+        """Reset the producer without closing anything, and forget its mailbox for replies.
+
+        The library calls this in a forked child process, and after the event loop has closed.
+        """
         super().leave()
         self._opening = Lock()
         self._requester = self._opener = None
 
     def _requester_within(self, queue: str, timeout: float) -> tuple[Requester, float]:
-        """Return the requester, and the seconds spent on opening it. Raises OMSTimeOutException 1410.
+        """Return the requester, and the seconds that were spent on opening it.
 
-        The opening outlives the call: some systems take longer to create a mailbox than requests may take.
+        The requester is opened in a background task that outlives this call, because some systems take longer to create
+        a mailbox than a request may take. Raises OMSTimeOutException after `timeout` seconds.
         """
         if self._requester is not None:
             return self._requester, 0.0
+
         self._require_started()
-        if (self._access_point.get_driver()).in_process:
+        driver = self._access_point.get_driver()
+        if driver.in_process:
             return self._open_requester(), 0.0
+
         began = monotonic()
         while (requester := self._requester) is None:
-            if (opener := self._opener) is None or opener[0].is_done():
-                failures: list[Exception] = []
-                opener = self._opener = Task(self._open_or_note, failures), failures
-            if not opener[0].join(max(began + timeout - monotonic(), 0.0)):
+            task, failures = self._running_opener()
+            time_left = max(began + timeout - monotonic(), 0.0)
+            if not task.join(time_left):
                 raise broker_timeout(self._access_point.full(queue), timeout)
-            if opener[1]:
-                raise opener[1][0]
+            if failures:
+                raise failures[0]
         return requester, min(monotonic() - began, timeout)
 
-    def _open_or_note(self, failures: list[Exception]) -> None:
+    def _running_opener(self) -> tuple[Task, list[Exception]]:
+        """Return the task that opens the requester and the list for its error. Start one unless it is running."""
+        opener = self._opener
+        if opener is None or opener[0].is_done():
+            failures: list[Exception] = []
+            opener = self._opener = Task(self._try_to_open_requester, failures), failures
+        return opener
+
+    def _try_to_open_requester(self, failures: list[Exception]) -> None:
+        """Open the requester, and append any error to `failures` for the callers that wait."""
         try:
             self._open_requester()
         except Exception as failure:
@@ -548,6 +735,7 @@ class Producer(Service):
         self._max_body = driver.max_body_bytes
         self._packer.namespace = self._access_point.namespace
         self._driver = driver
+
         if isinstance(self._packer, NamedPacker):
             if Capability.UNIQUE not in driver.capabilities:
                 raise unsupported(Capability.UNIQUE, next_step="Create the producer without a name")
@@ -557,35 +745,43 @@ class Producer(Service):
             self._outbox = Outbox(cast("Driver", OnceDriver(driver)), self._packer, *self._settings)
         else:
             self._outbox = Outbox(driver, self._packer, *self._settings)
+
         times = self._transaction_check
         self._preparer = Preparer(driver, self._packer, self._producer_id, times, self._timeout)
         if self._listener is not None and Capability.PREPARE in driver.capabilities:
             self._checker = Checker(driver, self._producer_id, check_of(self._listener), times)
+
         self._access_point.attach(self)
 
     def _close(self) -> None:
         self._access_point.detach(self)
-        with self._opening:  # wait for a requester that is still opening
+
+        with self._opening:  # Wait for a requester that is still opening.
             requester, self._requester = self._requester, None
         if requester is not None:
             requester.close()
+
         if self._checker is not None:
             self._checker.stop()
             self._checker = None
+
         self._outbox.flush()
         self._outbox.close()
         self._log_suppressed(inf)
 
     def _log_if_failed(self, future: Future[Any]) -> None:
-        if (failure := future.get_throwable()) is not None:
+        failure = future.get_throwable()
+        if failure is not None:
             self._log_failure(failure)
 
     def _log_failure(self, failure: BaseException) -> None:
+        """Log a failed send that nobody waits for. Repeated failures with the same code are only counted."""
         now = monotonic()
         self._log_suppressed(now)
+
         code = failure.code if isinstance(failure, OMSRuntimeException) else type(failure).__name__
         if self._failures.passes(code, now):
-            logger.warning("a send has failed, and its message is dropped or may be: %s", failure)
+            logger.warning("a send has failed, and its message may be lost: %s", failure)
 
     def _log_suppressed(self, now: float) -> None:
         for code, count in self._failures.suppressed(now):

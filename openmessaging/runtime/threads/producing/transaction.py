@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Self, Unpack, overload
 
 from openmessaging.model.arguments.conversion import shown
 from openmessaging.model.arguments.keywords import MessageFields
+from openmessaging.model.arguments.signatures import shows_options
 from openmessaging.model.batch import attributes_of, is_at_most_once
 from openmessaging.model.driver.transaction import InDoubt, Preparation, Settlement, TransactionCheck
 from openmessaging.model.errors import (
@@ -52,13 +53,18 @@ _GRACE = 5.0
 
 
 class Transaction:
-    """Sends and acknowledgements that take effect together or not at all. Create it with `producer.transaction()`:
+    """A set of sends and acknowledgements that take effect together or not at all.
 
-        with producer.transaction() as tx:
-            tx.send(producer.create_message("invoices", b"..."))
-            tx.ack(message)
+    Create one with `Producer.transaction`:
 
-    The end of the block commits; an exception rolls back and is raised again. For one task or thread at a time.
+    ```python
+    with producer.transaction() as tx:
+        tx.send("invoices", invoice)
+        tx.ack(order)
+    ```
+
+    The transaction commits at the end of the block. If the block raises an exception, the transaction rolls back and
+    the exception propagates. Use a transaction from one task or thread at a time.
     """
 
     def __init__(self, outbox: Outbox, interceptors: Sequence[ProducerInterceptor], limit_bytes: int) -> None:
@@ -70,21 +76,24 @@ class Transaction:
         self._hooks: list[SendHooks] = []
         self._received: list[ReceivedMessage] = []
         self.state = TransactionState.OPEN
-        """Open, committed, rolled back or failed."""
+        """Whether the transaction is open, committed, rolled back or failed."""
         self.results: Sequence[SendResult] = ()
-        """After the commit: one result per message, in sending order."""
+        """After the commit, one result for each message, in the order in which they were sent."""
 
     @overload
     def send(self, message: Message | Sequence[Message]) -> None: ...
     @overload
     def send(self, queue: str, body: object, **fields: Unpack[MessageFields]) -> None: ...
-    def send(  # type: ignore[misc]  # `queue=` arrives in `fields`
-        self, message: Any = None, body: object = NO_BODY, **fields: Any
-    ) -> None:
-        """Send with the transaction; takes the arguments of `Producer.send`. Do not change a message until it ends.
+    @shows_options(MessageFields)  # type: ignore[misc]  # `queue=` arrives in `fields`
+    def send(self, message: Any = None, body: object = NO_BODY, **fields: Any) -> None:
+        """Add a message, or a list of messages, to the transaction.
 
-        Raises what `Producer.send` raises for a bad message; OMSRuntimeException 1418 when the transaction would hold
-        more bytes than the producer's `buffer_bytes`; OMSTransactionException when it has ended.
+        It takes the same messages and fields as `Producer.send`. Do not change a message until the transaction ends.
+
+        Raises:
+            OMSMessageFormatException: The message is invalid or too large, as in `Producer.send`.
+            OMSRuntimeException: The transaction would exceed the producer's `buffer_bytes` (`ErrorKind.TOO_LARGE`).
+            OMSTransactionException: The transaction has ended (`ErrorKind.TRANSACTION_STATE`).
         """
         self._require_open()
         if body is not NO_BODY or fields:
@@ -111,11 +120,12 @@ class Transaction:
     def ack(self, message: ReceivedMessage | Sequence[ReceivedMessage]) -> None:
         """Acknowledge received messages as part of the transaction. They may come from any queue and group.
 
-        They stay in flight until the commit; after a rollback, settle them as usual. Messages with qos 1 were already
-        acknowledged when they were received.
+        The messages stay in flight until the commit. After a rollback, acknowledge or nack them as usual. Messages with
+        `qos=1` were already acknowledged when they were received.
 
-        Raises OMSRuntimeException 1418 for a message that is already settled; OMSTransactionException if the
-        transaction has ended.
+        Raises:
+            OMSRuntimeException: The message was already acknowledged, nacked or rejected (`ErrorKind.BAD_ARGUMENT`).
+            OMSTransactionException: The transaction has ended (`ErrorKind.TRANSACTION_STATE`).
         """
         self._require_open()
         messages = list(message) if isinstance(message, Iterable) else [message]
@@ -128,11 +138,20 @@ class Transaction:
         self._received += messages
 
     def commit(self) -> Sequence[SendResult]:
-        """Commit atomically, with the durability of a send. Leaving the block calls this; repeating it is allowed.
+        """Commit the transaction atomically, with the same durability as a send.
 
-        Raises as `Producer.send`, and OMSRuntimeException 1418 if a lease has expired or a message was settled
-        elsewhere. Nothing was committed then, unless the error is `indefinite`. Raises OMSTransactionException after a
-        rollback or a failed commit.
+        The end of the block calls this for you, and a second call does nothing. If the commit raises an error, nothing
+        was committed, unless the error is `indefinite`.
+
+        Returns:
+            One result for each message, in the order in which they were sent.
+
+        Raises:
+            OMSRuntimeException: The lease of an acknowledged message has expired, or the message was settled elsewhere
+                (`ErrorKind.LEASE_EXPIRED`).
+            OMSTransactionException: The transaction was rolled back, or an earlier commit failed
+                (`ErrorKind.TRANSACTION_STATE`).
+            OMSRuntimeException: Storing failed for one of the reasons that `Producer.send` lists.
         """
         if self.state is TransactionState.COMMITTED:
             return self.results
@@ -154,7 +173,11 @@ class Transaction:
         return self.results
 
     def rollback(self) -> None:
-        """Discard the transaction. Repeating the call is allowed. Raises OMSTransactionException after a commit."""
+        """Discard the transaction. A second call does nothing.
+
+        Raises:
+            OMSTransactionException: `commit` was already called (`ErrorKind.TRANSACTION_STATE`).
+        """
         if self.state is TransactionState.ROLLED_BACK:
             return
         self._require_open()
@@ -215,26 +238,32 @@ class Preparer:
 
 
 class TransactionalResult:
-    """A prepared message: stored, and delivered when `commit` is called. Created by `Producer.prepare`."""
+    """A message that `Producer.prepare` has stored. It is delivered after you call `commit`."""
 
     def __init__(self, driver: Driver, message_id: str, transaction_id: str) -> None:
         self._driver = driver
         self.message_id = message_id
-        """The message's id, the same when it is delivered."""
+        """The id of the message, which it keeps when it is delivered."""
         self.transaction_id = transaction_id
-        """The transaction's id, also in the header of the delivered message."""
+        """The id of the transaction. The delivered message has it in its header."""
         self.state = TransactionState.OPEN
         """The decision made through this object. It does not reflect a decision by a transaction check."""
 
     def commit(self) -> None:
-        """Deliver the message; returns when that is durable. Calling it again is no error.
+        """Deliver the message, and return when that decision is durable. A second call does nothing.
 
-        Raises OMSTransactionException after a rollback, also one by a check or by the limit of checks.
+        Raises:
+            OMSTransactionException: The message was rolled back: by you, by a transaction check, or because too many
+                checks went unanswered (`ErrorKind.TRANSACTION_STATE`).
         """
         self._end(TransactionState.COMMITTED)
 
     def rollback(self) -> None:
-        """Drop the message. Calling it again is no error. Raises OMSTransactionException after a commit."""
+        """Drop the message. A second call does nothing.
+
+        Raises:
+            OMSTransactionException: The message was already committed (`ErrorKind.TRANSACTION_STATE`).
+        """
         self._end(TransactionState.ROLLED_BACK)
 
     def _end(self, wanted: TransactionState) -> None:
@@ -299,7 +328,7 @@ class Checker:
 
 
 def stored_message(doubt: InDoubt) -> Message:
-    """A prepared message as it was sent. Raises OMSRuntimeException 1501 for damaged bytes."""
+    """A prepared message as it was sent. Raises `Code.STORAGE_SERVICE_ERROR` for damaged bytes."""
     delivery = Delivery(doubt.destination, doubt.partition or 0, 0, doubt.prepared_ms, doubt.data, 0, 1)
     origin = DeliveryOrigin(delivery)
     return Message(origin.records[0], doubt.destination, origin, 0)

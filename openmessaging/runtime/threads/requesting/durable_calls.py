@@ -103,7 +103,7 @@ def _place(info: QueueInfo, call_id: str) -> tuple[int, int]:
 
 
 def _wait(driver: Driver, queue: str, call_id: str, partition: int, offset: int, deadline: float) -> Message:
-    """Wait for the reply, reading from an offset. Raises OMSTimeOutException 1410."""
+    """Wait for the reply, reading from an offset. Raises OMSTimeOutException."""
     begun, reader = monotonic(), Reader(driver, answers_of(queue), partition)
     while (left := deadline - monotonic()) > 0:
         deliveries = reader.read(offset, READ_MESSAGES, min(left, _MAX_WAIT))

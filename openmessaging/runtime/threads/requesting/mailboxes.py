@@ -98,7 +98,7 @@ class QueueMailboxes:
             try:
                 self._driver.delete_queue(address)
             except OMSDestinationException:
-                logger.debug("the mailbox %s was deleted by another", address)
+                logger.debug("the mailbox %s was deleted by another client", address)
             except OMSRuntimeException as failure:
                 logger.warning("the mailbox %s is left behind, and should be deleted: %s", address, failure)
 
@@ -111,7 +111,7 @@ class QueueMailboxes:
         return True
 
     def ask(self, batch: OutgoingBatch, done: Done) -> None:
-        """Send a request. Raises OMSRuntimeException 1503 when nobody serves its queue."""
+        """Send a request. Raises `Code.SERVICE_NOT_AVAILABLE` when nobody serves its queue."""
         if not self.services(batch.destination):
             raise no_responders(batch.destination)
         self._driver.submit(batch, done)

@@ -120,7 +120,7 @@ async def test_browse(url: str) -> None:
         assert await browsed({number: 1}, partition=number) == mine[1:]
         assert await browsed("latest") == []
         for wrong in (("x",), ("offset:x",)):
-            with pytest.raises(OMSRuntimeException, match="no position"):
+            with pytest.raises(OMSRuntimeException, match="invalid position"):
                 await browsed(*wrong)
         with pytest.raises(OMSRuntimeException, match="no partition 2"):
             await browsed(partition=2)

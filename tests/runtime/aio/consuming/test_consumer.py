@@ -76,7 +76,7 @@ async def test_a_group_that_is_there_keeps_its_settings_and_says_so(
             pass
         assert caplog.records == []
         async with access_point.create_pull_consumer("orders", "g", order="key", invisible_time=5.0):
-            assert "order='none', not 'key'. Give update=True" in caplog.text
+            assert "order='none', not 'key'. Pass update=True" in caplog.text
         caplog.clear()
         async with access_point.create_pull_consumer("orders", "g", invisible_time=9.0, update=True):
             assert caplog.records == []

@@ -175,7 +175,7 @@ async def test_several_queues_bound_and_unbound_while_running(memory: str) -> No
         async with access_point.create_pull_consumer(group="g") as consumer:
             assert consumer.get_bind_queues() is None
             assert consumer.group == "g"
-            with pytest.raises(OMSRuntimeException, match="no queue") as caught:
+            with pytest.raises(OMSRuntimeException, match="not bound to any queue") as caught:
                 await consumer.receive(timeout=0)
             assert caught.value.code == 1418
             await consumer.bind_queue(["a", "b"])
@@ -341,7 +341,7 @@ async def test_calls_outside_started_and_receipts_of_others_are_refused(memory: 
                 await consumer.ack(message.receipt)
             assert caught.value.code == 1418
             assert MessageReceipt.parse(str(message.receipt)) == message.receipt
-            with pytest.raises(OMSRuntimeException, match="no receipt"):
+            with pytest.raises(OMSRuntimeException, match="invalid receipt"):
                 await consumer.ack("nonsense")
         with pytest.raises(OMSDestinationException):
             await access_point.create_pull_consumer("nowhere://orders").start()

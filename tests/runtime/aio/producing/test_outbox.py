@@ -88,7 +88,7 @@ async def test_no_room_in_time_and_no_answer_in_time(memory: str) -> None:
         case.driver.gate.clear()
         first = asyncio.ensure_future(case.outbox.put(message(80)))
         await asyncio.sleep(0)  # it takes the room
-        with pytest.raises(OMSTimeOutException, match="no room"):
+        with pytest.raises(OMSTimeOutException, match="buffer stayed full"):
             await case.outbox.put(message(60))
         with pytest.raises(OMSTimeOutException, match="no answer") as caught:
             await first

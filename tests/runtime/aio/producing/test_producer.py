@@ -101,7 +101,7 @@ async def test_limits_and_unsupported_fields_are_refused_by_name(memory: str) ->
             producer.create_message("orders", b"", colour="red")
         with pytest.raises(OMSMessageFormatException, match="data"):
             producer.create_message("orders", object())
-        with pytest.raises(OMSRuntimeException, match="no valid name"):
+        with pytest.raises(OMSRuntimeException, match="not a valid name"):
             await producer.send(producer.create_message("a/b", b""))
         assert await access_point.resource_manager().list_queues() == set()
 

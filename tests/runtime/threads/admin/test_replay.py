@@ -121,7 +121,7 @@ def test_browse(url: str) -> None:
         assert browsed({number: 1}, partition=number) == mine[1:]
         assert browsed("latest") == []
         for wrong in (("x",), ("offset:x",)):
-            with pytest.raises(OMSRuntimeException, match="no position"):
+            with pytest.raises(OMSRuntimeException, match="invalid position"):
                 browsed(*wrong)
         with pytest.raises(OMSRuntimeException, match="no partition 2"):
             browsed(partition=2)

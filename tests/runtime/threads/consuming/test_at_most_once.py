@@ -97,7 +97,7 @@ def test_a_listener_that_fails_does_not_get_it_again(url: str, caplog: pytest.Lo
             assert done.wait_within(PATIENCE)
         assert sorted(seen) == [b"0", b"1", b"1", b"2"]
         assert sorted(told) == [b"0", b"1", b"2"]
-        assert "of qos 1: it is lost" in caplog.text
+        assert "which has qos 1: it is lost" in caplog.text
 
 
 def test_a_batch_listener_that_fails_gets_the_others_again(url: str) -> None:

@@ -176,13 +176,13 @@ def test_failures_and_dead_letters_are_errors_in_the_log(memory: str, caplog: py
     errors = [record for record in caplog.records if record.levelno == logging.ERROR]
     first, last = (record.getMessage() for record in errors)
     assert "the listener of default://q (group g) failed on delivery 1 of 2 of " in first
-    assert first.endswith("it comes again")
+    assert first.endswith("it will be delivered again")
     assert "delivery 2 of 2" in last
     assert last.endswith(f"it is in the dead-letter queue {DEAD}")
     assert all("burnt" in str(record.exc_info[1]) for record in errors)
     said = [record.getMessage() for record in caplog.records if record.levelno != logging.ERROR]
     assert any(f"in the dead-letter queue {DEAD}" in text and "no such dish" in text for text in said)
-    assert any("comes again" in text and "the oven is cold" in text for text in said)
+    assert any("will be delivered again, as its listener asked" in text and "the oven is cold" in text for text in said)
 
 
 def test_the_group_says_after_how_many_deliveries_a_message_is_dead(

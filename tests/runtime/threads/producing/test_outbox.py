@@ -83,7 +83,7 @@ def test_a_full_buffer_blocks_then_times_out(memory: str) -> None:
     with Case(memory, buffer_bytes=100, timeout=0.05) as case:
         case.driver.gate.clear()
         first = case.outbox.submit(message(80))
-        with pytest.raises(OMSTimeOutException, match="no room"):
+        with pytest.raises(OMSTimeOutException, match="buffer stayed full"):
             case.outbox.submit(message(60))
         case.outbox._timeout = PATIENCE
         threading.Timer(0.02, case.driver.gate.set).start()
@@ -114,7 +114,7 @@ def test_failures_reach_the_futures(memory: str) -> None:
         case.driver.submit = lambda batch, done: done(None, error(1503, "closed"))  # type: ignore[method-assign]
         with pytest.raises(OMSRuntimeException, match="closed"):
             case.outbox.submit(message()).get(PATIENCE)
-        with pytest.raises(OMSRuntimeException, match="no valid name"):
+        with pytest.raises(OMSRuntimeException, match="not a valid name"):
             case.outbox.submit(Message(Record(b""), "a/b")).get(PATIENCE)
 
 

@@ -102,7 +102,7 @@ def test_limits_and_unsupported_fields_are_refused_by_name(memory: str) -> None:
             producer.create_message("orders", b"", colour="red")
         with pytest.raises(OMSMessageFormatException, match="data"):
             producer.create_message("orders", object())
-        with pytest.raises(OMSRuntimeException, match="no valid name"):
+        with pytest.raises(OMSRuntimeException, match="not a valid name"):
             producer.send(producer.create_message("a/b", b""))
         assert access_point.resource_manager().list_queues() == set()
 

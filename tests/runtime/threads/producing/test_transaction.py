@@ -166,7 +166,7 @@ def test_bad_messages_and_too_many_bytes_are_refused_at_once(memory: str) -> Non
             large.data = b"x" * (access_point.max_body_bytes + 1)
             with pytest.raises(OMSMessageFormatException):
                 tx.send(large)
-            with pytest.raises(OMSRuntimeException, match="no valid name"):
+            with pytest.raises(OMSRuntimeException, match="not a valid name"):
                 tx.send(producer.create_message("a/b", b""))
             tx.send(producer.create_message("orders", b"x" * 90))
             with pytest.raises(OMSRuntimeException, match="101 bytes"):
