@@ -767,7 +767,8 @@ class ResourceManager:
             **headers: Header fields as in `Producer.create_message`, except for delay, expiry and partition.
 
         Raises:
-            OMSRuntimeException: The name is in use, the rule is invalid or never fires, or a number is out of range
+            OMSRuntimeException: The name is in use, and `replace` is not set (`ErrorKind.ALREADY_EXISTS`).
+            OMSRuntimeException: The rule is invalid or never fires, or a number is out of range
                 (`ErrorKind.BAD_ARGUMENT`).
             OMSDestinationException: The queue does not exist and may not be created (`ErrorKind.NOT_FOUND`).
             OMSRuntimeException: The store has too many queues to create this one (`ErrorKind.LIMIT_REACHED`).
