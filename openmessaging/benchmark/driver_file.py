@@ -118,7 +118,9 @@ def check_facts(driver: Driver) -> None:
     result file.
     """
     if not isinstance(driver.durability, Durability):
-        raise bad_value("durability", f"{driver.durability!r:.60} is no Durability", 'Write Durability(sync="always")')
+        raise bad_value(
+            "durability", f"{driver.durability!r:.60} is not a Durability", 'Write Durability(sync="always")'
+        )
     for field in msgspec.structs.fields(Durability):
         files.checked(f"durability.{field.name}", getattr(driver.durability, field.name), field.type)
     files.checked("versions", driver.versions, dict[str, str])

@@ -114,13 +114,15 @@ def run(
     sources: list[Source] = _list(workloads)
     chosen = [each.scaled(time_scale) for source in sources for each in _read(source)]
     if folder is not None and not os.path.isdir(folder):  # a mistyped one would be created on another disk
-        raise bad_argument(f"{folder} is no directory", next_step="Name one that exists on the disk to measure")
+        raise bad_argument(f"{folder} is not a directory", next_step="Name one that exists on the disk to measure")
     destination = _directory(output)
     with tempfile.TemporaryDirectory(prefix="oms-bench-", dir=_directory(folder), ignore_cleanup_errors=True) as data:
         systems = systems_of(_list(on), client, sync == "always", Path(data).absolute(), progress.note)
         _check(chosen, systems, workers if isinstance(workers, int) else len(workers))
         if sync == "later" and not any(system.holds_data for system in systems):
-            raise bad_argument("sync is only for systems that it starts", next_step="Set the durability on your server")
+            raise bad_argument(
+                "sync applies only to systems that the benchmark starts", next_step="Set the durability on your server"
+            )
         suite = _Suite(progress, destination)
         try:
             with asyncio.Runner(loop_factory=loop_factory()) as runner:
@@ -149,7 +151,7 @@ def _list(given: T | Sequence[T]) -> list[T]:
 
 def _read(source: Source) -> list[Workload]:
     if not isinstance(source, Workload | str | os.PathLike):
-        raise bad_argument(f"{source!r:.80} is no workload", next_step="Give a Workload, a file or a built-in name")
+        raise bad_argument(f"{source!r:.80} is not a workload", next_step="Give a Workload, a file or a built-in name")
     return [source] if isinstance(source, Workload) else read_workloads(source)
 
 

@@ -124,7 +124,7 @@ def _systems(target: Target, client: Client, synced: bool, folder: Path) -> Iter
         yield System(DriverFile(target.__name__, target), folder)
     elif not isinstance(target, str | os.PathLike):
         raise bad_argument(
-            f"{target!r:.80} is no system", next_step="Give a name, a URL, a file or a subclass of Driver"
+            f"{target!r:.80} is not a system", next_step="Give a name, a URL, a file or a subclass of Driver"
         )
     elif (name := os.fspath(target)) == "null":
         yield System(DriverFile(name, name), folder)

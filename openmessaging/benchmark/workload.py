@@ -218,7 +218,7 @@ def read_workloads(source: str | os.PathLike[str]) -> list[Workload]:
     if not path.is_file() and str(source) in built_in():
         path = BUILT_IN / f"{source}.yaml"
     elif "://" in str(source):  # it may have a password
-        raise bad_argument("a URL is no workload", next_step="Give it to --on")
+        raise bad_argument("a URL is not a workload", next_step="Give it to --on")
     elif not path.exists():
         reason = f"there is no workload {source}{files.near(str(source), built_in())}"
         raise bad_argument(reason, next_step=f"Name a YAML file, or one of {', '.join(built_in())}")
@@ -280,7 +280,7 @@ def _name(name_format: str, workload: Workload) -> str:
     def written(found: re.Match[str]) -> str:
         key = found[1]
         if key not in values:
-            raise bad_value("nameFormat", f"{key} is no key of a workload{files.near(key, values)}", "Correct it")
+            raise bad_value("nameFormat", f"{key} is not a workload key{files.near(key, values)}", "Correct it")
         value = values[key]
         if key not in SET_KEYS:
             return f"{value:g}" if isinstance(value, float) else str(value)

@@ -51,7 +51,7 @@ def check(name: str, nodes: Sequence[str], fixed: Sequence[str]) -> None:
     if name not in KINDS:
         pattern = f"{{{','.join(TARGETS)}}}-{{{','.join(PROCESS_KINDS + NETWORK_KINDS)}}}"
         step = f"Use {pattern}, bridge, {RING} or noop"
-        raise bad_argument(f"there is no fault {name!r}", next_step=step, field="--fault")
+        raise bad_argument(f"unknown fault {name!r}", next_step=step, field="--fault")
     if name == RING and len(nodes) < 4:
         raise bad_argument(f"{RING} cuts no link of {len(nodes)} nodes", next_step="Use --nodes 5", field="--nodes")
     if name.startswith("fixed-") and not (fixed and set(fixed) <= set(nodes)):

@@ -130,7 +130,7 @@ class ChaosRun:
         self._say(f"all nodes caught up, {current.leader_after} leads; longest outage {max(current.rto):.2f} s")
 
     async def _writable(self, when: str) -> None:
-        await _in_time(self._workload.wait_until_writable(), f"{when}, a producer got no send confirmed")
+        await _in_time(self._workload.wait_until_writable(), f"{when}, a producer had none of its sends confirmed")
 
     def _now(self) -> float:
         return round(time.monotonic() - self._began, 6)

@@ -385,6 +385,6 @@ def find(
         return Served(name, adapter)
     if name not in SETUPS:
         step = f"Give a URL, or one of {', '.join(names())}"
-        raise bad_argument(f"there is no system {name!r}", next_step=step, field="name")
+        raise bad_argument(f"unknown system {name!r}", next_step=step, field="name")
     server, given = SETUPS[name](), {**ATTRIBUTES.get(name.partition("-")[0], {}), **(attributes or {})}
     return Clustered(server, given) if isinstance(server, Cluster) else Real(server, given)

@@ -73,7 +73,7 @@ def _syntax(text: str, found: list[Token], cause: ParseError) -> OMSRuntimeExcep
     details = cause.errors[0] if cause.errors else {}
     place = (details.get("line"), details.get("col"))
     token = next((token for token in found if (token.line, token.col) == place), found[-1])
-    what = "something is missing after this" if token is found[-1] else "the condition does not go on like this"
+    what = "something is missing after this" if token is found[-1] else "unexpected text in the condition"
     if details.get("description") == "Expecting )":
         what = "a closing parenthesis is missing after this"
     return refused(text, what, token.start, token.end + 1)
@@ -92,7 +92,7 @@ class _Reader:
             isinstance(found, tree.Literal) and (found.value is None or isinstance(found.value, bool))
         ):
             return tree.Truth(operand=found, start=found.start, end=found.end)
-        what = "a number or text is no condition"
+        what = "a number or a string is not a condition"
         raise refused(self._text, what, found.start, found.end, "Compare it with something")
 
     def value(self, node: exp.Expr) -> tree.Operand:
@@ -103,9 +103,9 @@ class _Reader:
         """Convert an operand; a predicate is allowed only in parentheses."""
         found = self._node(node, depth)
         if isinstance(found, tree.PREDICATES) and (number or not isinstance(node, exp.Paren)):
-            raise self._refuse(node, "a condition stands where a value should", "Put it in parentheses, or remove it")
+            raise self._refuse(node, "expected a value, but found a condition", "Put it in parentheses, or remove it")
         if number and isinstance(found, tree.Literal) and isinstance(found.value, str | bool):
-            raise refused(self._text, "this is no number", found.start, found.end)
+            raise refused(self._text, "this is not a number", found.start, found.end)
         return found
 
     def _node(self, node: exp.Expr, depth: int) -> tree.Operand:
@@ -133,7 +133,7 @@ class _Reader:
             case exp.In():
                 items = tuple(self.operand(each, depth + 1) for each in node.expressions)
                 if not items:
-                    raise self._refuse(node, "IN is followed by one or more values in parentheses")
+                    raise self._refuse(node, "IN must be followed by one or more values in parentheses")
                 found = tree.In(operand=self.operand(node.this, depth + 1), items=items, **self._place(node))
                 return self._negated(node, found)
             case exp.Between():
@@ -166,8 +166,8 @@ class _Reader:
         if parts[0] == "property":
             return tree.Property(name=parts[1], **place)
         if parts[1] not in FIELDS or parts[1] in _UNKNOWN_HEADERS:
-            step = f"Known are {', '.join(name for name in FIELDS if name not in _UNKNOWN_HEADERS)}"
-            raise self._refuse(node, f"a condition knows no header field {parts[1]}", step)
+            step = f"Use one of {', '.join(name for name in FIELDS if name not in _UNKNOWN_HEADERS)}"
+            raise self._refuse(node, f"a condition cannot use the header field {parts[1]}", step)
         return tree.HeaderField(name=parts[1], **place)
 
     def _literal(self, node: exp.Expr) -> tree.Literal:
@@ -213,7 +213,7 @@ class _Reader:
             term = self.predicate(node.this, depth + 1)
             found = tree.IsTruth(operand=term, value=bool(right.this), **self._place(node))
         else:
-            raise self._refuse(node, "IS is followed by [NOT] NULL, TRUE or FALSE")
+            raise self._refuse(node, "IS must be followed by [NOT] NULL, TRUE or FALSE")
         return tree.Not(term=found, start=found.start, end=found.end) if negated else found
 
     def _between(self, node: exp.Between, depth: int) -> tree.Predicate:
@@ -229,14 +229,14 @@ class _Reader:
         escape = node.expression if isinstance(node, exp.Escape) else None
         like = node.this if isinstance(node, exp.Escape) else node
         if not isinstance(like, exp.Like):
-            raise self._refuse(node, "ESCAPE belongs to LIKE")
+            raise self._refuse(node, "ESCAPE can only be used with LIKE")
         if escape is not None:
             sign = escape.this if isinstance(escape, exp.Literal) and escape.is_string else ""
             if len(sign) != 1:
-                raise self._refuse(escape, "ESCAPE is followed by one character in quotes")
+                raise self._refuse(escape, "ESCAPE must be followed by one character in quotes")
         pattern = like.expression
         if not (isinstance(pattern, exp.Literal) and pattern.is_string):
-            raise self._refuse(pattern, "LIKE is followed by a text in quotes")
+            raise self._refuse(pattern, "LIKE must be followed by a string in quotes")
         try:
             matcher(pattern.this, sign)
         except OMSMessageFormatException as cause:

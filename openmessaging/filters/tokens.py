@@ -38,7 +38,7 @@ _OPENING = _BEGINNING | _PREFIXES | {TokenType.DOT}
 _HINTS = {
     "==": "Write = for equality",
     "&&": "Write AND",
-    "%": "There is no remainder; see docs/reference/filters.md",
+    "%": "The remainder operator is not supported; see docs/reference/filters.md",
     "!": "Write NOT",
 }
 
@@ -55,7 +55,7 @@ def tokens(text: str) -> list[Token]:
         )
     surrogate = re.search(r"[\ud800-\udfff\x00]", text)
     if surrogate is not None:
-        raise refused(text, "this is no character", *surrogate.span())
+        raise refused(text, "this is not a valid character", *surrogate.span())
     try:
         found = Tokenizer().tokenize(text)
     except TokenError as cause:
@@ -106,7 +106,7 @@ def _check_neighbours(text: str, found: list[Token]) -> None:
             raise refused(text, "a value is missing before this", start, end)
     for before, sign, after in zip(found, found[1:], found[2:], strict=False):
         if before.token_type in _ENDING and sign.token_type is TokenType.NOT and after.token_type not in _NEGATED:
-            what = "NOT stands here before IN, LIKE or BETWEEN only"
+            what = "NOT must be followed by IN, LIKE or BETWEEN here"
             raise refused(text, what, sign.start, sign.end + 1)
 
 

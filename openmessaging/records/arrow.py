@@ -307,7 +307,7 @@ def _uuid(text: str, path: tuple[str, ...]) -> bytes:
     with suppress(ValueError):
         if str(value := UUID(text)) == text:
             return value.bytes
-    raise Unfit("is text that is no UUID", path)
+    raise Unfit("is a string that is not a valid UUID", path)
 
 
 def _within(path: tuple[str, ...], cause: Exception) -> Unfit:

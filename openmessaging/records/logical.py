@@ -32,7 +32,7 @@ def to_count(value: date | time, unit: str) -> int:
     """The units since the epoch, or since midnight for a time; no time zone means UTC. Raises ValueError for a rest."""
     if isinstance(value, time):
         if value.tzinfo is not None:
-            raise ValueError("a time of day with a time zone has no number. Cast it to string")
+            raise ValueError("a time of day with a time zone cannot be stored as a number. Cast it to string")
         value = datetime.combine(EPOCH, value)
     elif not isinstance(value, datetime):
         value = datetime.combine(value, time())

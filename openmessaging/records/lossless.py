@@ -171,9 +171,9 @@ def to_datetime(places: int, value: Any) -> datetime:
     """A moment without a time zone; one that has a zone is given in UTC."""
     if not isinstance(value, datetime):
         if isinstance(value, int | float | Decimal):
-            raise TypeError("a number is no date; convert it with a transform or in the query")
+            raise TypeError("a number is not a date; convert it with a transform or in the query")
         if (text := str(value))[:9].isdigit() and len(text) > 8:  # Python takes any digit for the T of 20240101T10
-            raise ValueError("not a date of ISO 8601")
+            raise ValueError("not an ISO 8601 date")
         value = datetime.fromisoformat(with_places(6, text))
     moment: datetime = value.astimezone(UTC).replace(tzinfo=None) if value.tzinfo else value
     if places < 6 and moment.microsecond % 10 ** (6 - places):

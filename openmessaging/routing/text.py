@@ -98,4 +98,4 @@ def _refused(text: str) -> OMSRuntimeException:
         "Write one of: filter CONDITION · sample 10% [by id|key] · deduplicate [by id|key] within SECONDS · "
         "set NAME = EXPRESSION; … · call FUNCTION"
     )
-    return bad_argument(f"{text!r} is no operator", next_step=step, field="operators")
+    return bad_argument(f"invalid operator {text!r}", next_step=step, field="operators")

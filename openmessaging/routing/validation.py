@@ -23,7 +23,7 @@ def check_operators(operators: Sequence[Operator]) -> None:
     (`Code.BAD_REQUEST`) for an invalid property name.
     """
     if len(operators) > MAX_OPERATORS:
-        step = "Put the rest into a route behind this one"
+        step = "Move the remaining operators to a second route that follows this one"
         raise bad_argument(
             f"{len(operators)} operators, the limit is {MAX_OPERATORS}", next_step=step, field="operators"
         )
@@ -35,10 +35,14 @@ def check_operators(operators: Sequence[Operator]) -> None:
 def _check(operator: Operator) -> None:
     match operator:
         case Sample():
-            _require(0 < operator.share <= 1, f"sample: {operator.share!r} is not over 0 and at most 1")
+            _require(
+                0 < operator.share <= 1, f"sample: the share must be above 0 and at most 1, not {operator.share!r}"
+            )
         case Deduplicate():
             good = 0 < operator.window <= MAX_SECONDS
-            _require(good, f"deduplicate: {operator.window!r} is not over 0 and at most a year, in seconds")
+            _require(
+                good, f"deduplicate: the window must be above 0 seconds and at most a year, not {operator.window!r}"
+            )
         case Transform():
             _require(operator.function.isprintable() and operator.function != "", "call: a function needs a name")
         case Assign():

@@ -169,7 +169,7 @@ async def _conflicts(wanted: Contents, found: Contents, target: ManagedRegistry)
     for place, held in sorted(wanted.versions.items()):
         if place in found.versions and found.versions[place].id != held.id:
             reason = f"it has the id {held.id}, and {found.versions[place].id} in the target"
-            step = "If the source has deleted the subject permanently and made it anew, run `oms schema delete SUBJECT "
+            step = "If the source has deleted the subject permanently and recreated it, run `oms schema delete SUBJECT "
             step += "--permanent` on the target; else use a new registry"
         elif held.id in by_id and not await _is_same(held.definition, by_id[held.id], target):
             reason, step = f"the target has another schema under its id {held.id}", "Use a new registry"

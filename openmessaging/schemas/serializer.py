@@ -67,7 +67,7 @@ class Serializer:
             RegistryError: The registry refuses the schema, or does not have it.
         """
         if framing not in ("property", "confluent"):
-            raise bad_argument(f"there is no framing {framing!r}", next_step="Use `property` or `confluent`")
+            raise bad_argument(f"unknown framing {framing!r}", next_step="Use `property` or `confluent`")
         if definition is None:
             found = await registry.get(subject)
         else:

@@ -53,7 +53,7 @@ def driver_of(mq: Any, needs: Capability | None = Capability.BROWSE) -> Blocking
     """
     if not isinstance(mq, AccessPoint):
         step = "Open one with openmessaging.blocking.connect(url); under asyncio, do the work in asyncio.to_thread"
-        raise bad_argument(f"mq: a blocking connection is wanted, not {type(mq).__name__}", next_step=step, field="mq")
+        raise bad_argument(f"mq: must be a blocking connection, not {type(mq).__name__}", next_step=step, field="mq")
     driver = mq.get_driver()
     if needs is not None:
         with advising(driver):

@@ -143,7 +143,7 @@ class Fields:
 
         may_have_long_numbers = has_all_digits or self._decoded
         if not is_exact and may_have_long_numbers and Decimal not in map(type, values):
-            return with_floats(values, float)
+            values = with_floats(values, float)
         return values
 
     def _parse_column(self, name: str, *, with_all_digits: bool) -> tuple[list[Any], bool]:

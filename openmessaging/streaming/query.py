@@ -82,7 +82,9 @@ class Query:
     ) -> None:
         driver_of(mq)
         if not isinstance(query, str):
-            raise bad_argument(f"query: {shown(query)} is not text", next_step="Write sql(mq, query)", field="query")
+            raise bad_argument(
+                f"query: {shown(query)} is not a string", next_step="Write sql(mq, query)", field="query"
+            )
         self._query = query
         self._given = given = dict(tables or {})
         self._settings = {} if memory_limit is None else {"memory_limit": memory_limit}

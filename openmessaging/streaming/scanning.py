@@ -195,7 +195,7 @@ class Scan:
 
     def _milliseconds(self, as_of: datetime) -> int:
         if not isinstance(as_of, datetime):
-            raise bad_argument(f"as_of: {shown(as_of)} is no time", next_step="Give a datetime", field="as_of")
+            raise bad_argument(f"as_of: {shown(as_of)} is not a valid time", next_step="Give a datetime", field="as_of")
         if self._is_compacted:
             text = f"{self.queue} is compacted, so it does not keep the rows of an earlier time"
             raise bad_argument(text, next_step='Use a queue with retention="keep" for that', field="as_of")
@@ -374,10 +374,10 @@ class _HasChanges(Exception):
 def _check_position(name: str, position: object) -> None:
     if not isinstance(position, str | datetime | Mapping):
         step = 'Write "offset:100", or give a datetime'
-        raise bad_argument(f"{name}: {shown(position)} is no position", next_step=step, field=name)
+        raise bad_argument(f"{name}: invalid position {shown(position)}", next_step=step, field=name)
 
 
 def _check_function(name: str, function: object) -> None:
     if function is not None and not callable(function):
-        step = "Give one such as print, or the append of a list"
+        step = "Give a function such as print, or a list's append method"
         raise bad_argument(f"{name}: {shown(function)} is not a function", next_step=step, field=name)

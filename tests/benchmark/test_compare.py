@@ -157,7 +157,7 @@ def test_workloads_are_paired_by_name_and_then_by_settings() -> None:
         ("", r"has results of 2 systems.*:oms \(synced later, 1 copy\)'"),
         (":kafka", "has no system kafka"),
         ("/none*.json", "there is no result in"),
-        ("/notes.json", r"notes\.json is no result"),
+        ("/notes.json", r"notes\.json is not a result file"),
     ],
 )
 def test_a_side_that_is_not_one_system_is_refused(tmp_path, ending, said) -> None:

@@ -78,6 +78,6 @@ async def test_an_old_worker_is_refused_for_keys_that_it_would_ignore() -> None:
         return web.json_response({"protocol": 1, "machine": "", "monotonic": 0, "wall": 0})
 
     async with RawTestServer(old) as server, connected([str(server.make_url(""))]) as [worker]:
-        with pytest.raises(OMSRuntimeException, match="its release does not follow"):
+        with pytest.raises(OMSRuntimeException, match="its release does not support"):
             await worker.initialize_driver(DriverFile("null", "null"), Workload(topic_prefix="team-"))
         await worker.initialize_driver(DriverFile("null", "null"), Workload())

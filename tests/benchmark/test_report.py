@@ -34,7 +34,12 @@ def test_the_command_writes_three_files_and_skips_what_is_no_result(tmp_path) ->
     assert ran.output == f"{tmp_path / 'report.html'}\n"
     for name in ("report.html", "report.md"):
         text = (tmp_path / name).read_text("utf-8")
-        for words in ("10 runs of 1 workload on 2 systems", "package.json is no result", "worse", "synced, 1 copy"):
+        for words in (
+            "10 runs of 1 workload on 2 systems",
+            "package.json is not a result file",
+            "worse",
+            "synced, 1 copy",
+        ):
             assert words in text
         for words in ("box-7", "p99 1.50 ms", "2.0% at most", "openmessaging 1.0", "900,000 messages of 100 B"):
             assert words in text

@@ -71,5 +71,5 @@ def test_a_silent_stall_of_the_java_benchmark_fails_its_run(tmp_path) -> None:
 def test_a_file_that_is_no_result_is_named(tmp_path, spoil) -> None:
     path = made.java_file(tmp_path / "java.json")
     path.write_text(spoil(path.read_text()))
-    with pytest.raises(OMSRuntimeException, match=r"java\.json is no result"):
+    with pytest.raises(OMSRuntimeException, match=r"java\.json is not a result file"):
         read_result(path)

@@ -161,7 +161,7 @@ async def test_no_read_takes_the_figures_of_another() -> None:
     [
         ("GET", "/stop-all", None, 405, "takes only POST"),
         ("POST", "/stop", None, 404, "no such endpoint"),
-        ("POST", "/probe-producers", None, 409, "is in no run"),
+        ("POST", "/probe-producers", None, 409, "has no active run"),
         ("POST", "/initialize-driver", "a: [", 400, "the driver file: line 1"),
         ("POST", "/initialize-driver", DRIVER.format("x.PravegaBenchmarkDriver"), 400, "there is no driver"),
         ("POST", "/initialize-driver", b"#" * (1 << 20) + b"\n", 413, "more than 1 MiB"),

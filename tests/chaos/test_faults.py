@@ -58,7 +58,7 @@ def test_faults_together_can_cost_the_quorum() -> None:
     [
         ("minor-cpu-high", "", "all nodes of this machine"),
         ("fixed-io-hang", "a", "needs root"),
-        ("leader-kil", "", "no fault 'leader-kil'"),
+        ("leader-kil", "", "unknown fault 'leader-kil'"),
         (RING, "", "--nodes 5"),
         ("fixed-kill", "", "some of a,b,c"),
         ("fixed-kill", "z", "some of a,b,c"),

@@ -63,7 +63,7 @@ def test_a_folder_that_began_with_parquets_uuid_goes_on(tmp_path):
     more = pa.StructArray.from_arrays([pa.ListArray.from_arrays([0, 1], ids)], ["ids"])
     pq.write_table(pa.table({"id": ids, "more": more}), next(tmp_path.glob("*.parquet")))
     write(tmp_path, [row | {"new": one}], 1, format="parquet")
-    with pytest.raises(ValueError, match="column id is text that is no UUID"):
+    with pytest.raises(ValueError, match="column id is a string that is not a valid UUID"):
         write(tmp_path, [{"id": "x"}], 2, format="parquet")
     assert read(tmp_path) == [row | {"new": None}, row | {"new": str(one)}]
 

@@ -282,10 +282,10 @@ def test_other_messages_among_changes_are_unreadable(mq):
     store(mq, Table().insert(id=1))
     fill(mq, "q", [{"id": 0}] * 1001)
     refused(mq, "has captured changes")
-    refused(mq, "offset 0 cannot be read: it is no captured change", infer_all=True)
+    refused(mq, "offset 0 cannot be read: it is not a captured change", infer_all=True)
     assert rows(mq, infer_all=True, on_unreadable=(skipped := []).append) == [{"id": 1}]
     assert len(skipped) == 2002
-    refused(mq, "is no time", as_of="today")
+    refused(mq, "is not a valid time", as_of="today")
     store(mq, Table().truncate())
     assert rows(mq) == []
 

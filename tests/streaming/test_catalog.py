@@ -63,7 +63,7 @@ def test_rows_earlier_rows_and_changes(mq, table, query, parameters, wanted):
             "from q at (\ntimestamp => now()), changes(q) c where 1 +* 2)",
             r"LINE 2: timestamp => now\(\)\), changes\(q\) c",
         ),
-        ("from q at (timestamp => 'soon')", "'soon'.* names no time"),
+        ("from q at (timestamp => 'soon')", "'soon'.* is not a valid time"),
         ("from q at (timestamp => null)", "it is null"),
         ("from q at (version => 1)", "only be read at a timestamp"),
         ("from changes(q, q)", "one queue"),

@@ -129,7 +129,7 @@ class RedisDriver(Driver):
 
     def _check_role(self, facts: dict[bytes, Any]) -> None:
         if facts.get(b"mode", b"standalone") != b"standalone" or facts.get(b"role", b"master") != b"master":
-            step = "Name a master that is no part of a cluster, or use --client api"
+            step = "Name a master that is not part of a cluster, or use --client api"
             raise bad_argument("the server is a replica, a Sentinel or a node of a cluster", next_step=step)
         if b"version" in facts:
             self.versions[facts[b"server"].decode()] = facts[b"version"].decode()
@@ -295,7 +295,7 @@ async def examine(ask: Callable[..., Awaitable[list[Any]]]) -> Durability:
         told.setdefault(name.replace("_", "-"), value)
     limit, policy = map(told.get, _EVICTION)
     if limit != "0" and policy is None:
-        reason = "Redis does not tell whether it evicts keys, so a run might delete those of other programs"
+        reason = "Redis does not report whether it evicts keys, so a run might delete those of other programs"
         raise error(Code.FORBIDDEN, reason, next_step="Let the account run INFO (ACL SETUSER NAME +info)")
     if limit != "0" and policy != "noeviction":
         reason = f"Redis has maxmemory-policy {policy}, so a run that fills it would delete the keys of other programs"

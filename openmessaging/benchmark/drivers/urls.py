@@ -34,7 +34,7 @@ def place_of(settings: Settings, system: str, honoured: Collection[str], keys: M
         if (first := next(iter(keys))) not in given:
             raise bad_value(first, "this key is missing", f"Add it, or `url: {system}://HOST`")
         if settings.attributes:
-            raise bad_value("attributes", "they go with `url`", f"Write `url` instead of {first}")
+            raise bad_value("attributes", "they can only be used with `url`", f"Write `url` instead of {first}")
         return None
     if given:
         raise bad_value(given[0], "`url` names the system already", "Remove one of the two")

@@ -90,7 +90,7 @@ def _sizes(workload: Workload) -> tuple[list[int], list[float]]:
 
 def _size(workload: Workload) -> int:
     if workload.message_size < STAMP.size:
-        reason = f"a body begins with {STAMP.size} bytes that number and time it"
+        reason = f"a body begins with {STAMP.size} bytes that hold its number and timestamp"
         raise bad_value("messageSize", reason, f"Give at least {STAMP.size}")
     return workload.message_size
 

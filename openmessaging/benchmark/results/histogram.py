@@ -119,7 +119,7 @@ class Histogram:
             try:
                 hdr.decode_and_add(text)
             except Exception as cause:  # the library's errors have no common base
-                raise error(Code.BAD_REQUEST, f"this is no HdrHistogram: {cause!r}") from None
+                raise error(Code.BAD_REQUEST, f"this is not an HdrHistogram: {cause!r}") from None
             counts = hdr.counts[: _index(hdr.max_value) + 1]
             for index, count in compress(enumerate(counts), counts):
                 histogram.record(hdr.get_value_from_index(index) * 1000, count)

@@ -105,9 +105,9 @@ def read_result(path: str | os.PathLike[str]) -> Result:
     except OSError as cause:
         raise bad_argument(f"{path}: {cause.strerror}", next_step=step) from None
     except KeyError as cause:
-        raise bad_argument(f"{path} is no result: it has no field {cause}", next_step=step) from None
+        raise bad_argument(f"{path} is not a result file: it has no field {cause}", next_step=step) from None
     except (ValueError, TypeError, AttributeError, IndexError, OverflowError, RecursionError) as cause:
-        raise bad_argument(f"{path} is no result: {cause}", next_step=step) from None
+        raise bad_argument(f"{path} is not a result file: {cause}", next_step=step) from None
 
 
 def _from_document(document: dict[str, Any]) -> Result:
@@ -167,5 +167,5 @@ def _judge(result: Result) -> None:
 
 def _amount(value: Any) -> float:
     if not 0 <= (amount := float(value)) <= 1e15:
-        raise ValueError(f"{value!r} is no rate or time")
+        raise ValueError(f"{value!r} is not a valid rate or time")
     return amount

@@ -76,7 +76,7 @@ class Lease:
         if not caller.is_same(self.holder):
             self.check_free()
             if needs_run:
-                reason = "this worker is in no run"
+                reason = "this worker has no active run"
                 raise error(Code.PRODUCER_ID_ALREADY_EXISTS, reason, next_step="Begin one with initialize-driver")
         elif self._ending is not None:
             raise self._ended()

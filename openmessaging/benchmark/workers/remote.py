@@ -83,7 +83,7 @@ class RemoteWorker:
 
     async def initialize_driver(self, driver: DriverFile, workload: Workload | None = None) -> None:
         if self._is_old and workload and _needs_new_worker(workload):
-            reason = "its release does not follow existingTopics, topicPrefix or messageSizeDistribution"
+            reason = "its release does not support existingTopics, topicPrefix or messageSizeDistribution"
             raise self._named(bad_argument(reason, next_step="Install the same release of openmessaging on both"))
         beginning = protocol.Beginning(_keys(driver), self._clock_base, workload)
         await self._leave_run()
@@ -242,7 +242,7 @@ def _keys(driver: DriverFile) -> protocol.DriverKeys:
         protocol.encode(keys)
     except TypeError as cause:
         reason = f"{driver.name}: its settings cannot be sent to a worker, as {cause}"
-        raise bad_argument(reason, next_step="Give only text, numbers, lists and dicts, or use one worker") from None
+        raise bad_argument(reason, next_step="Give only strings, numbers, lists and dicts, or use one worker") from None
     return protocol.DriverKeys(keys, driver.file)
 
 

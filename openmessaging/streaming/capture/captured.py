@@ -77,7 +77,7 @@ class CapturedTable:
         checkpoint = self._loader.load(read, ranges)
         for partition, offsets in checkpoint.state.others.items():
             for offset in offsets:
-                refuse(Chunk(partition, [Record(b"")], [offset], [None]), 0, NoChange("it is no captured change"))
+                refuse(Chunk(partition, [Record(b"")], [offset], [None]), 0, NoChange("it is not a captured change"))
 
         # A manifest is stored before the messages that it describes, so it is read after them.
         self._manifests.refresh()
@@ -211,7 +211,7 @@ class CapturedTable:
         if problem.is_pending:
             raise CopyPending(self._queue, self._name, problem)
         if problem.is_certain:
-            text = f"{self._queue} does not tell the rows of {self._name or 'its table'}: {problem.cause}"
+            text = f"{self._queue} does not determine the rows of {self._name or 'its table'}: {problem.cause}"
             raise bad_argument(text, next_step=f"{problem.cure}. Or read its changes, in SQL with changes(...)")
 
         warning = self._queue, self._name, problem.cause

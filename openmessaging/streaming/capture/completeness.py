@@ -78,7 +78,7 @@ class Verdict:
         yield from self._of_the_pipelines()
         yield from self._of_the_changes()
 
-    def copy_again(self, first: str = "To mend it,") -> str:
+    def copy_again(self, first: str = "To fix it,") -> str:
         """Return the advice to copy the table again."""
         known = self.manifests or self.outdated
         pipeline = known[0].pipeline if known else next(iter(self.unlogged), "NAME")

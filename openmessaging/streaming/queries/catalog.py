@@ -195,7 +195,7 @@ class Catalog:
         except duckdb.Error as cause:
             time = str(cause).splitlines()[0]
         if not isinstance(time, datetime):
-            text = f"{named.name} at (timestamp => {named.at}) names no time: {time or 'it is null'}"
+            text = f"{named.name} at (timestamp => {named.at}) is not a valid time: {time or 'it is null'}"
             step = "Give a constant such as '2025-03-01 12:00:00+01', now() - interval 1 hour, or a parameter"
             raise bad_argument(text, next_step=step, field="query")
         return time.replace(tzinfo=UTC)

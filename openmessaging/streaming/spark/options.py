@@ -117,7 +117,7 @@ def _is_future(position: Position) -> bool:
 
 def _count(name: str, text: str | None, least: int = 1) -> int | None:
     if text is not None and not (text.isascii() and text.isdigit() and int(text) >= least):
-        raise _wrong(name, f"{text!r} is not a count", f"Give a whole number from {least}")
+        raise _wrong(name, f"{text!r} is not a valid count", f"Give a whole number from {least}")
     return None if text is None else int(text)
 
 

@@ -201,7 +201,7 @@ def _length(field: str, given: Any) -> tuple[int | None, _Unit]:
         return _ms(field, given), "ms"
     if (found := _CALENDAR.fullmatch(given)) is None:
         step = 'Give seconds, a timedelta, or days, weeks or months, as in "1 day" and "3 months"'
-        raise _wrong(field, f"{shown(given)} is not a length", step)
+        raise _wrong(field, f"{shown(given)} is not a valid duration", step)
     count, is_months = int(found[1]) * (7 if found[2] == "week" else 1), found[2] == "month"
     if not 1 <= count <= 100 * (12 if is_months else 365):
         raise _wrong(field, f"{shown(given)} is not from 1 day to 100 years", "Change the number")
@@ -238,7 +238,7 @@ def _ms(field: str, given: Seconds | None, least: int = 1) -> int | None:
 
 def _text(field: str, given: object) -> str:
     if not isinstance(given, str) or not given.strip():
-        raise _wrong(field, f"{shown(given)} is not text", "Write it in quotes")
+        raise _wrong(field, f"{shown(given)} is not a string", "Write it in quotes")
     return given
 
 

@@ -510,7 +510,7 @@ class Source:
 
     def _replaced(self, sign: str) -> OMSRuntimeException:
         step = f"If the store was restored, wait: the job goes on from its restored checkpoint. {self._restart}"
-        return error(Code.STORAGE_SERVICE_ERROR, f"{self.queue} was made anew or restored: {sign}", next_step=step)
+        return error(Code.STORAGE_SERVICE_ERROR, f"{self.queue} was recreated or restored: {sign}", next_step=step)
 
     def _gone(self, text: str) -> OMSRuntimeException:
         return error(Code.STORAGE_SERVICE_ERROR, text, next_step=self._restart)

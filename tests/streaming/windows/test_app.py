@@ -78,7 +78,7 @@ def test_a_job_whose_messages_are_gone_says_so(mq, fate):
     else:
         manager.delete_queue("q")
         fill(mq, "q", [{"t": 0}] * (1 if fate == "shorter" else 3))
-    text = {"purged": "offsets 0 to 1 are needed", "shorter": "1 are gone", "longer": "made anew"}[fate]
+    text = {"purged": "offsets 0 to 1 are needed", "shorter": "1 are gone", "longer": "recreated or restored"}[fate]
     with pytest.raises(oms.OMSRuntimeException, match=f"{text}.*delete the queue window.out"):
         counting(mq.url).run_sync(once=True)
 
@@ -91,7 +91,7 @@ def test_a_queue_that_is_made_anew_under_a_running_job_stops_it(mq):
         until(lambda: time.time() * 1000 > read_at + 1)
         mq.resource_manager().delete_queue("q")
         fill(mq, "q", [{"t": 0}] * 3)
-        with pytest.raises(oms.OMSRuntimeException, match="made anew"):
+        with pytest.raises(oms.OMSRuntimeException, match="recreated or restored"):
             catch_up(job)
 
 

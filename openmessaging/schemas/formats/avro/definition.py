@@ -150,7 +150,9 @@ class Definition:
             case {"type": "enum", "symbols": list(symbols)}:
                 _distinct((self._name(each, path) for each in symbols), "symbol", path)
                 if "default" in node and node["default"] not in symbols:
-                    self._ignore(defined, "default", name, f"the default {shortened(node['default'])} is no symbol")
+                    self._ignore(
+                        defined, "default", name, f"the default {shortened(node['default'])} is not one of the symbols"
+                    )
             case {"type": "record" | "error", "fields": list(fields)}:
                 defined["type"] = "record"
                 self._unfinished.add(name)

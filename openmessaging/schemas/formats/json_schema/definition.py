@@ -153,7 +153,7 @@ class Definition:
             found = resolver.lookup(reference)
         except (referencing.exceptions.Unresolvable, ValueError, TypeError, AttributeError):
             step = "Correct it, or add that schema as a reference: nothing is fetched"
-            reason = f"the $ref {shortened(reference, 200)!r} leads nowhere"
+            reason = f"the $ref {shortened(reference, 200)!r} cannot be resolved"
             self.flaws[reason] = invalid(reason, step)
             return self._target(True, resolver)
         if id(found.contents) not in self._targets:

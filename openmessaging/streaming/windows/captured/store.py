@@ -17,7 +17,7 @@ from openmessaging.streaming.windows.captured.versions import Origins, RowVersio
 
 _RECENT = 50_000
 """The changes to tables without a key among which a repetition is recognised."""
-_NO_ROW = "it is an update without a key, which does not tell its row"
+_NO_ROW = "it is an update without a key, so its row cannot be identified"
 
 
 class Admitted(NamedTuple):
