@@ -88,12 +88,12 @@ class Database:
         self.changes = 0
         """The rows that were written or deleted since the last commit."""
         self._pid = os.getpid()
+        self.path = ":memory:"
         try:
-            path = ":memory:"
             if directory is not None:
                 os.makedirs(directory, exist_ok=True)
-                path = os.path.join(directory, "index.sqlite")
-            self._connection = sqlite3.connect(path, timeout=0, isolation_level=None, check_same_thread=False)
+                self.path = os.path.join(directory, "index.sqlite")
+            self._connection = sqlite3.connect(self.path, timeout=0, isolation_level=None, check_same_thread=False)
         except (OSError, sqlite3.Error) as failure:
             raise DatabaseError(failure) from failure
 

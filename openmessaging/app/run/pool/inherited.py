@@ -108,11 +108,11 @@ def _outgoing_connections(sockets: dict[Descriptor, StreamSocket]) -> dict[Descr
 def _sqlite_databases(opened: list[Descriptor]) -> list[str]:
     temporary_files = libraries.descriptors_of({"tempfile._TemporaryFileWrapper": lambda file: [file]})
     uses_sqlite = bool(libraries.instances("sqlite3.Connection"))
-    of_django = libraries.django_sqlite_inodes()
+    harmless = libraries.harmless_sqlite_inodes()
     names = set()
     for descriptor in opened:
-        if descriptor.inode in of_django:
-            of_django.remove(descriptor.inode)
+        if descriptor.inode in harmless:
+            harmless.remove(descriptor.inode)
         elif descriptor not in temporary_files and descriptors.is_sqlite(descriptor, may_be_empty=uses_sqlite):
             names.add(f"the SQLite database {descriptor.path()}")
     return sorted(names)

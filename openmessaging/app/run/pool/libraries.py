@@ -108,14 +108,17 @@ def descriptors_of(finders: Finders) -> set[Descriptor]:
     return found
 
 
-def django_sqlite_inodes() -> list[tuple[int, int]]:
-    """The file of each SQLite connection that Django has open."""
+def harmless_sqlite_inodes() -> list[tuple[int, int]]:
+    """The file of each open SQLite connection that a fork never uses: Django's, and a store's own index of jobs."""
+    of_django = instances("django.db.backends.sqlite3.base.DatabaseWrapper")
+    paths = [wrapper.settings_dict["NAME"] for wrapper in of_django if wrapper.connection is not None]
+    paths += [index.path for index in instances("openmessaging.broker.jobs.database.Database")]
+
     inodes = []
-    for wrapper in instances("django.db.backends.sqlite3.base.DatabaseWrapper"):
-        if wrapper.connection is not None:
-            with suppress(OSError):  # It is in memory.
-                status = os.stat(wrapper.settings_dict["NAME"])
-                inodes.append((status.st_dev, status.st_ino))
+    for path in paths:
+        with suppress(OSError):  # It is in memory.
+            status = os.stat(path)
+            inodes.append((status.st_dev, status.st_ino))
     return inodes
 
 

@@ -209,6 +209,7 @@ def test_children_import_an_app_that_has_a_connection(run, tmp_path, monkeypatch
         "udp = socket.socket(type=socket.SOCK_DGRAM); udp.bind(('127.0.0.1', 0)); udp.connect(udp.getsockname())",
         "import multiprocessing; seen = multiprocessing.Manager().list(); use = seen.reverse; use()",
         "app.send_sync('events', 1)",
+        "work.handle('opens-the-index-of-jobs').job()",
     ],
 )
 def test_other_apps_are_forked_without_a_warning(run, tail):
