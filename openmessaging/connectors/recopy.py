@@ -40,36 +40,54 @@ def plan(
     """The full names of some tables, and the changes to a source's offsets after which it copies them again.
 
     Args:
-        pipeline: whose source it is.
-        offsets: the source's offsets now.
-        tables: None for all, which also gives up the position in the log.
-        ordered: whether the sinks get all records in one order, which takes a single partition.
-        outline: whether the pipeline lacks its settings.
+        pipeline: The pipeline of the source.
+        offsets: The source's current offsets.
+        tables: The tables to copy. None stands for all, and also gives up the position in the log.
+        ordered: Whether the sinks get all records in one order, which takes a single partition.
+        outline: Whether the pipeline was stored without its settings.
     """
-    kind = pipeline.source.type if pipeline.source else None
-    if kind not in (*CDC, "sql"):
+    source = pipeline.source
+    if source is None or source.type not in (*CDC, "sql"):
         step = f"To read any other input again, use `oms connect offsets {pipeline.name} --reset`"
         raise bad_argument(f"{pipeline.name} has no sql, postgres_cdc or mysql_cdc source", next_step=step)
-    prefix = SNAPSHOT if kind in CDC else ""
-    known = [name.removeprefix(prefix) for name in offsets if name.startswith(prefix) and not name.startswith(UNLOGGED)]
-    if pipeline.source and kind == "sql" and not outline:
-        settings = pipeline.source.settings
-        current = str(settings.get("table") or "query")
-        known = known if "${" in current else [current]
+
+    prefix = SNAPSHOT if source.type in CDC else ""
+    known = _known_tables(source, offsets, prefix, outline=outline)
     if not known:
-        step = "Give the --url on which it ran. A first run copies every table anyway"
+        step = "Pass the --url on which the pipeline ran. A first run copies every table anyway"
         raise error(Code.DESTINATION_ALREADY_EXISTS, f"{pipeline.name} has not copied a table yet", next_step=step)
     chosen = known if tables is None else list(dict.fromkeys(_find(name, known) for name in tables))
-    if kind == "sql":
+
+    if source.type == "sql":
         _check_polled(pipeline, ordered)
-    elif not outline:
-        _check_targets(pipeline, [name for name in known if offsets[prefix + name] or name in chosen], chosen, ordered)
-    elif len(known) > 1 and not (ordered and len(chosen) == len(known)):
-        step = "Name its file instead, which tells whether tables share a target"
+    elif outline:
+        _check_without_settings(pipeline, known, chosen, ordered)
+    else:
+        in_use = [name for name in known if offsets[prefix + name] or name in chosen]
+        _check_targets(pipeline, in_use, chosen, ordered)
+
+    changes: dict[str, Any] = {}
+    if tables is None:
+        changes = dict.fromkeys(offsets)  # None removes an offset
+    return chosen, changes | {prefix + name: {RECOPY: True} for name in chosen}
+
+
+def _known_tables(source: Step, offsets: Mapping[str, Any], prefix: str, *, outline: bool) -> list[str]:
+    """The tables that a source can copy again. The partitions of their offsets start with `prefix`."""
+    if source.type == "sql" and not outline:
+        table = str(source.settings.get("table") or "query")
+        if "${" not in table:  # a reference may resolve only where the workers run
+            return [table]
+    return [name.removeprefix(prefix) for name in offsets if name.startswith(prefix) and not name.startswith(UNLOGGED)]
+
+
+def _check_without_settings(pipeline: Pipeline, known: Sequence[str], chosen: Sequence[str], ordered: bool) -> None:
+    """Refuse a truncate that would lose rows if tables share a target, which only the settings could tell."""
+    copies_all_in_order = ordered and len(chosen) == len(known)
+    if len(known) > 1 and not copies_all_in_order:
+        step = "Pass the pipeline's file instead of its name. The file shows whether tables share a target"
         reason = f"{pipeline.name} was started by `oms connect run`, which stores no settings"
         raise error(Code.DESTINATION_ALREADY_EXISTS, reason, next_step=step)
-    changes: dict[str, Any] = dict.fromkeys(offsets if tables is None else ())
-    return chosen, changes | {prefix + name: {RECOPY: True} for name in chosen}
 
 
 def _find(name: str, known: Sequence[str]) -> str:
@@ -108,7 +126,7 @@ def _check_targets(pipeline: Pipeline, known: Sequence[str], chosen: Collection[
             reason = f"{' and '.join(sorted(labels))} share the table {target}"
             if not ordered:
                 raise bad_argument(
-                    f"{reason}, and their records are in no order", next_step=_BY_HAND.format(pipeline.name)
+                    f"{reason}, and their records are not ordered", next_step=_BY_HAND.format(pipeline.name)
                 )
             if not labels.issubset(chosen):
                 raise bad_argument(f"{reason}, which would be emptied", next_step="Name all of them")

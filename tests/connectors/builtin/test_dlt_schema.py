@@ -94,11 +94,11 @@ def test_what_dlt_would_change_is_refused(start):
     sink.put([row(1, zip=("int32", 1), rate=(decimal(9, 2), Decimal(1)))])
     sink.stop()
     faults = {
-        "another type": [row(2, zip=("string", "01234"))],
+        "type has changed at the source": [row(2, zip=("string", "01234"))],
         "rounded to 2 places": [row(2, rate=(decimal(9, 3), Decimal("1.234")))],
         "'userId' and 'user_id'": [row(2, userId=("int32", 1), user_id=("int32", 2))],
         "schemas eu and us": [row(2, origin="us")],
-        "another key": [Record({"n": 1}, {"n": 1}, extensions=row(1).extensions, schema=row(1).schema)],
+        "a different key": [Record({"n": 1}, {"n": 1}, extensions=row(1).extensions, schema=row(1).schema)],
     }
     for message, batch in faults.items():
         with pytest.raises(ConnectException, match=message):

@@ -273,7 +273,7 @@ def test_two_pipelines_with_one_server_id(mysql):
         execute(mysql, "DELETE FROM t")
         first.take(1)
         second.until(lambda _: second.context.behind_ms == 0)
-        with pytest.raises(ConnectException, match="a server_id of its own"):
+        with pytest.raises(ConnectException, match="its own server_id"):
             first.take(1)
 
 

@@ -101,7 +101,7 @@ def test_a_promotion_is_followed_unless_it_lost_a_change(backup, after_a_change,
 def test_another_cluster_is_refused(db, backup):
     task = capturing(db, *TABLE)
     task.context.offsets = backup[1]
-    fails(task, "another database cluster")
+    fails(task, "not the database cluster")
 
 
 @pytest.mark.system("postgres")
@@ -145,7 +145,7 @@ def test_a_failover_needs_no_new_snapshot(db, backup):
                 records = task.take(1)
             primary.kill()
             task = resumed(standby, task.context.offsets)
-            with pytest.raises(RetriableException, match="waits for its promotion"):
+            with pytest.raises(RetriableException, match="only after a promotion"):
                 task.run()
             execute(standby.url, "SELECT pg_promote()", "INSERT INTO t VALUES (5, 5)")
             assert summary(records + task.run(2)) == [("create", 3), ("create", 4), ("create", 5)]

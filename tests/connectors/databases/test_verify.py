@@ -281,7 +281,7 @@ def test_the_commands_find_and_mend_a_difference(oms_cli, sqlite, copy, tmp_path
     result = oms_cli("connect", "verify", file, "--wait", "0", code=4)
     assert "t: extra id=1\nt: changed id=2; n is '3' at the source, '2' in the copy\n" in result.stdout
     assert f"oms connect recopy {file} t" in result.stderr
-    assert "Name its file" in oms_cli("connect", "verify", "test-db", code=1).stderr
+    assert "Pass the pipeline's file" in oms_cli("connect", "verify", "test-db", code=1).stderr
     assert "Name one of t" in oms_cli("connect", "recopy", file, "other", "--yes", code=1).stderr
     oms_cli("connect", "recopy", file, code=2)
     assert oms_cli.json("connect", "recopy", "test-db", "t", "--yes")["tables"] == ["t"]
@@ -332,8 +332,8 @@ def test_only_copying_everything_gives_up_the_log():
     [
         ({"tables": ["a"]}, "Name one of eu.a, us.a"),
         ({"tables": ["b"], "table": "{schema}"}, "eu.a and eu.b share the table eu"),
-        ({"tables": None, "table": "merged", "ordered": False}, "in no order"),
-        ({"tables": ["b"], "outline": True}, "Name its file"),
+        ({"tables": None, "table": "merged", "ordered": False}, "are not ordered"),
+        ({"tables": ["b"], "outline": True}, "Pass the pipeline's file"),
     ],
 )
 def test_a_truncate_that_could_lose_rows_is_refused(arguments, message):

@@ -32,18 +32,20 @@ _ORIGIN = "x-oms-origin"
 
 
 class DltSink:
-    """Load records into a destination of dlt, which creates and alters the tables.
+    """Loads records into a dlt destination, which creates and alters the tables.
 
-    Rows with a primary key are merged, so a repeated batch changes nothing. Others are appended.
+    Rows with a primary key are merged, so a repeated batch changes nothing. Other rows are appended.
 
     Args:
-        destination: its name in dlt, such as `duckdb`, `bigquery` or `snowflake`, or `module:function`.
-        arguments: the keyword arguments of the destination, such as `credentials`.
-        dataset: the schema or dataset that holds the tables; by default the pipeline's name with `_dataset`.
-        table: its name, which may contain `{queue}`, and the `{table}` and `{schema}` that a row came from. By default
-            `{table}`, which is the queue for records that came from no table.
-        primary_key: the columns that identify a row; by default those of the record's key. `[]` appends all rows.
-            A list holds for all tables, and a mapping such as `{visits: [day, page]}` for those that it names.
+        destination: The destination's name in dlt, such as `duckdb`, `bigquery` or `snowflake`, or `module:function`.
+        arguments: The keyword arguments of the destination, such as `credentials`.
+        dataset: The schema or dataset that holds the tables. By default, it is the pipeline's name followed by
+            `_dataset`.
+        table: The table's name. It may contain `{queue}`, and the `{table}` and `{schema}` that a row came from. By
+            default, it is `{table}`, which is the queue's name for a record that did not come from a table.
+        primary_key: The columns that identify a row. By default, these are the fields of the record's key. A list
+            applies to all tables, and a mapping such as `{visits: [day, page]}` to the tables that it names. With `[]`,
+            all rows are appended.
     """
 
     batch = {"count": 50_000, "bytes": 16 << 20, "seconds": 5}  # noqa: RUF012
@@ -162,38 +164,48 @@ class DltSink:
             log.warning("%s has no key, so %s. %s", table.name, consequence, self._how_to_key(record))
 
     def _resource(self, table: Table, records: list[Record], origin: Origin | None) -> Any:
-        truncated = records[0].operation == "truncate"
+        """The dlt resource that loads the records of one table. Only the first record can be a truncate."""
+        is_truncated = records[0].operation == "truncate"
+        changes = records[1:] if is_truncated else records
         is_own_key = self._set_key(records[0]) is None
-        key = self._key_of(records[truncated:] or records)
-        records = records[truncated:]
-        if is_own_key and not key and records and records[0].operation:
-            self._warn_of_no_key(table, records[0], "an update or delete at its source will stop the sink")
-        if tombstone := next(filter(is_tombstone, records), None):
-            if key:
-                records = _with_tombstones_as_deletes(table, records, key)
-            else:
-                self._warn_of_no_key(table, tombstone, "a tombstone adds a row of nulls and deletes none")
+        key = self._key_of(changes or records)
+        changes = self._prepare_deletes(table, changes, key, is_own_key=is_own_key)
 
-        delete = next((record for record in records if record.operation == "delete"), None)
-        rows = self._rows(table, records, key, is_own_key=is_own_key, deletes=delete is not None)
+        delete = next((record for record in changes if record.operation == "delete"), None)
+        rows = self._rows(table, changes, key, is_own_key=is_own_key, deletes=delete is not None)
         columns: Any = dict(table.new)
         # dlt writes the first load of a lake table without a merge, so it would store the deletes as rows.
-        starts_empty = truncated or (table.table_format is not None and not table.has_data)
+        starts_empty = is_truncated or (table.table_format is not None and not table.has_data)
         if delete and starts_empty:
             rows = [row for row in rows if not row.get(_DELETED)]
         elif delete:
             self._check_can_delete(table, delete)
             columns[_DELETED] = {"data_type": "bool", "hard_delete": True}
 
+        disposition = "merge" if key else "append"
         resource = dlt.resource(
             [rows],
             name=table.name,
-            write_disposition="replace" if truncated else "merge" if key else "append",
+            write_disposition="replace" if is_truncated else disposition,
             primary_key=[table.column_name(name) for name in key] or None,
             columns=columns or None,
             file_format=table.file_format or "preferred",
         )
         return resource.apply_hints(additional_table_hints={_ORIGIN: list(origin)}) if origin else resource
+
+    def _prepare_deletes(
+        self, table: Table, records: list[Record], key: list[str], *, is_own_key: bool
+    ) -> list[Record]:
+        """Turn tombstones into deletes. Without a key nothing can be deleted, so warn of that instead."""
+        tombstone = next(filter(is_tombstone, records), None)
+        if key:
+            return _with_tombstones_as_deletes(table, records, key) if tombstone else records
+
+        if is_own_key and records and records[0].operation:
+            self._warn_of_no_key(table, records[0], "an update or delete at its source will stop the sink")
+        if tombstone:
+            self._warn_of_no_key(table, tombstone, "a tombstone adds a row of nulls and deletes none")
+        return records
 
     def _check_can_delete(self, table: Table, delete: Record) -> None:
         if table.table_format == "iceberg" and self._destination.destination_type == "dlt.destinations.filesystem":
@@ -213,14 +225,13 @@ class DltSink:
         for number, record in enumerate(records):
             row = _fields(record) if key else _data(record)
             if is_own_key and is_table_row(record) and (is_new_key or self._key_of([record]) != key):
-                raise TableFault(f"The source of {table.name} has another key than before. {START_ANEW}", record)
-            if missing := [name for name in key if row.get(name) is None]:
-                reason = f"A row of {table.name} has no {missing[0]}. Check `primary_key`"
-                if isinstance(self._primary_key, list) and missing[0] not in row:
-                    reason += ": a list holds for all tables, and `{TABLE: [COLUMN, ...]}` for one"
-                raise ValueError(reason) if missing[0] in row else refusal(record, reason)
+                raise TableFault(f"The source of {table.name} has a different key than before. {START_ANEW}", record)
+            for name in key:
+                if row.get(name) is None:
+                    raise self._lacks_key(table, record, name, is_null=name in row)
             if is_marked and _DELETED in row:
                 raise refusal(record, f"The field {_DELETED} would delete its row of {table.name}. Rename it")
+
             if record.operation != "delete":
                 row = table.row(record, row)
             elif key:
@@ -228,10 +239,20 @@ class DltSink:
             else:
                 reason = f"A row of {table.name} cannot be deleted without a key"
                 raise refusal(record, f"{reason}. {self._how_to_key(record)}")
+
             # Of several rows with one key, dlt would keep any.
             rows[_key_texts(row, key) if key else number] = row
 
         return list(rows.values())
+
+    def _lacks_key(self, table: Table, record: Record, field: str, *, is_null: bool) -> Exception:
+        """The error for a record in which a field of the key is null or absent."""
+        reason = f"A row of {table.name} has no {field}. Check `primary_key`"
+        if is_null:
+            return ValueError(reason)
+        if isinstance(self._primary_key, list):
+            reason += ": a list applies to all tables. Use `{TABLE: [COLUMN, ...]}` for one table"
+        return refusal(record, reason)
 
     def stop(self) -> None:
         """Remove dlt's working directory."""

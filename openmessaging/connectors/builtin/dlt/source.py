@@ -45,14 +45,15 @@ def extract(
     incremental: dict[str, str] | None = None,
     interval: Annotated[float, msgspec.Meta(gt=0)] | None = None,
 ) -> Iterator[list[Record] | Checkpoint]:
-    """Run a source or resource of dlt. Its state is the offset, stored after each complete pass.
+    """Runs a dlt source or resource. dlt's state is the offset, and is stored after each complete pass.
 
     Args:
-        source: `rest_api`, `sql_database`, `sql_table`, or `module:function` for any other.
-        arguments: the keyword arguments of that function.
-        resources: the resources to read; by default those that the source selects.
-        incremental: for a resource without a cursor of its own, the field that grows, such as `{orders: updated_at}`.
-        interval: the seconds between passes; by default there is one pass.
+        source: The dlt source to run. Use `rest_api`, `sql_database`, `sql_table`, or `module:function` for any other.
+        arguments: The keyword arguments of the source's function.
+        resources: The resources to read. By default, the source's own selection is read.
+        incremental: For each resource without a cursor of its own, the field whose value grows, such as
+            `{orders: updated_at}`.
+        interval: The seconds between two passes. Without this setting, the source ends after one pass.
     """
     offset = context.offsets.get(_PARTITION) or {}
     while True:

@@ -46,7 +46,7 @@ _AS_POSTGRES = {"bool": "boolean", "binary": "bytea", "timestamp": "timestamp wi
 """dlt's types that PostgreSQL has under another name."""
 _NUMBERS = ("bigint", "double", "decimal", "bool")
 _MARKED = (
-    "dlt would take U+{:04X} for the mark of a type. To load such text, set DLT_JSON_TYPED_PUA_START=0xfdd0 in the "
+    "dlt would treat U+{:04X} as a type marker. To load such text, set DLT_JSON_TYPED_PUA_START=0xfdd0 in the "
     "environment"
 )
 
@@ -173,7 +173,7 @@ class Table:
                     harm = _MARKED.format(ord(item[0]))
             elif isinstance(item, int):
                 if not -(1 << 63) <= item < 1 << 64:
-                    harm = "dlt loads no integer beyond 64 bits into this destination. Make it text at the source"
+                    harm = "dlt loads no integer beyond 64 bits into this destination. Make it a string at the source"
             elif isinstance(item, float) and not math.isfinite(item):
                 raise ValueError("dlt loads only finite numbers")
         if harm and not takes_text:
@@ -220,7 +220,9 @@ class Table:
                 self._fitted(wider, value)
             except REFUSALS:
                 return ValueError(reason)
-            return TableFault(f"The {reason}. The source has another type, and dlt alters none. {START_ANEW}", record)
+            return TableFault(
+                f"The {reason}. The type has changed at the source, and dlt cannot alter a column. {START_ANEW}", record
+            )
         return ValueError(reason)
 
 

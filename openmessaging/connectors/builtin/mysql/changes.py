@@ -322,7 +322,7 @@ class Changes:
 
         records = self._unlogged.clear(name)
         if is_new:
-            log.warning("%s was created anew, so its copy is emptied", name)
+            log.warning("%s was created again, so its copy is emptied", name)
             self._histories[name].start_over(self.offset)
             records += self._store_history(name)
 
@@ -381,7 +381,9 @@ class Changes:
             self._context.skip(f"changes to {table} without rows in the log")
 
     def _lost(self, event: Event, what: str, tables: Collection[str]) -> ConnectException:
-        return ConnectException(f"{event.file} has {what}, at position {event.start}. To go on, {copy_again(*tables)}")
+        return ConnectException(
+            f"{event.file} has {what}, at position {event.start}. To continue, {copy_again(*tables)}"
+        )
 
 
 class _Progress:

@@ -49,7 +49,7 @@ def _literal(tokens: list[Token], column: Column) -> str:
         return tokens[0].string
 
     if column.type not in (*_NUMBERS, "BIT") or not all(token.word for token in tokens):
-        raise ValueError("it is no literal of the column's type")
+        raise ValueError("it is not a literal of the column's type")
     text = "".join(token.word for token in tokens)
     return (_BOOLEANS | _BITS).get(text, text)
 

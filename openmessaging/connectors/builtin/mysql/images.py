@@ -57,26 +57,23 @@ class RowDecoder:
     def __init__(self, table: TableMap, today: Definition, decoders: Mapping[int, Decode | None]) -> None:
         self._label = table.label
         undeclared = {column.name: column for column in table.columns if column.name not in today.types}
-        self._hidden = [name for name in undeclared if _INDEX_COLUMN.fullmatch(name)]
-        self._hidden += today.unlogged
-        self._row_end = today.row_end if any(column.name == today.row_end for column in table.columns) else None
-        if all(_is_instant(undeclared.get(name)) for name in _IMPLICIT_PERIOD):
-            self._hidden += _IMPLICIT_PERIOD
-            self._row_end = _IMPLICIT_PERIOD[1]
-        if table.key == ["my_row_id"] and "my_row_id" in undeclared and not today.key:
-            self._hidden += table.key  # a key that MySQL generated, and is set not to show
-        fields = {}
-        for column in table.columns:
-            declared, losses = today.types.get(column.name), Losses(f"{table.label}.{column.name}")
-            fields[column.name] = field_of(column, declared, decoders.get(column.collation), losses)
-        self._fields = fields
+        self._hidden, self._row_end = _internal_columns(table, today, undeclared)
         self._layouts: dict[bytes, _Layout] = {}
         self._documents = [column.name for column in table.columns if column.type is Type.JSON]
+
+        fields = {}
+        for column in table.columns:
+            declared = today.types.get(column.name)
+            losses = Losses(f"{table.label}.{column.name}")
+            fields[column.name] = field_of(column, declared, decoders.get(column.collation), losses)
+        self._fields = fields
+
         columns = {name: (each.schema, each.convert) for name, each in fields.items() if name not in self._hidden}
         # A unique index that stands in for a primary key is none to the snapshot.
         key = [name for name in table.key if name in columns] if today.key or not today.types else []
         # A column that was dropped since may have been a generated one.
-        self._dispensable = {*self._hidden, *(undeclared if today.types else ())} - {*key, self._row_end}
+        dropped = undeclared if today.types else ()
+        self._dispensable = {*self._hidden, *dropped} - {*key, self._row_end}
         self.format = RowFormat(columns, key, table.database, table.name, today.notes)
 
     @property
@@ -175,6 +172,23 @@ def _row(layout: _Layout, body: bytes, start: int) -> tuple[Row, int]:
         except ValueError as cause:
             row[name] = Unread(body[start:end], cause)
     return row, end
+
+
+def _internal_columns(
+    table: TableMap, today: Definition, undeclared: Mapping[str, Column]
+) -> tuple[list[str], str | None]:
+    """The logged columns that records leave out, and the column that ends a row's time if the table is versioned."""
+    hidden = [name for name in undeclared if _INDEX_COLUMN.fullmatch(name)]
+    hidden += today.unlogged
+
+    row_end = today.row_end if any(column.name == today.row_end for column in table.columns) else None
+    if all(_is_instant(undeclared.get(name)) for name in _IMPLICIT_PERIOD):
+        hidden += _IMPLICIT_PERIOD
+        row_end = _IMPLICIT_PERIOD[1]
+
+    if table.key == ["my_row_id"] and "my_row_id" in undeclared and not today.key:
+        hidden += table.key  # a key that MySQL generated, and is set not to show
+    return hidden, row_end
 
 
 def _is_instant(column: Column | None) -> bool:

@@ -74,7 +74,7 @@ def snapshots_ahead(server: Server, offset: Offset, since: Mapping[str, Any]) ->
     if lost:
         raise ConnectException(
             f"The snapshot of {', '.join(lost)} has changes that are not in the binary log of {server.database.name} "
-            f"(after a restore or a failover). To go on, {copy_again(*lost)}"
+            f"(after a restore or a failover). To continue, {copy_again(*lost)}"
         )
     return ahead
 
@@ -90,7 +90,7 @@ def went_back(server: Server, offset: Offset) -> ConnectException:
     return ConnectException(
         f"The binary log of {server.database.name} is not the one that the pipeline has read up to {offset.file}, "
         f"position {offset.position}: the server was restored or replaced, or its log was reset. "
-        f"To go on, {start_over()}"
+        f"To continue, {start_over()}"
     )
 
 
@@ -143,7 +143,7 @@ def _has_snapshot(server: Server, offset: Offset, position: Position) -> bool:
 
 
 def _fail_over(server: Server, offset: Offset) -> Offset:
-    log.warning("Going on in the binary log of server %d after the GTIDs %s", server.id, offset.gtids)
+    log.warning("Continuing in the binary log of server %d after the GTIDs %s", server.id, offset.gtids)
     return msgspec.structs.replace(
         offset,
         server=server.id,
@@ -160,15 +160,15 @@ def _fail_over(server: Server, offset: Offset) -> Offset:
 def _check_gtids(server: Server, offset: Offset) -> None:
     """Raise ConnectException unless the server has every transaction that was read, and a log of all others."""
     if not offset.gtids or not server.has_gtids or offset.event:
-        obstacle = "there are no GTIDs by which to find the place in another"
+        obstacle = "there are no GTIDs by which to find the position in another log"
     elif not (obstacle := _obstacle(server, offset.gtids)):
         for partial in offset.rows:
             obstacle = obstacle or _obstacle(server, f"{offset.gtids},{partial}")
     if obstacle:
-        what = f"The binary log {offset.file}" if offset.file else "The place in the binary log"
+        what = f"The binary log {offset.file}" if offset.file else "The position in the binary log"
         why = "expired or purged" if _is_on(server, offset) else f"{server.database.name} is another server"
         raise ConnectException(
-            f"{what} of server {offset.server} is gone ({why}), and {obstacle}. To go on, {start_over()}"
+            f"{what} of server {offset.server} is gone ({why}), and {obstacle}. To continue, {start_over()}"
         )
 
 
@@ -181,7 +181,7 @@ def _obstacle(server: Server, gtids: str) -> str:
         if not MySqlGtids(server.value("@@global.gtid_executed")).includes(gtids):
             return lacking
         is_kept = MySqlGtids(gtids).includes(server.value("@@global.gtid_purged"))
-        return "" if is_kept else "this server's log no longer has all transactions since"
+        return "" if is_kept else "this server's log no longer has all transactions since then"
     # MariaDB checks a position itself, but passes over the domains that it has never seen.
     logged, applied = (MariaDbGtids(server.value(f"@@global.gtid_{kind}_pos")) for kind in ("binlog", "slave"))
     if not all(each in logged or each in applied for each in MariaDbGtids(gtids).domains.values()):
@@ -190,7 +190,7 @@ def _obstacle(server: Server, gtids: str) -> str:
         with closing(server.read_after(gtids)) as events:
             next(events, None)
     except Unavailable as cause:
-        return f"this server cannot go on after {gtids}: {cause}"
+        return f"this server cannot continue after {gtids}: {cause}"
     return ""
 
 

@@ -161,7 +161,7 @@ class Server:
         if code == _SAME_ID or "same server_uuid" in reason:
             return ConnectException(
                 f"Another replica or pipeline has connected to {self.database.name} with the same server_id. "
-                "Give this pipeline a server_id of its own"
+                "Give this pipeline its own server_id"
             )
         if isinstance(cause, pymysql.InternalError) and isinstance(code, str):  # a packet out of order
             return RetriableException(f"{self.database.name} closed the connection")

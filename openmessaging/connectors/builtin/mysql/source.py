@@ -45,14 +45,15 @@ def changes(
     server_id: Annotated[int, msgspec.Meta(ge=1, lt=2**32)] | None = None,
     snapshot: bool = True,
 ) -> Iterator[Batch]:
-    """The rows of MySQL or MariaDB tables and then every change to them, from the binary log.
+    """Reads the rows of MySQL or MariaDB tables, and then every change to them from the binary log.
 
     Args:
-        url: the database, as in `mysql://user@host/name`.
-        password: the password, if it is not in the URL.
-        tables: the tables, each as `name` or `database.name`.
-        server_id: an id that no other replica of the server has. The default is derived from the pipeline's name.
-        snapshot: whether to read the existing rows first.
+        url: The database's URL, such as `mysql://user@host/name`.
+        password: The password, if it is not in the URL.
+        tables: The tables to capture, each as `name` or `database.name`.
+        server_id: The id with which the source connects as a replica. No other replica of the server may have it. By
+            default, it is derived from the pipeline's name.
+        snapshot: Whether to read the existing rows before the changes.
     """
     with _connect(url, password) as server:
         server.check()
@@ -94,7 +95,7 @@ def _connect(url: str, password: str | None) -> Iterator[Server]:
             yield Server(database)
     except Unavailable as cause:
         raise ConnectException(
-            f"The binary log of {database.name} cannot be read: {cause}. Unless that can be mended, {start_over()}"
+            f"The binary log of {database.name} cannot be read: {cause}. Unless that can be fixed, {start_over()}"
         ) from None
     finally:
         database.engine.dispose()
@@ -113,16 +114,17 @@ def _find_table(connection: sa.Connection, name: str) -> sa.Table:
         )
     if not found and (alike := connection.execute(_ALIKE, names).first()):
         spelled = f"{alike[0]}.{alike[1]}" if given else alike[1]
-        raise ConnectException(f"The server spells the table {name!r} as {spelled!r}. Write it so in tables")
+        raise ConnectException(f"The server spells the table {name!r} as {spelled!r}. Use that spelling in `tables`")
     if not found or (table := reflect(connection, schema, bare)) is None:
         raise ConnectException(
-            f"There is no table {name!r} that the user may read. Check its name and database, or take it out of tables"
+            f"There is no table {name!r} that the user may read. Check its name and database, or remove it from "
+            "`tables`"
         )
     engine, has_transactions = found[3] or "", found[4]
     if engine.upper() in ("FEDERATED", "MRG_MYISAM", "SPIDER", "CONNECT"):
         log.warning("%s is a %s table. Only the changes that are made through it are captured", name, engine)
     elif has_transactions != "YES" and not table.primary_key:
         log.warning(
-            "%s is a %s table without a key. Rows that are written during its snapshot may double", name, engine
+            "%s is a %s table without a key. Rows that are written during its snapshot may be duplicated", name, engine
         )
     return check_table(connection, table)

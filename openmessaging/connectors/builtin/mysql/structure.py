@@ -62,38 +62,64 @@ def structure_of(definition: str) -> Structure:
 def migrate(old: Structure, clauses: Clauses, time: int, *, is_strict: bool) -> Outcome | None:
     """Apply a statement to a table. Returns None if it does not fit the table's columns."""
     existing = {name.lower() for name in old.columns}
-    if not {*clauses.dropped, *clauses.renamed} <= existing | clauses.optional:
-        return None
-
-    if any(each.name.lower() in clauses.optional & {*clauses.dropped, *clauses.renamed} for each in clauses.added):
+    if not _fits(clauses, existing):
         return None
 
     kept = [name for name in old.columns if name.lower() not in clauses.dropped]
-    names = {name: clauses.renamed.get(name.lower(), name) for name in kept}
-    new = Structure({}, [names[name] for name in old.key if name in names], clauses.encoding or old.encoding)
-    for was, name in names.items():
-        declaration = clauses.redeclared.get(was.lower())
-        new.columns[name] = declaration.column.in_table(new.encoding) if declaration else old.columns[was]
-
+    new_names = {name: clauses.renamed.get(name.lower(), name) for name in kept}
     added = [each for each in clauses.added if each.name.lower() not in existing & clauses.optional]
-    new.columns |= {each.name: each.column.in_table(new.encoding) for each in added}
-    if len({name.lower() for name in new.columns}) != len(kept) + len(added):
+    new = _altered(old, clauses, new_names, added)
+    has_unique_names = len({name.lower() for name in new.columns}) == len(kept) + len(added)
+    if not has_unique_names:
         return None
 
-    values = _existing_values(added, new, clauses)
-    migration = Migration(
-        time,
-        renamed={name: was for was, name in names.items() if name != was},
-        dropped=[name for name in old.columns if name not in names],
-        added=[each.name for each in added],
-        defaults=write_added(values) if values else "",
-        reordered=[name for was, name in names.items() if not keeps_order(old.columns[was], new.columns[name])],
-    )
+    migration = _migration(old, new, new_names, added, _existing_values(added, new, clauses), time)
     losses = list(_losses(old, migration))
-    for was, name in names.items():
+    for was, name in new_names.items():
         if was.lower() in clauses.redeclared and not _is_harmless(old, was, new.columns[name], is_strict):
             losses.append(f"was altered in a way that may change the values of {name}")
     return Outcome(new, migration, losses)
+
+
+def _fits(clauses: Clauses, existing: set[str]) -> bool:
+    """Whether a statement can be applied to a table whose columns have these lower-case names."""
+    dropped_or_renamed = {*clauses.dropped, *clauses.renamed}
+    if not dropped_or_renamed <= existing | clauses.optional:
+        return False
+
+    # With IF EXISTS or IF NOT EXISTS, it is unclear what happens to a name that is both given up and added.
+    unclear = clauses.optional & dropped_or_renamed
+    return not any(each.name.lower() in unclear for each in clauses.added)
+
+
+def _altered(old: Structure, clauses: Clauses, new_names: dict[str, str], added: list[Declaration]) -> Structure:
+    """The table after a statement. `new_names` has the new name of each column that stays."""
+    key = [new_names[name] for name in old.key if name in new_names]
+    new = Structure({}, key, clauses.encoding or old.encoding)
+    for was, name in new_names.items():
+        declaration = clauses.redeclared.get(was.lower())
+        new.columns[name] = declaration.column.in_table(new.encoding) if declaration else old.columns[was]
+    new.columns |= {each.name: each.column.in_table(new.encoding) for each in added}
+    return new
+
+
+def _migration(
+    old: Structure,
+    new: Structure,
+    new_names: dict[str, str],
+    added: list[Declaration],
+    defaults: dict[str, Any],
+    time: int,
+) -> Migration:
+    """Describe the change for sinks. `defaults` has the values that existing rows get in the added columns."""
+    return Migration(
+        time,
+        renamed={name: was for was, name in new_names.items() if name != was},
+        dropped=[name for name in old.columns if name not in new_names],
+        added=[each.name for each in added],
+        defaults=write_added(defaults) if defaults else "",
+        reordered=[name for was, name in new_names.items() if not keeps_order(old.columns[was], new.columns[name])],
+    )
 
 
 def _existing_values(added: list[Declaration], table: Structure, clauses: Clauses) -> dict[str, Any]:

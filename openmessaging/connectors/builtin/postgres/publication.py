@@ -96,7 +96,7 @@ class Publication(msgspec.Struct):
             if self.pubviaroot and self._covers(ancestor.oid, ancestor.namespace):
                 return (
                     f"{table.label} is a partition, whose changes the publication {self.pubname} sends as those of "
-                    f"{ancestor.name} (publish_via_partition_root). List only that, or use another `publication`"
+                    f"{ancestor.name} (publish_via_partition_root). List only that table, or use another `publication`"
                 )
         for part in table.parts:
             if not part.is_logged:
@@ -112,7 +112,7 @@ class Publication(msgspec.Struct):
         if table.key and not key and not table.is_full:
             return (
                 f"The key of {table.label} has a column that the publication {self.pubname} does not send: a generated "
-                f"one, or one outside its column list. Publish that, or {_run_full([table.quoted])}"
+                f"one, or one outside its column list. Publish that column, or {_run_full([table.quoted])}"
             )
         unfit = [part.name for part in table.parts if part.key and not identifies(part.is_full, part.key, key)]
         if table.is_partitioned and not key and not table.is_full:
@@ -201,55 +201,90 @@ def plan(publication: Publication, tables: Collection[Table], captured: Collecti
     """Decide how to publish tables. Raises ConnectException if one cannot be read, or would refuse writes.
 
     Args:
-        publication: as it is now.
-        tables: all that are to be read.
-        captured: those that earlier runs have read. Stopping would not help the application with them.
-        is_own: whether the pipeline has chosen the publication, and may change its options.
+        publication: The publication in its present state.
+        tables: All tables that are to be read.
+        captured: The tables that earlier runs have read. Stopping would not help the application with them.
+        is_own: Whether the pipeline has chosen the publication, and may change its options.
     """
-    name, missing = quote(publication.pubname), [table for table in tables if not publication.has(table)]
-    result = msgspec.structs.replace(publication, tables=publication.tables | {each.oid: Entry() for each in missing})
-    listed = ", ".join(table.sql for table in missing)
-    statements, undo = [], []
-    if not publication.oid:
-        options = "publish_via_partition_root" + (f", {_GENERATED}" if publication.pubgencols == "s" else "")
-        statements.append(f"CREATE PUBLICATION {name} FOR TABLE {listed} WITH ({options})")
-        undo.append(f"DROP PUBLICATION {name}")
-    else:
-        if is_own and publication.version >= 18_00_00:
-            mended = msgspec.structs.replace(result, pubgencols="s")
-            if any(result.why_harmful(table) and not mended.why_harmful(table) for table in tables):
-                statements.append(f"ALTER PUBLICATION {name} SET ({_GENERATED})")
-                result = mended
-        if missing:
-            statements.append(f"ALTER PUBLICATION {name} ADD TABLE {listed}")
-            undo.append(f"ALTER PUBLICATION {name} DROP TABLE {listed}")
+    missing = [table for table in tables if not publication.has(table)]
+    planned = _plan_statements(publication, tables, missing, is_own=is_own)
+    result = planned.result
+
     for table in tables:
         harm = None if table.label in captured else result.why_harmful(table)
-        if reason := result.why_unreadable(table) or harm or result.why_unidentified(table):
+        reason = result.why_unreadable(table) or harm or result.why_unidentified(table)
+        if reason:
             raise ConnectException(reason)
+
     for table in tables:
         if table.is_partitioned and not table.has_primary_key:
-            risk = (
-                f"{table.label} is partitioned and has no primary key, so while it is published, PostgreSQL refuses "
-                "UPDATE and DELETE on each new partition until that gets REPLICA IDENTITY FULL. Give it a primary key"
-            )
-            if table in missing:
-                raise ConnectException(f"{risk} or, if you see to each new partition, run: {'; '.join(statements)}")
-            log.warning("%s", risk)
-        sent = result.columns(table)
-        unsent = [each for each in table.columns if each.generated and each not in sent]
-        if unsent and table.label not in captured:
-            names = ", ".join(each.name for each in unsent)
-            if result.version >= 18_00_00 and any(each.generated == "s" for each in unsent):
-                names += f". It sends stored ones if the publication has {_GENERATED}, or them in its column list"
-            log.warning("PostgreSQL does not send the generated columns of %s: %s", table.label, names)
+            _check_keyless_partitions(table, planned, is_published=table not in missing)
+        if table.label not in captured:
+            _warn_of_unsent_columns(table, result)
         if table.heir:
             log.warning(
                 "Tables that inherit from %s, such as %s, are not captured unless listed", table.label, table.heir
             )
-    if not (result.pubinsert and result.pubupdate and result.pubdelete and result.pubtruncate):
+
+    sends_all_operations = result.pubinsert and result.pubupdate and result.pubdelete and result.pubtruncate
+    if not sends_all_operations:
         log.warning("The publication %s leaves out some of insert, update, delete and truncate", publication.pubname)
-    return Plan(result, statements, undo)
+    return planned
+
+
+def _plan_statements(
+    publication: Publication, tables: Collection[Table], missing: list[Table], *, is_own: bool
+) -> Plan:
+    """The statements that create a publication or add the `missing` tables to it."""
+    name = quote(publication.pubname)
+    listed = ", ".join(table.sql for table in missing)
+    result = msgspec.structs.replace(publication, tables=publication.tables | {each.oid: Entry() for each in missing})
+
+    if not publication.oid:
+        options = "publish_via_partition_root"
+        if publication.pubgencols == "s":
+            options += f", {_GENERATED}"
+        create = f"CREATE PUBLICATION {name} FOR TABLE {listed} WITH ({options})"
+        return Plan(result, statements=[create], undo=[f"DROP PUBLICATION {name}"])
+
+    planned = Plan(result, statements=[], undo=[])
+    if is_own and publication.version >= 18_00_00:
+        with_generated = msgspec.structs.replace(result, pubgencols="s")
+        if any(result.why_harmful(table) and not with_generated.why_harmful(table) for table in tables):
+            planned.statements.append(f"ALTER PUBLICATION {name} SET ({_GENERATED})")
+            planned.result = with_generated
+    if missing:
+        planned.statements.append(f"ALTER PUBLICATION {name} ADD TABLE {listed}")
+        planned.undo.append(f"ALTER PUBLICATION {name} DROP TABLE {listed}")
+    return planned
+
+
+def _check_keyless_partitions(table: Table, planned: Plan, *, is_published: bool) -> None:
+    """Refuse to publish a partitioned table without a primary key. If it is published already, only warn."""
+    risk = (
+        f"{table.label} is partitioned and has no primary key, so while it is published, PostgreSQL refuses "
+        "UPDATE and DELETE on each new partition until that gets REPLICA IDENTITY FULL. Give it a primary key"
+    )
+    if not is_published:
+        raise ConnectException(
+            f"{risk} or, if you will set that on each new partition yourself, run: {'; '.join(planned.statements)}"
+        )
+    log.warning("%s", risk)
+
+
+def _warn_of_unsent_columns(table: Table, publication: Publication) -> None:
+    sent = publication.columns(table)
+    unsent = [each for each in table.columns if each.generated and each not in sent]
+    if not unsent:
+        return
+
+    names = ", ".join(each.name for each in unsent)
+    hint = ""
+    if publication.version >= 18_00_00 and any(each.generated == "s" for each in unsent):
+        hint = (
+            f". Stored generated columns are sent if the publication has {_GENERATED}, or lists them in its column list"
+        )
+    log.warning("PostgreSQL does not send the generated columns of %s: %s%s", table.label, names, hint)
 
 
 @contextmanager

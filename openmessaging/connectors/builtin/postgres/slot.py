@@ -71,10 +71,12 @@ def check_server(cursor: Any) -> None:
     if level != "logical":
         raise ConnectException(f"wal_level is {level}. Run ALTER SYSTEM SET wal_level = logical and restart PostgreSQL")
     if is_standby and cursor.connection.server_version < 16_00_00:
-        raise RetriableException("The server is a standby, which has no changes before PostgreSQL 16. Use the primary")
+        raise RetriableException(
+            "The server is a standby, and logical decoding on a standby needs PostgreSQL 16 or later. Use the primary"
+        )
     if "*" in standbys:
         log.warning(
-            "synchronous_standby_names has a *, so the server may take this pipeline for a standby, and let every "
+            "synchronous_standby_names has a *, so the server may treat this pipeline as a standby, and make every "
             "commit wait for it. List the standbys by name"
         )
 
@@ -95,12 +97,14 @@ def find_slot(cursor: Any, name: str, committed: int | None) -> Slot | None:
         if is_standby:
             reason += ". The server is a standby, so check `url` first"
         raise ConnectException(
-            f"{reason}. Without it the changes since the last run are lost. To go on, {start_over()}"
+            f"{reason}. Without it the changes since the last run are lost. To continue, {start_over()}"
         )
     if (slot.plugin, slot.database) != ("pgoutput", database):
         raise ConnectException(f"The replication slot {name} belongs to another database or plugin. Set another `slot`")
     if slot.synced and is_standby:
-        raise RetriableException(f"The server is a standby, whose copy of the slot {name} waits for its promotion")
+        raise RetriableException(
+            f"The server is a standby, and its copy of the slot {name} can be used only after a promotion"
+        )
     if slot.active_pid:
         statement = "SELECT usename, application_name, host(client_addr) FROM pg_stat_activity WHERE pid = %s"
         who = ", ".join(filter(None, (each for row in select(cursor, statement, slot.active_pid) for each in row)))
@@ -111,13 +115,13 @@ def find_slot(cursor: Any, name: str, committed: int | None) -> Slot | None:
     if committed is not None and slot.loss:
         raise ConnectException(
             f"The server has invalidated the replication slot {name}, because {slot.loss}. The changes since the last "
-            f"run are lost. To go on, {start_over()}"
+            f"run are lost. To continue, {start_over()}"
         )
     if committed is not None and slot.confirmed > committed:
         raise ConnectException(
             f"The replication slot {name} is at {slot.confirmed_flush_lsn}, past the pipeline's offset "
             f"{format_lsn(committed)}, so changes may be missing. Either the pipeline's store was restored from a "
-            f"backup, or another reader shares the slot and needs a `slot` of its own. To go on, {start_over()}"
+            f"backup, or another reader shares the slot and needs a `slot` of its own. To continue, {start_over()}"
         )
     return slot
 

@@ -62,25 +62,24 @@ def changes(
     publication: str | None = None,
     snapshot: bool = True,
 ) -> Iterator[Batch]:
-    """The rows of PostgreSQL tables and then every change to them, by logical replication.
+    """Reads the rows of PostgreSQL tables, and then every change to them, by logical replication.
 
     Args:
-        url: the database, as in `postgresql://user@host/name`.
-        password: the password, if it is not in the URL.
-        tables: the tables, each as `name` or `schema.name`.
-        slot: the replication slot, created if it is missing. The default is `oms_` and the pipeline's name.
-        publication: the publication, created or extended as needed. The default is the slot's name.
-        snapshot: whether to read the existing rows first.
+        url: The database's URL, such as `postgresql://user@host/name`.
+        password: The password, if it is not in the URL.
+        tables: The tables to capture, each as `name` or `schema.name`.
+        slot: The replication slot, which is created if it is missing. By default, it is `oms_` followed by the
+            pipeline's name.
+        publication: The publication, which is created or extended as needed. By default, it has the slot's name.
+        snapshot: Whether to read the existing rows before the changes.
     """
     database = _database(url, password)
     is_own = publication is None
     slot = slot or slot_name(context.pipeline)
     publication = publication or slot
-    known = context.offsets.get(SERVER) or {}
-    # Another pipeline of this name has another token, and one with a copy of these offsets another name.
-    token = known.get("token") or secrets.token_hex(8)
-    reader = "" if context.dry_run else hashlib.sha256(f"{context.pipeline} {token}".encode()).hexdigest()[:16]
+    token, reader = _identify_reader(context)
     context.behind_ms = None
+
     with database.errors(), connect(database, reader) as cursor:
         slots.check_server(cursor)
         if not context.dry_run:
@@ -88,6 +87,7 @@ def changes(
         grant = f"The user needs ALTER ROLE {quote(cursor.connection.info.user)} REPLICATION"
         with database.errors(grant), connect(database, replication=True) as replication:
             server = wal.identify(replication)
+
         position = existing = None
         if not context.dry_run:
             position = _resume(context, server, publication)
@@ -98,6 +98,7 @@ def changes(
         if context.dry_run:
             yield from snapshots()
             return
+
         if existing and not position and (existing.loss or is_recopy(context)):
             slots.drop_slot(cursor, slot)  # nothing is needed from it, and it may be what went wrong
             existing = None
@@ -111,15 +112,17 @@ def changes(
             with publishing(cursor, planned), connect(database, reader, replication=True) as replication:
                 confirmed, _ = yield from slots.create_slot(cursor, replication, slot)
             log.info("Created the replication slot %s, which keeps WAL until it is read or dropped", slot)
+
         position = position or Position.at(confirmed)
         # In this order, since a position that was moved back to a fork also holds on the old timeline.
         yield [Checkpoint(STREAM, position.offset), *watch.begin(found)]
         yield from commit(context, SERVER, {**server.identity, "publication": publication, "token": token})
         yield from commit(context, STREAM, position.offset)
-        if not server.is_standby and (current := slots.read_slot(cursor, slot)) and current.failover is False:
-            with connect(database, reader, replication=True) as replication:
-                slots.enable_failover(replication, slot)
+        if not server.is_standby:
+            _enable_failover(database, cursor, reader, slot)
+
         since = yield from snapshots()
+
         with connect(database, reader, replication=True) as replication:
             if wal.identify(replication).identity != server.identity:
                 raise RetriableException("The server has changed since the start of this run")
@@ -128,6 +131,24 @@ def changes(
                 yield from follow(context, replication, slot, publication, stream, _confirm_interval)
             finally:
                 context.behind_ms = None
+
+
+def _identify_reader(context: Context) -> tuple[str, str]:
+    """The pipeline's random token, and the name that marks its connections. The name is empty in a dry run."""
+    # Another pipeline of this name has another token, and one with a copy of these offsets another name.
+    stored = context.offsets.get(SERVER) or {}
+    token = stored.get("token") or secrets.token_hex(8)
+    if context.dry_run:
+        return token, ""
+    return token, hashlib.sha256(f"{context.pipeline} {token}".encode()).hexdigest()[:16]
+
+
+def _enable_failover(database: Database, cursor: Any, reader: str, slot: str) -> None:
+    """Have the slot copied to standbys, if the server can do that and does not yet."""
+    current = slots.read_slot(cursor, slot)
+    if current and current.failover is False:
+        with connect(database, reader, replication=True) as replication:
+            slots.enable_failover(replication, slot)
 
 
 def _backlog(

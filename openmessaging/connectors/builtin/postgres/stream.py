@@ -146,57 +146,103 @@ class Changes:
         self._relations[relation.oid] = _Captured(table, self._since[table.label], form, identity, is_suspect)
 
     def _change(self, change: Change) -> Batch:
+        """The records of one change. There are none if its table is not captured, or if it was read before.
+
+        This runs once for each row, so only the rare steps are functions of their own.
+        """
         assert self.transaction is not None
         lsn, timestamp, xid = self.transaction
         self._count += 1
         if self._count == 1:
             self._begin_changes(self.transaction)
-        defined, self._defined = self._defined, None
-        if (captured := self._relations.get(change.oid)) is None:
+
+        defined = self._defined
+        self._defined = None
+        captured = self._relations.get(change.oid)
+        if captured is None:
             return []
-        is_truncate = change.old is None and change.new is None
+
         # The definition of a partition follows that of its table, before its first change.
-        partition = defined if defined and defined.oid != change.oid and not is_truncate else None
-        if partition:
-            narrow = self._narrow.setdefault(change.oid, {})
-            narrow.pop(partition.oid, None)
-            if partition.identity and not partition.full_identity:
-                narrow[partition.oid] = partition
-        if (lsn, self._count) <= self._read or lsn < captured.since:
+        is_truncate = change.old is None and change.new is None
+        partition = None
+        if defined and defined.oid != change.oid and not is_truncate:
+            partition = defined
+            self._define_partition(change.oid, partition)
+
+        was_read = (lsn, self._count) <= self._read
+        if was_read or lsn < captured.since:
             return []
-        table, form = captured.table, captured.form
+
         if captured.is_suspect:
-            wait_until_visible(self.cursor, xid)
-            self.watch.look()
-            if change.oid != table.oid:
-                raise replaced(table.label)
-            captured.is_suspect = False  # it has been renamed back
+            self._check_same_table(captured, change.oid, xid)
         if captured.notes is None:
             captured.notes = self._notes(captured, xid)
-        noted: Batch = []
+
+        checkpoints: Batch = []
         if is_truncate:
-            noted = self.watch.truncated(table.label, xid)
+            checkpoints = self.watch.truncated(captured.table.label, xid)
         elif partition:
-            noted = self.watch.changed_partition(table.label, partition.oid, partition.name, xid)
-        old, new, notes = None, None, captured.notes
+            checkpoints = self.watch.changed_partition(captured.table.label, partition.oid, partition.name, xid)
+
+        form = captured.form
+        notes = captured.notes
+        old = new = None
         if change.old is not None:
             values = dict(zip(form.columns, change.old, strict=True))
             identity = self._partitions_identity(captured) if self._narrow.get(change.oid) else captured.identity
             old = {name: values[name] for name in identity}
         if change.new is not None:
             new = dict(zip(form.columns, change.new, strict=True))
-        if new and ... in new.values():
-            new = {name: (old or {}).get(name) or ... if value is ... else value for name, value in new.items()}
-            if unchanged := [name for name, value in new.items() if value is ...]:
-                # A newer value does no harm, and neither does none: the change that caused it is still to come.
-                current = read_current(self.cursor, table, unchanged, {name: new[name] for name in form.key}, xid)
-                notes = {**notes, FETCHED: pack(unchanged)}
-                self.size += sum(len(value or "") for value in current.values())
-                new = {name: value for name, value in (new | current).items() if value is not ...}
+            if ... in change.new:
+                new, fetched = self._fill_unchanged(captured, old or {}, new, xid)
+                if fetched:
+                    notes = {**notes, FETCHED: pack(fetched)}
+
         self._read = (lsn, self._count)
         offset = {**self._offset, "changes": self._count}
         records = change_records(form, old, new, offset, timestamp, f"{lsn}/{self._count}", notes)
-        return noted + records if noted else records
+        return checkpoints + records if checkpoints else records
+
+    def _define_partition(self, table_oid: int, partition: Relation) -> None:
+        """Record whether a partition logs only a key of the old row."""
+        narrow = self._narrow.setdefault(table_oid, {})
+        narrow.pop(partition.oid, None)
+        if partition.identity and not partition.full_identity:
+            narrow[partition.oid] = partition
+
+    def _check_same_table(self, captured: _Captured, oid: int, xid: int) -> None:
+        """Raise ConnectException if a table that had another name or oid in the stream is renamed or replaced."""
+        wait_until_visible(self.cursor, xid)
+        self.watch.look()
+        if oid != captured.table.oid:
+            raise replaced(captured.table.label)
+        captured.is_suspect = False  # it has been renamed back
+
+    def _fill_unchanged(
+        self, captured: _Captured, old: dict[str, Any], new: dict[str, Any], xid: int
+    ) -> tuple[dict[str, Any], list[str]]:
+        """Fill in the large values that an update did not change. The stream leaves them out, and `new` has `...`.
+
+        They come from the old row if it has them, and otherwise from the table. Returns the row, and the columns that
+        were looked up in the table.
+        """
+        row = dict(new)
+        fetched = []
+        for name, value in new.items():
+            if value is not ...:
+                continue
+            if old.get(name):
+                row[name] = old[name]
+            else:
+                fetched.append(name)
+        if not fetched:
+            return row, []
+
+        # A newer value does no harm, and neither does none: the change that caused it is still to come.
+        key = {name: row[name] for name in captured.form.key}
+        current = read_current(self.cursor, captured.table, fetched, key, xid)
+        self.size += sum(len(value or "") for value in current.values())
+        return {name: value for name, value in (row | current).items() if value is not ...}, fetched
 
     def _notes(self, captured: _Captured, xid: int) -> dict[str, str]:
         table, notes = captured.table, {} if captured.since else {NO_SNAPSHOT: "true"}
@@ -278,7 +324,7 @@ def follow(
                 if isinstance(cause, errors.UndefinedObject):
                     raise ConnectException(
                         f"The slot {slot} has changes from a time when the publication {publication} did not exist, "
-                        f"and PostgreSQL cannot read past them. To go on, {start_over()}"
+                        f"and PostgreSQL cannot read past them. To continue, {start_over()}"
                     ) from None
                 raise
             context.behind_ms = age.milliseconds(is_idle=is_idle)

@@ -78,7 +78,7 @@ class Log(NamedTuple):
         """
         if known.get("system", self.system) != self.system:
             raise ConnectException(
-                f"This is another database cluster than the pipeline has read: its system identifier is {self.system}, "
+                f"This is not the database cluster that the pipeline has read: its system identifier is {self.system}, "
                 f"not {known['system']}. Check `url`. After an upgrade or a restore from a dump, {start_over()}"
             )
         timeline = known.get("timeline") or self.timeline
@@ -109,7 +109,7 @@ def went_back(reason: str) -> ConnectException:
     """The error for a log that is not the one that was read. `reason` says what the log does."""
     return ConnectException(
         f"The server's log {reason}. It was restored from a backup, or failed over to a standby that was behind, so "
-        f"the copy may have changes that the source has lost. To go on, {start_over()}"
+        f"the copy may have changes that the source has lost. To continue, {start_over()}"
     )
 
 

@@ -103,29 +103,51 @@ def column_changes(
 
     names = {column.name for column in new.columns.values()}
     for number, was in old.columns.items():
+        column = new.columns.get(number)
         is_name_taken = was.name in names
-        if (column := new.columns.get(number)) is None:
+        if column is None:
             text = f"the column {was.name} was dropped or is no longer published"
             yield text if is_name_taken else shown(text, was.name)
         elif column.name != was.name:
             text = f"the column {was.name} was renamed to {column.name}"
             yield text if is_name_taken else shown(text, was.name, column.name)
-        elif column.type != was.type and (column.oid, column.modifier) != (was.oid, was.modifier):
-            if was_rewritten or not (column.oid == was.oid or (column.oid in _TEXT and was.oid in _TEXT)):
-                yield f"the type of {was.name} changed from {was.type} to {column.type}"
-        elif was_rewritten and column.altered_by != was.altered_by and not was.is_filled:
-            yield f"the column {was.name} was altered and the table rewritten"
-        elif renamed := [label for oid, label in was.labels.items() if column.labels.get(oid, label) != label]:
-            yield f"the value {renamed[0]!r} of {was.name} was renamed"
+        elif change := _value_change(was, column, was_rewritten=was_rewritten):
+            yield change
+
     for number, column in new.columns.items():
-        if number not in old.columns:
-            if number <= old.width:
-                yield f"the column {column.name} was not published before"
-            elif column.is_filled or was_rewritten:
-                yield shown(f"the column {column.name} was added {_WITH_VALUE}", column.name)
-    numbers = [[number for number, each in it.columns.items() if each.name in it.key] for it in (old, new)]
-    if numbers[0] != numbers[1]:  # with REPLICA IDENTITY FULL, changes keep the old key until the task starts again
+        if number in old.columns:
+            continue
+        if number <= old.width:
+            yield f"the column {column.name} was not published before"
+        elif column.is_filled or was_rewritten:
+            yield shown(f"the column {column.name} was added {_WITH_VALUE}", column.name)
+
+    # With REPLICA IDENTITY FULL, changes keep the old key until the task starts again.
+    if _key_numbers(old) != _key_numbers(new):
         yield f"its key changed from ({', '.join(old.key)}) to ({', '.join(new.key)})"
+
+
+def _value_change(was: Column, column: Column, *, was_rewritten: bool) -> str | None:
+    """How the values of a column that has kept its name may have changed; None if they have not."""
+    has_other_type = column.type != was.type and (column.oid, column.modifier) != (was.oid, was.modifier)
+    if has_other_type:
+        is_compatible = column.oid == was.oid or (column.oid in _TEXT and was.oid in _TEXT)
+        if is_compatible and not was_rewritten:
+            return None
+        return f"the type of {was.name} changed from {was.type} to {column.type}"
+
+    if was_rewritten and column.altered_by != was.altered_by and not was.is_filled:
+        return f"the column {was.name} was altered and the table rewritten"
+
+    for oid, label in was.labels.items():
+        if column.labels.get(oid, label) != label:
+            return f"the value {label!r} of {was.name} was renamed"
+    return None
+
+
+def _key_numbers(definition: Definition) -> list[int]:
+    """The numbers of the key's columns, which a rename leaves unchanged."""
+    return [number for number, column in definition.columns.items() if column.name in definition.key]
 
 
 class Watch:
@@ -298,8 +320,8 @@ def _warn(name: str, reason: str) -> None:
         )
 
     log.warning(
-        "The copy of %s may differ from it, since PostgreSQL logs no rows for this: %s. With an sql sink, "
-        "`oms connect verify` compares them. To mend it, %s",
+        "The copy of %s may differ from the table, since PostgreSQL logs no rows for this change: %s. With an sql "
+        "sink, `oms connect verify` compares them. To fix it, %s",
         name,
         reason,
         cure,
@@ -310,7 +332,7 @@ def replaced(*names: str) -> ConnectException:
     """The error for tables whose names now belong to others."""
     return ConnectException(
         f"{', '.join(names)}: replaced by another table of that name (dropped and created, or swapped by renaming), "
-        f"whose rows the copy lacks. To go on, {copy_again(*names)}"
+        f"whose rows the copy lacks. To continue, {copy_again(*names)}"
     )
 
 

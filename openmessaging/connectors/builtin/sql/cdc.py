@@ -99,46 +99,72 @@ def take_snapshots(
     for partition in context.offsets:
         if partition.startswith(SNAPSHOT) and partition.removeprefix(SNAPSHOT) not in tables:
             yield [Checkpoint(partition, {})]  # it will have missed changes if it is listed again
-    for bare, count in Counter(name.partition(".")[2] for name in tables).items():
-        if count > 1 and not all(is_captured(context, name) for name in tables):
-            log.warning("%d tables are named %s. To keep them apart, put {schema} in the sink's table", count, bare)
-    for name in tables:
-        if context.offsets.get(SNAPSHOT + name) == {}:
-            log.warning("%s is listed again. If rows were deleted meanwhile, %s", name, copy_again(name))
+    _warn_of_table_list(context, tables)
+
     offsets = {name: context.offsets.get(SNAPSHOT + name) or {} for name in tables}
     since = {name: offset.get("since", 0) for name, offset in offsets.items()}
     unfinished = [name for name in tables if not offsets[name].get("done")]
     pending = [name for name in unfinished if initial or RECOPY in offsets[name]]
-    for name in unfinished:
-        if name not in pending and since[name]:
+    without_snapshot = [name for name in unfinished if name not in pending]
+
+    for name in without_snapshot:
+        if since[name]:
             yield Unlogged(context).note(name, "its snapshot was turned off before it had ended")
-    yield [
-        Checkpoint(SNAPSHOT + name, {"since": since[name], "done": True}) for name in unfinished if name not in pending
-    ]
+    yield [Checkpoint(SNAPSHOT + name, {"since": since[name], "done": True}) for name in without_snapshot]
     if not pending:
         return since
+
     with begin(pending) as snapshot:
         context._copies = {name: snapshot.tables[name].format.outline() for name in pending}
+        yield from _truncate_copies(context, snapshot, pending, offsets)
+        since |= yield from _copy_tables(context, snapshot, pending, offsets)
+    return since
 
-        # All truncates come before any row, and children before their parents: tables may share or refer to a target.
-        for name in reversed(pending):
-            table = snapshot.tables[name].format
-            if _needs_truncate(offsets[name], table.key):
-                offsets[name] = {"since": snapshot.position, "empty": True, **_recopy(offsets[name])}
-                truncate = table.record({}, "truncate", SNAPSHOT + name, offsets[name])
-                yield Unlogged(context).clear(name) + _marked([truncate], Copied.MORE)
-                yield from commit(context, SNAPSHOT + name, offsets[name])
-        context.done = sum(offsets[name].get("rows", 0) for name in pending)
-        try:
-            for index, name in enumerate(pending):
-                is_new = "since" not in offsets[name] or "empty" in offsets[name]
-                since[name] = snapshot.position if is_new else offsets[name]["since"]
-                later = sum(snapshot.tables[each].estimate for each in pending[index + 1 :])
-                last = Copied.END if is_new and name == pending[-1] else Copied.LAST
-                offset = {**offsets[name], "since": since[name]}
-                yield from _copy(context, name, snapshot.tables[name], offset, later, last)
-        finally:
-            context.total, context.done = None, 0  # changes have no end
+
+def _warn_of_table_list(context: Context, tables: Sequence[str]) -> None:
+    """Warn of tables that share a name, and of tables that were left out of the list for a while."""
+    for bare, count in Counter(name.partition(".")[2] for name in tables).items():
+        if count > 1 and not all(is_captured(context, name) for name in tables):
+            log.warning("%d tables are named %s. To keep them apart, put {schema} in the sink's table", count, bare)
+
+    for name in tables:
+        if context.offsets.get(SNAPSHOT + name) == {}:
+            log.warning("%s is listed again. If rows were deleted meanwhile, %s", name, copy_again(name))
+
+
+def _truncate_copies(
+    context: Context, snapshot: Snapshot, names: list[str], offsets: dict[str, Any]
+) -> Iterator[Batch]:
+    """Yield a truncate for each table whose copy must be emptied first, and update its entry in `offsets`."""
+    # All truncates come before any row, and children before their parents: tables may share or refer to a target.
+    for name in reversed(names):
+        table = snapshot.tables[name].format
+        if _needs_truncate(offsets[name], table.key):
+            offsets[name] = {"since": snapshot.position, "empty": True, **_recopy(offsets[name])}
+            truncate = table.record({}, "truncate", SNAPSHOT + name, offsets[name])
+            yield Unlogged(context).clear(name) + _marked([truncate], Copied.MORE)
+            yield from commit(context, SNAPSHOT + name, offsets[name])
+
+
+def _copy_tables(
+    context: Context, snapshot: Snapshot, names: list[str], offsets: Mapping[str, Any]
+) -> Generator[Batch, None, dict[str, Any]]:
+    """Yield the rows of each table. Returns for each the position in the log from which its changes are needed."""
+    since = {}
+    context.done = sum(offsets[name].get("rows", 0) for name in names)
+    try:
+        for index, name in enumerate(names):
+            # A copy that is resumed needs all changes since its first attempt.
+            is_new = "since" not in offsets[name] or "empty" in offsets[name]
+            since[name] = snapshot.position if is_new else offsets[name]["since"]
+
+            later_rows = sum(snapshot.tables[each].estimate for each in names[index + 1 :])
+            last = Copied.END if is_new and name == names[-1] else Copied.LAST
+            offset = {**offsets[name], "since": since[name]}
+            yield from _copy(context, name, snapshot.tables[name], offset, later_rows, last)
+    finally:
+        context.total = None  # changes have no end
+        context.done = 0
     return since
 
 
@@ -169,7 +195,7 @@ def _copy(
     count = offset.get("rows", 0) if after else 0
     context.done -= offset.get("rows", 0) - count
     if after:
-        log.info("Going on with the snapshot of %s after %d rows", name, count)
+        log.info("Resuming the snapshot of %s after %d rows", name, count)
     else:
         log.info("Taking a snapshot of %s", name)
         yield from commit(context, partition, state)

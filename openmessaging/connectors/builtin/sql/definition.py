@@ -190,33 +190,57 @@ def column_type(schema: Schema, dialect: sa.Dialect, key_columns: int = 0) -> Co
     if system != "sqlite":  # whose long decimals are text, which is not compared as numbers are
         schema = stored_as(schema)
     kind = schema.field_type
+
     if system == "postgresql" and keeps_digits(schema):
         return sa.Numeric()  # the only type that tells 12.50 from 12.5
     if kind is FieldType.DECIMAL:
-        precision, scale = (int(schema.parameters.get(name, 0)) for name in ("precision", "scale"))
-        if system == "sqlite" and not 0 < precision <= 15:
-            return sa.Text()  # SQLite's numbers keep 15 digits
-        if system in MYSQL and (precision > 65 or scale > 30):
-            return column_type(Schema(FieldType.STRING), dialect, key_columns)
-        if precision:
-            return sa.Numeric(precision, scale)
-        return sa.Numeric() if system == "postgresql" else sa.Numeric(*((65, 30) if system in MYSQL else (38, 18)))
-    if system in MYSQL and key_columns:
+        return _decimal_type(schema, dialect, key_columns)
+
+    if system in MYSQL:
         # An index has at most 3,072 bytes, and the default collation takes "a", "A" and "a " for one key.
-        if kind is FieldType.STRING:
+        if key_columns and kind is FieldType.STRING:
             return mysql.VARCHAR(768 // key_columns, charset="utf8mb4", collation=EXACT_COLLATIONS[system])
-        if kind is FieldType.BYTES:
+        if key_columns and kind is FieldType.BYTES:
             return sa.VARBINARY(3072 // key_columns)
-    if system in MYSQL and kind in _MYSQL_COLUMNS:
-        return _MYSQL_COLUMNS[kind]
+        if kind in _MYSQL_COLUMNS:
+            return _MYSQL_COLUMNS[kind]
+
     if kind in _COLUMNS:
         return _COLUMNS[kind]
-    if system != "postgresql":
-        return sa.JSON()
+    if system == "postgresql":
+        return _nested_postgres_type(schema, dialect)
+    return sa.JSON()
+
+
+def _decimal_type(schema: Schema, dialect: sa.Dialect, key_columns: int) -> ColumnType:
+    """The type for decimals. It is text where the database's numbers have too few digits."""
+    system = system_of(dialect)
+    precision = int(schema.parameters.get("precision", 0))
+    scale = int(schema.parameters.get("scale", 0))
+
+    if system == "sqlite" and not 0 < precision <= 15:
+        return sa.Text()  # SQLite's numbers keep 15 digits
+    if system in MYSQL and (precision > 65 or scale > 30):
+        return column_type(Schema(FieldType.STRING), dialect, key_columns)
+    if precision:
+        return sa.Numeric(precision, scale)
+
+    # The precision is unknown, so the column gets the most that the database offers.
+    if system == "postgresql":
+        return sa.Numeric()
+    if system in MYSQL:
+        return sa.Numeric(65, 30)
+    return sa.Numeric(38, 18)
+
+
+def _nested_postgres_type(schema: Schema, dialect: sa.Dialect) -> ColumnType:
+    """PostgreSQL's type for an array, a map, a struct or JSON."""
     items = schema.value_schema
-    if kind is FieldType.ARRAY and items and items.field_type in {*_COLUMNS, FieldType.DECIMAL}:
+    if schema.field_type is FieldType.ARRAY and items and items.field_type in {*_COLUMNS, FieldType.DECIMAL}:
         return postgresql.ARRAY(column_type(items, dialect))
-    return postgresql.JSON() if (items or schema).parameters.get("text") else postgresql.JSONB()
+
+    keeps_text = (items or schema).parameters.get("text")
+    return postgresql.JSON() if keeps_text else postgresql.JSONB()
 
 
 def declared_schemas(records: Sequence[Record]) -> dict[str, Schema]:

@@ -107,8 +107,8 @@ class Faults:
         """A key equals another under the column's collation."""
         return refusal(
             record,
-            f"The column {column!r} of {self._name} takes the keys {stored!r:.60} and {value!r:.60} for one, so a row "
-            f"would overwrite another. Run: {self._alter.unfold(column)}",
+            f"The column {column!r} of {self._name} treats the keys {stored!r:.60} and {value!r:.60} as equal, so a "
+            f"row would overwrite another. Run: {self._alter.unfold(column)}",
         )
 
     def renamed_key(self, record: Record, key: Sequence[str], new: Sequence[str], gone: Sequence[str]) -> Exception:
@@ -128,28 +128,49 @@ class Faults:
         return TableFault(f"{reason}. Add and fill that column, or {anew}", record)
 
     def check_new(self, record: Record, new: Sequence[sa.Column[Any]], gone: Sequence[str], may_add: bool) -> None:
-        """Raise unless columns can be added for a record, and warn if they may be old ones under new names."""
+        """Raise unless columns can be added for a record, and warn if they may be old ones under new names.
+
+        Args:
+            record: The first record that needs a new column.
+            new: The columns that the table lacks.
+            gone: The table's columns for which the record has no field.
+            may_add: Whether `auto_evolve` is on.
+        """
         columns = self._definition.columns
         gone = [name for name in gone if not columns[name].is_automatic] if is_table_row(record) else []
         required = [name for name in gone if columns[name].is_required] if record.operation else []
         pairs = self._renamed(record, new, required if len(required) == len(new) else gone)
-        renames = "; ".join(self._alter.rename(*pair) for pair in pairs)
-        if required or not may_add:
-            steps = [] if may_add else [self._alter.add(column) for column in new]
-            steps += [self._without(record, required)] if required else []
-            reason = f"{self._name} has no column {new[0].name!r}"
-            reason += f" but needs {required[0]!r}. " if required else ", and auto_evolve is off. "
-            if pairs:
-                reason += f"If it was renamed at the source, run: {renames}. Otherwise run: "
-            else:
-                reason += (
-                    f"If columns were renamed at the source, {copy_again(record)}. First run: " if gone else "Run: "
-                )
-            raise refusal(record, reason + "; ".join(steps))
-        if not gone:
+        if may_add and not required:
+            if gone:
+                self._warn_of_rename(record, pairs, gone[-1], str(new[0].name))
             return
-        lacked, added = pairs[0] if pairs else (gone[-1], str(new[0].name))
-        moves = "; ".join(self._alter.move(*pair) for pair in pairs)
+
+        statements = [] if may_add else [self._alter.add(column) for column in new]
+        if required:
+            statements.append(self._without(record, required))
+            reason = f"{self._name} has no column {new[0].name!r} but needs {required[0]!r}"
+        else:
+            reason = f"{self._name} has no column {new[0].name!r}, and auto_evolve is off"
+
+        if pairs:
+            renames = "; ".join(self._alter.rename(*pair) for pair in pairs)
+            advice = f"If it was renamed at the source, run: {renames}. Otherwise run"
+        elif gone:
+            advice = f"If columns were renamed at the source, {copy_again(record)}. First run"
+        else:
+            advice = "Run"
+        raise refusal(record, f"{reason}. {advice}: {'; '.join(statements)}")
+
+    def _warn_of_rename(self, record: Record, pairs: Sequence[tuple[str, str]], lacked: str, added: str) -> None:
+        """Warn that a column is added while another is absent. `pairs` has the likely old and new names, if any."""
+        alternative = ""
+        if pairs:
+            lacked, added = pairs[0]
+            moves = "; ".join(self._alter.move(*pair) for pair in pairs)
+            alternative = (
+                f". You can move the values instead, as long as none was set to NULL since. To move them, run: {moves}"
+            )
+
         log.warning(
             "%s gets the column %r, and the records lack its column %r. If columns were renamed at the source, the "
             "older rows have their values under the old names, so %s%s",
@@ -157,7 +178,7 @@ class Faults:
             added,
             lacked,
             copy_again(record),
-            moves and f". Moving the values also does, until one is set to NULL. To move them, run: {moves}",
+            alternative,
         )
 
     def check_insert(self, record: Record, given: Collection[str], cause: BaseException | None) -> None:
@@ -181,7 +202,7 @@ class Faults:
             return
         reason = f"Two rows have the same ({', '.join(primary_key)}), the primary key of {self._name}"
         if key:
-            raise TableFault(f"{reason}. The source's key is another. Run: {self._alter.loosen(key)}", record)
+            raise TableFault(f"{reason}. The source has a different key. Run: {self._alter.loosen(key)}", record)
         raise TableFault(
             f"{reason}. The source has no key, or a deferrable one that rows may share for a moment. Set `key` if a "
             f"later row is to overwrite an earlier one. For an exact copy, run: {self._alter.loosen(())}",

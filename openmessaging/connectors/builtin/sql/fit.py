@@ -103,7 +103,7 @@ def _for_postgres(name: str, sizes: list[int], declared: str) -> Convert:
             return partial(_or_text, _INFINITY, partial(moment, places))
         case "time":
             has_zone = "with time zone" in declared
-            end_of_day = re.compile("24:00:00" + r"([-+][\d:]+)?" * has_zone)
+            end_of_day = re.compile(r"24:00:00([-+][\d:]+)?" if has_zone else "24:00:00")
             return partial(_or_text, end_of_day, partial(to_time, places, has_zone))
         case "interval":
             return partial(_interval, places, _BELOW_FIELD.get(declared.split()[-1]))
@@ -249,7 +249,7 @@ def _money(value: Any) -> str:
 
 def _without_nul(value: Any) -> str:
     if "\0" in (text := value if type(value) is str else as_text(value)):
-        raise ValueError("PostgreSQL's text has no NUL character")
+        raise ValueError("PostgreSQL's text cannot hold a NUL character")
     return text
 
 
@@ -275,7 +275,7 @@ def _padded(length: int, value: Any) -> str:
     """Text for CHAR(n), where spaces at the end mean nothing. Text that fills the column comes from one like it."""
     text = _characters(length, value)
     if len(text) < length and text.endswith(" "):
-        raise ValueError("the spaces at its end would be lost")
+        raise ValueError("its trailing spaces would be lost")
     return text.rstrip(" ")
 
 
@@ -330,7 +330,7 @@ def _json(value: Any, *, has_nan: bool = False) -> str:
 
 def _jsonb(value: Any) -> str:
     if "\\u0000" in (text := _json(value)) and _NUL_IN_JSON.search(text):
-        raise ValueError("jsonb has no \\u0000")
+        raise ValueError("jsonb cannot hold \\u0000")
     return text
 
 

@@ -71,7 +71,9 @@ def _array(item: Convert, is_json: bool, losses: Losses, text: str) -> list[Any]
         bounds, _, text = text.partition("=")
         losses.report(f"an array with the bounds {bounds}", "keep their items, but not their lower bounds")
     if is_json and text.startswith("{{"):
-        raise ValueError("an array of JSON with several dimensions could not be told from one of JSON arrays")
+        raise ValueError(
+            "an array of JSON with several dimensions cannot be distinguished from an array of JSON arrays"
+        )
     open_lists: list[list[Any]] = [[]]
     for part in _PART.findall(text):
         if part == "{":

@@ -30,7 +30,9 @@ class RowFormat:
         notes: Mapping[str, str] | None = None,
     ) -> None:
         if missing := [name for name in key if name not in columns]:
-            raise ConnectException(f"The key's column {missing[0]!r} is not among those read: {', '.join(columns)}")
+            raise ConnectException(
+                f"The key column {missing[0]!r} is not among the columns that are read: {', '.join(columns)}"
+            )
         self.columns = columns
         self.key = key
         self._conversions = {name: convert for name, (_, convert) in columns.items()}

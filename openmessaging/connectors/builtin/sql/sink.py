@@ -31,19 +31,19 @@ REFLECT_INTERVAL = 5.0
 
 
 class SqlSink:
-    """A database table, to which inserts, updates, deletes and truncates are applied in order.
+    """Applies inserts, updates, deletes and truncates to a database table, in order.
 
     Args:
-        url: the database, as in `postgresql://user@host/name`, `mysql://user@host/name` or `sqlite:///file.db`.
-        password: the password, if it is not in the URL.
-        table: `name` or `schema.name`. It may contain `{queue}`, and the `{table}` and `{schema}` that a row came from.
-            For records that came from no table, `{table}` is the queue.
-        mode: `upsert` updates the row with the same key, or inserts if there is none or the record has no key.
-            `insert` adds a row for each record except deletes and truncates.
-        key: the fields that identify a row. The default is the record's key if it has fields, else the table's
-            primary key.
-        auto_create: whether to create a missing table.
-        auto_evolve: whether to add missing columns.
+        url: The database's URL, such as `postgresql://user@host/name`, `mysql://user@host/name` or `sqlite:///file.db`.
+        password: The password, if it is not in the URL.
+        table: The table to write, as `name` or `schema.name`. It may contain `{queue}`, and the `{table}` and
+            `{schema}` that a row came from. For a record that did not come from a table, `{table}` is the queue's name.
+        mode: How records are written. `upsert` updates the row with the same key, and inserts a row if there is none or
+            the record has no key. `insert` adds a row for each record except deletes and truncates.
+        key: The fields that identify a row. By default, these are the fields of the record's key, or the table's
+            primary key if the record's key has no fields.
+        auto_create: Whether to create the table if it is missing.
+        auto_evolve: Whether to add columns that the table lacks.
     """
 
     keeps_notes = True

@@ -41,20 +41,21 @@ def query(
     interval: Annotated[float, msgspec.Meta(gt=0)] | None = None,
     lag: Annotated[float, msgspec.Meta(ge=0)] = 2.0,
 ) -> Iterator[Batch]:
-    """Rows of a database table or query, read once or polled for new and changed ones.
+    """Reads the rows of a database table or query once, or polls for new and changed rows.
 
     Args:
-        url: the database, as in `postgresql://user@host/name`, `mysql://user@host/name` or `sqlite:///file.db`.
-        password: the password, if it is not in the URL.
-        table: a table or view, as `name` or `schema.name`.
-        query: a SELECT statement, instead of `table`.
-        key: the columns of the records' key. The default is the table's primary key.
-        incrementing: a column that is greater in each new row.
-        timestamp: a column that is set to the current time whenever a row is inserted or updated.
-        interval: seconds between polls. Without it, the source ends after one. Without `incrementing` and
-            `timestamp`, each poll reads all rows.
-        lag: seconds between seeing a value of `incrementing` or `timestamp` and reading up to it. It must exceed the
-            longest transaction that writes the table plus the timestamp's resolution, or rows are missed.
+        url: The database's URL, such as `postgresql://user@host/name`, `mysql://user@host/name` or `sqlite:///file.db`.
+        password: The password, if it is not in the URL.
+        table: The table or view to read, as `name` or `schema.name`.
+        query: A SELECT statement to read instead of `table`.
+        key: The columns that form a record's key. By default, these are the columns of the table's primary key.
+        incrementing: A column whose value is greater in each new row, such as an auto-increment id.
+        timestamp: A column that is set to the current time whenever a row is inserted or updated.
+        interval: The seconds between two polls. Without this setting, the source ends after one poll. Each poll reads
+            all rows unless `incrementing` or `timestamp` is set.
+        lag: The seconds that the source waits between seeing a value of `incrementing` or `timestamp` and reading up to
+            that value. Rows are missed unless this exceeds the longest transaction that writes the table, plus the
+            timestamp's resolution.
     """
     with wrong_settings():
         _validate(table=table, query=query)
@@ -67,7 +68,7 @@ def query(
     offset = context.offsets.get(partition) or {}
     tracked = [name for name in (timestamp, incrementing) if name]
     if offset.get("done") and not tracked and interval is None:
-        log.info("%s has been read already. %s copies it again", partition, command("recopy", "--all"))
+        log.info("%s has been read already. To copy it again, run %s", partition, command("recopy", "--all"))
         return
     after = offset.get("after", {})
     rereads = Rereads(offset, timestamp, is_possible=bool(timestamp or (interval and not incrementing)))
@@ -203,7 +204,7 @@ class _Poll:
         names = self._order[: len(position)]
         if set(names) != set(position):
             raise ConnectException(
-                f"The offset of {self._name} is by {', '.join(position)}, but the rows are now sorted by "
+                f"The offset of {self._name} is based on {', '.join(position)}, but the rows are now sorted by "
                 f"{', '.join(self._order) or 'nothing'}. Restore the settings, "
                 f"or copy it again with {command('recopy', '--all')}"
             )

@@ -101,7 +101,7 @@ class Tables:
             migrator = Migrator(connection, self.targets[name], migrations)
             is_stale = any(each.is_transformed for each in migrations) or any(map(migrator.is_stale, fields))
             if is_stale and self.targets[name].has_rows(connection):
-                text = "The older rows of %s may lack columns that were renamed or added. To mend it, %s"
+                text = "The older rows of %s may lack columns that were renamed or added. To fix it, %s"
                 log.warning(text, label(name), copy_again(records[0]))
         self._migrated[name] = note, fields
 
@@ -112,6 +112,7 @@ class Tables:
         if name in self.targets and has_same_key and not self._missing(connection, name, fields, records):
             return
         _check_name(connection, name[1], records[0])
+
         # After a truncate, it does not matter what the table has lost.
         is_emptied = any(record.operation == "truncate" for record in records)
         seen = set() if is_emptied else self._seen.get(name, set())
@@ -122,19 +123,32 @@ class Tables:
             if not rows:
                 return  # there is nothing to truncate or delete
             self._create(connection, name, rows)
-            if seen or (not is_emptied and _changes_earlier_row(records[0])):
+            has_lost_rows = seen or (not is_emptied and _changes_earlier_row(records[0]))
+            if has_lost_rows:
                 self._warn_of_loss(f"The table {label(name)}", "rows", records[0])
             self._reflect(connection, name)
-        target, missing = self.targets[name], self._missing(connection, name, fields, records)
-        # The first record of each schema shows how the source's table has changed.
-        shapes = {id(record.schema): record for record in reversed(records) if record.data and is_table_row(record)}
-        for record in (record for record in records if shapes.get(id(record.schema)) is record):
-            self._check_key(connection, target, record)
+
+        missing = self._missing(connection, name, fields, records)
+        for record in _first_of_each_schema(records):
+            self._check_key(connection, self.targets[name], record)
         self._keys[name] = _key_fields(records[-1])
-        if not missing:
-            return
+
+        if missing:
+            self._add_columns(connection, name, missing, records, seen)
+
+    def _add_columns(
+        self,
+        connection: sa.Connection,
+        name: TableName,
+        missing: list[sa.Column[Any]],
+        records: list[Record],
+        seen: set[str],
+    ) -> None:
+        """Add columns to a table, and warn of those in `seen`: the table had them before, so their values are lost."""
+        target = self.targets[name]
         first = next(record for record in records if missing[0].name in record.data)
         target.faults.check_new(first, missing, _gone(target, first), self._may_add)
+
         for column in missing:
             statement = Alter(target.definition).add(column)
             connection.exec_driver_sql(statement, execution_options={"no_parameters": True})
@@ -243,6 +257,12 @@ def _check_name(connection: sa.Connection, name: str, record: Record) -> None:
     if not 0 < size <= longest or "\0" in name:
         reason = f"{name!r} cannot name a table or column (1 to {longest} {unit}). Rename it with a transform"
         raise refusal(record, reason)
+
+
+def _first_of_each_schema(records: list[Record]) -> list[Record]:
+    """The first table row of each schema, in order. These show how the source's table has changed."""
+    firsts = {id(record.schema): record for record in reversed(records) if record.data and is_table_row(record)}
+    return [record for record in records if firsts.get(id(record.schema)) is record]
 
 
 def _key_fields(record: Record) -> list[str]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 from itertools import groupby
 from typing import Any, Literal
@@ -142,47 +142,69 @@ class Target:
         At the source, two rows may share that key for a moment, as during `SET place = place + 1`. So creates wait
         until the deletes are done. One that still meets a row is a TableFault, unless it may `overwrite` it.
         """
-        waiting: dict[str, list[Record]] = {}
-        deletes, is_doubtful = [], False
+        waiting: dict[str, list[Record]] = {}  # the creates, by key
+        deletes = []
+        is_doubtful = False
         for record in records:
-            same = waiting.setdefault(repr([record.data[field] for field in key]), [])
+            same_key = waiting.setdefault(repr([record.data[field] for field in key]), [])
             if record.operation != "delete":
-                same.append(record)
-            elif not same:
+                same_key.append(record)
+                continue
+            if not same_key:
                 deletes.append(record)
-            elif equal := next((each for each in same if each.data == record.data), None):
-                same.remove(equal)
-                deletes += [record] if overwrite != "none" else []  # an earlier attempt may have written the create
-                is_doubtful = is_doubtful or (overwrite == "equal" and self._has_equal(connection, record))
+                continue
+
+            created = next((each for each in same_key if each.data == record.data), None)
+            if created:
+                # The delete cancels a waiting create, but an earlier attempt may have written that already.
+                same_key.remove(created)
+                if overwrite != "none":
+                    deletes.append(record)
+                if overwrite == "equal" and not is_doubtful:
+                    is_doubtful = self._has_equal(connection, record)
             else:
+                # The delete is for the stored row with this key, or for the first waiting one if there is none.
                 self._delete(connection, deletes, key)
                 deletes.clear()
                 if not self._delete(connection, [record], key):
-                    del same[0]
+                    del same_key[0]
         self._delete(connection, deletes, key)
-        for same in waiting.values() if overwrite == "equal" else ():
-            if same and self._has_equal(connection, same[0]):
-                is_doubtful = True
-                del same[0]
+
+        if overwrite == "equal":
+            is_doubtful |= self._drop_written(connection, waiting.values())
         if is_doubtful:
             log.warning(
-                "%s already has a row that its source, which has no key, creates. It is taken for the same row, "
-                "written before a restart. If the source had both, one is lost: check with %s",
+                "%s already has a row equal to one that its source inserts, and the source has no key. The sink "
+                "assumes that it is the same row, written before a restart. If the source had both, one is lost: "
+                "check with %s",
                 self._table.name,
                 command("verify"),
             )
-        creates = (record for same in waiting.values() for record in same)
+
+        creates = (record for same_key in waiting.values() for record in same_key)
         for _, run in groupby(creates, lambda record: record.data.keys()):
             if overwrite == "any":
                 self.upsert(connection, list(run), key)
-                continue
-            try:
-                # A fault names the first record, since what waited cannot be written in part.
-                for _, rows in self._chunks(list(run)):
-                    self._insert(connection, records[0], rows)
-            except sa.exc.IntegrityError as refused:
-                self.faults.check_duplicate(records[0], (), refused.orig)
-                raise
+            else:
+                self._insert_waiting(connection, list(run), records[0])
+
+    def _drop_written(self, connection: sa.Connection, waiting: Iterable[list[Record]]) -> bool:
+        """Drop the first create of each key if the table has an equal row. Returns whether any was dropped."""
+        has_dropped = False
+        for same_key in waiting:
+            if same_key and self._has_equal(connection, same_key[0]):
+                has_dropped = True
+                del same_key[0]
+        return has_dropped
+
+    def _insert_waiting(self, connection: sa.Connection, creates: list[Record], first: Record) -> None:
+        """Insert creates that have waited. They cannot be written in part, so a fault names the `first` record."""
+        try:
+            for _, rows in self._chunks(creates):
+                self._insert(connection, first, rows)
+        except sa.exc.IntegrityError as refused:
+            self.faults.check_duplicate(first, (), refused.orig)
+            raise
 
     def fill(self, connection: sa.Connection, column: str, value: Any) -> None:
         """Give a column one value in all rows."""
@@ -328,7 +350,9 @@ class Target:
                     if type(value) is str or type(value) is bytes:
                         size += 4 * len(value)
                 elif name in never_null:
-                    raise ValueError(f"column {field!r} of {self._table.name} would take the current time for NULL")
+                    raise ValueError(
+                        f"column {field!r} of {self._table.name} would store the current time instead of NULL"
+                    )
                 row[name] = value
             total += size
             if total > most:

@@ -319,6 +319,6 @@ def _unrepeatable_part(expression: str | None) -> str | None:
 
 def _unrepeatable(kind: str, step: Step, part: str) -> ConnectException:
     return ConnectException(
-        f"The {kind} {step.type} depends on a record's {part}, which the source's rows do not tell, so verify cannot "
-        "know what the copy should hold. Give it a file without that"
+        f"The {kind} {step.type} depends on a record's {part}, which the source's rows do not contain, so verify "
+        "cannot know what the copy should hold. Give verify a pipeline file without it"
     )

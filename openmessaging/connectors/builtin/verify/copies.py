@@ -81,23 +81,29 @@ class Copy:
             self.key = self._key_of(record, data)
         if any(name not in row or row[name] != data.get(name) for name in self.key):
             self.has_lookups = False
+
         for name in self._ignore:
             if name not in self.key:
                 data.pop(name, None)
         for name in origin.generated:
             if not self.column_of(name):
                 data.pop(name, None)
+
         for name, value in data.items():
             if self._fields.setdefault(name, None) is None and value is not None:
-                declared = {field.name: field.schema for field in record.schema.fields} if record.schema else {}
-                schema = self._fields[name] = declared.get(name) or schema_of_values([value])
-                self._texts[name] = canonical.text_of(schema or Schema(FieldType.STRING), self._schema_of(name))
-                if name in declared:
-                    self._declared[name] = declared[name]
+                self._learn_type(name, value, record)
             # A value stays the database's text if its type in a record would change it.
             if type(value) is canonical.JsonNull or (type(value) is str and self._is_never_text(name)):
                 self.lossy.add(name)
         return self._entry(data)
+
+    def _learn_type(self, name: str, value: Any, record: Record) -> None:
+        """Take the type of a field from the first record in which it has a value."""
+        declared = {field.name: field.schema for field in record.schema.fields} if record.schema else {}
+        schema = self._fields[name] = declared.get(name) or schema_of_values([value])
+        self._texts[name] = canonical.text_of(schema or Schema(FieldType.STRING), self._schema_of(name))
+        if name in declared:
+            self._declared[name] = declared[name]
 
     def read(self, keys: Sequence[list[Any]] | None) -> Iterator[list[Entry]]:
         """Yield the rows of the table: all, or those with some keys."""
@@ -106,25 +112,16 @@ class Copy:
         if self.key is None:  # its sources are empty
             self.key = self._sink.key or self.table.key
             self._fields = dict.fromkeys(self.key or self.table.schemas)
+
         columns = {name: column for name in self._fields if (column := self.column_of(name))}
         names = list(dict.fromkeys(columns.values()))
         if keys is None:
             batches = self.table.scan(names)
         else:
             batches = self.table.find(names, [columns[name] for name in self.key], keys)
-        as_json = [
-            name
-            for name in columns
-            if (schema := self._fields[name]) and canonical.is_structure(schema)
-            if (held := self._schema_of(name)) and not canonical.is_structure(held)
-        ]
-        # In a JSON column, text has become a JSON string: a query finds none of the members that it may spell.
-        quoted = [
-            name
-            for name, schema in self._declared.items()
-            if schema.field_type is FieldType.STRING
-            if (held := self._schema_of(name)) and held.field_type is FieldType.JSON
-        ]
+
+        as_json = self._structures_in_text(columns)
+        quoted = self._strings_in_json()
         for rows in batches:
             entries = []
             for row in rows:
@@ -137,6 +134,25 @@ class Copy:
                         data[name] = json.dumps(data[name], ensure_ascii=False)
                 entries.append(self._entry(data))
             yield entries
+
+    def _structures_in_text(self, names: Collection[str]) -> list[str]:
+        """The fields with nested values whose column holds them as JSON text."""
+        found = []
+        for name in names:
+            schema = self._fields[name]
+            held = self._schema_of(name)
+            if schema and held and canonical.is_structure(schema) and not canonical.is_structure(held):
+                found.append(name)
+        return found
+
+    def _strings_in_json(self) -> list[str]:
+        """The string fields in a JSON column. There, a query finds none of the members that a string may spell."""
+        found = []
+        for name, schema in self._declared.items():
+            held = self._schema_of(name)
+            if schema.field_type is FieldType.STRING and held and held.field_type is FieldType.JSON:
+                found.append(name)
+        return found
 
     def can_look_up(self, count: int) -> bool:
         """Whether to find so many rows by their keys, rather than by reading everything."""
