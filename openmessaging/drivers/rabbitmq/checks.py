@@ -168,8 +168,10 @@ class RabbitmqChecks(RabbitmqAdmin):
 
         for problem in self._weaker(native, facts):
             yield problem
-        if lacking := await self._order_problem(use, native, group):
-            yield lacking
+        if use.config.order == "key":
+            lacking = await self._order_problem(native, group)
+            if lacking:
+                yield lacking
         if lacking := await self._attempts_problem(native, facts, group, use.config.backoff.max_delivery):
             yield lacking
         if lacking := await self._dead_letter_problem(use.queue, facts, group):
@@ -247,11 +249,8 @@ class RabbitmqChecks(RabbitmqAdmin):
         unbound = await probes.refusal(self._link, lambda channel: channel.exchange_unbind(native, native, "oms-probe"))
         return self._lacks("read", native, f"use {what}") if isinstance(unbound, ChannelAccessRefused) else None
 
-    async def _order_problem(self, use: Use, native: str, group: str) -> Problem | None:
+    async def _order_problem(self, native: str, group: str) -> Problem | None:
         """The missing permission for keeping the order of keys in a native queue, if any."""
-        if use.config.order != "key":
-            return None
-
         lock = native + KEY_ORDER + LOCK
         if await probes.may_configure(self._link, lock):
             return None
@@ -290,7 +289,7 @@ def no_groups_on_stream(native: str) -> OMSRuntimeException:
     """The error for a consumer group on a RabbitMQ stream that another client created."""
     reason = f"{native} is a stream, which keeps no progress for a group over AMQP 0-9-1"
     step = (
-        "Read it by offset (the attribute `streams`, then `browse` or a streaming consumer), or bind a queue beside it"
+        "Read it by offset (the attribute `streams`, then `browse` or a streaming consumer), or bind a separate queue"
     )
     return bad_argument(reason, next_step=step, field="queue")
 
