@@ -369,7 +369,7 @@ class ForeignSubscription(SubscriptionDefaults):
         lease = self._active_lease(lease_id)
         before = dict(lease.left)
         if offsets is not None and not lease.lost and not before.keys() >= set(offsets):
-            reason = f"a message of lease {lease_id} of group {self._spec.group} is settled already"
+            reason = f"a message of lease {lease_id} of group {self._spec.group} is already settled"
             raise error(Code.BAD_PARAMETER, reason, next_step="Acknowledge it in the transaction only", field="receipt")
         messages = self._remove(lease_id, offsets)
         taken = {number: message for number, message in before.items() if number not in lease.left}
@@ -392,7 +392,7 @@ class ForeignSubscription(SubscriptionDefaults):
 
     async def move(self, *_: Any) -> Any:
         """Raise `OMSUnsupportException`. On these systems, a redrive sends a dead letter and then acknowledges it."""
-        raise unsupported("redrive", next_step="Use a system whose capabilities name it")
+        raise unsupported("redrive", next_step="Use a system that has the capability `redrive`")
 
     def _active_lease(self, lease_id: int) -> _Lease:
         lease = self._leases.get(lease_id)
@@ -428,7 +428,7 @@ class ForeignSubscription(SubscriptionDefaults):
             raise error(
                 Code.BAD_PARAMETER,
                 reason,
-                next_step="They are redelivered to it",
+                next_step="That consumer will receive them again",
                 field="receipt",
                 kind=ErrorKind.REBALANCED,
             )
@@ -461,7 +461,7 @@ class ForeignSubscription(SubscriptionDefaults):
                     except Exception as cause:
                         failure = unexpected(cause)
                         if self._failure is None:
-                            text = "messages of %s will come again for the group %s: %s"
+                            text = "messages of %s will be redelivered to the group %s: %s"
                             logger.warning(text, self._spec.destination, self._spec.group, failure)
                             self._failure = failure
         finally:

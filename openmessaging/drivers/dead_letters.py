@@ -95,5 +95,5 @@ class UnstoredLetters(Generic[M]):
                 if any(each is letter for each in self._waiting):
                     self._waiting = [each for each in self._waiting if each is not letter]
                     self._stored([letter[0]])
-        logger.info("no dead letters for %s wait any more", self._queue)
+        logger.info("no more dead letters are waiting to be stored in %s", self._queue)
         self._retrying = self.failure = None

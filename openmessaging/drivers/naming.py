@@ -99,7 +99,7 @@ async def in_use(spellings: Sequence[str], exists: Callable[[str], Awaitable[boo
 
 @lru_cache
 def _warn_of_both(escaped: str, plain: str) -> None:
-    text = "%s is used instead of %s, because 0.1.0 or 0.2.0 made it for that name. Delete it to use %s"
+    text = "%s is used instead of %s, because release 0.1.0 or 0.2.0 created it for that name. Delete it to use %s"
     logger.warning(text, escaped, plain, plain)
 
 

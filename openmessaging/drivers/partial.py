@@ -252,7 +252,7 @@ def check_partition(queue: str, partition: int, count: int) -> None:
         OMSRuntimeException: The queue has no such partition (`ErrorKind.BAD_ARGUMENT`).
     """
     if not 0 <= partition < count:
-        step = f"It has {count}, numbered from 0"
+        step = f"The queue has {count} partition(s), numbered from 0"
         raise bad_argument(f"{queue} has no partition {partition}", next_step=step, field="partition")
 
 

@@ -37,7 +37,9 @@ def checked_settings(config: Mapping[str, Any], supported: Collection[str]) -> d
     changed = {name: getattr(given, name) for name in config if getattr(given, name) != getattr(plain, name)}
     for name, value in changed.items():
         if name in _DURATIONS and not 0 <= value <= 1e9:
-            raise bad_argument(f"{name}: {value}", next_step="Give seconds, at most a billion", field=name)
+            raise bad_argument(
+                f"{name}: {value}", next_step="Give a number of seconds, from 0 to one billion", field=name
+            )
         if name == "retention_bytes" and not 0 <= value <= END:
             raise bad_argument(f"{name}: {value}", next_step="Give a number of bytes, 0 or more", field=name)
         if name not in supported:

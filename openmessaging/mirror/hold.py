@@ -31,7 +31,10 @@ class Hold:
                 self._at = None
         except OMSSecurityException:
             self._is_allowed = False
-            text = "%s may delete messages before they are copied: holding them needs `receive,manage` on it"
+            text = (
+                "%s may delete messages before they are copied: "
+                "keeping them until then needs the rights `receive,manage` on the queue"
+            )
             _LOG.warning(text, self._queue)
 
     async def _seek(self, offsets: list[int]) -> None:

@@ -395,11 +395,11 @@ class _Run:
                 self._note(number, begin, reader.history)
             return _Start(producer, begin, None, True, reader, "")
         if reached > end:
-            text = f"{self._queue}, partition {number} ends at {end}, the mirror {self._name!r} was at {reached}"
-            raise bad_argument(text, next_step="It is another queue than before: give the mirror another --name")
+            text = f"{self._queue}, partition {number} ends at {end}, but the mirror {self._name!r} was at {reached}"
+            raise bad_argument(text, next_step="The queue has been replaced. Give the mirror another --name")
         if producer is None and reached > first and not self._was_there:
-            text = f"{self._queue} is not in the target any more, the mirror {self._name!r} was at {reached}"
-            raise bad_argument(text, next_step="Give the mirror another --name to begin anew")
+            text = f"{self._queue} is not in the target any more, but the mirror {self._name!r} was at {reached}"
+            raise bad_argument(text, next_step="Give the mirror another --name to start again")
         reader = await self._reader(number, reached, history)
         return _Start(producer, reached, None if mark is None else mark.at_ms, False, reader, stored)
 

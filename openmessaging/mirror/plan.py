@@ -40,10 +40,10 @@ class Plan(msgspec.Struct):
 
 
 _FOR_ALL = {
-    Capability.EXPIRY: "nothing expires there: expireTime is only kept as a header",
-    Capability.KEY_ORDER: 'consumers there cannot ask for order="key"; the order of a key in its partition is kept',
-    Capability.DEAD_LETTER: "there are no dead letters there",
-    Capability.TRANSACTIONS: "there are no transactions there",
+    Capability.EXPIRY: "nothing expires in the target: expireTime is only kept as a header",
+    Capability.KEY_ORDER: 'consumers of the target cannot ask for order="key", but partitions keep each key in order',
+    Capability.DEAD_LETTER: "the target has no dead letters",
+    Capability.TRANSACTIONS: "the target has no transactions",
 }
 
 
@@ -52,7 +52,9 @@ def general_losses(source: Driver, target: Driver) -> list[str]:
     lacks = source.capabilities - target.capabilities
     found = [text for capability, text in _FOR_ALL.items() if capability in lacks]
     if target.max_body_bytes < source.max_body_bytes:
-        found.append(f"a body of more than {target.max_body_bytes:,} bytes stops the mirror with 1413")
+        found.append(
+            f"a body of more than {target.max_body_bytes:,} bytes is too large for the target, and stops the mirror"
+        )
     if Capability.BROWSE not in source.capabilities:
         found.append("the source cannot be read by offset: messages are consumed by the mirror's own group")
     if not target.capabilities & {Capability.UNIQUE, Capability.BROWSE}:
@@ -71,10 +73,11 @@ async def step_of(source: Driver, target: Driver, queue: str) -> Step:
     losses = []
     if partitions != info.partitions:
         losses.append(
-            f"it has {partitions} partitions there, {info.partitions} here: keys keep their order, partitions change"
+            f"it has {partitions} partitions in the target and {info.partitions} in the source: "
+            "keys keep their order, but may change partitions"
         )
     if info.priority_partitions and Capability.PRIORITY not in target.capabilities:
-        losses.append("messages keep their priority as a header, and none overtakes another there")
+        losses.append("messages keep their priority as a header, but the target does not deliver by priority")
     if info.delayed:
         losses.append(f"{info.delayed:,} messages are not due yet: they are copied once they are, with --follow")
     if held := sum(count for _, count in info.held_back):

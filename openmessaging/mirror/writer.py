@@ -48,8 +48,8 @@ class State:
             try:
                 self._queues = msgspec.json.decode(path.read_bytes(), type=dict[str, dict[int, Mark]])
             except msgspec.DecodeError as cause:
-                step = "Delete it to begin anew, or give another --state"
-                raise bad_argument(f"{path} holds no positions of a mirror: {cause}", next_step=step) from cause
+                step = "Delete it to start again, or give another --state"
+                raise bad_argument(f"{path} is not a mirror's state file: {cause}", next_step=step) from cause
 
     def mark(self, queue: str, number: int) -> Mark | None:
         """The checkpoint of a partition of a queue (full name); None before the first `save`."""

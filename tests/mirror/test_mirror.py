@@ -187,7 +187,7 @@ async def into(target: str, *partitions: int) -> None:
                 await producer.send(producer.create_message("q", b"%d" % number, message_key=f"k{number % 7}"))
         moving = Mirror(source, end, name="m", state=Path("state.json"))
         plan = await moving.plan(["q"])
-        assert "partitions there" in plan.steps[0].losses[0]
+        assert "partitions in the target" in plan.steps[0].losses[0]
         assert not plan.is_lossless
         await moving.run(plan, lambda *_: None)
         assert (await compare(source, end, "q")).is_none

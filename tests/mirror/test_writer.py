@@ -27,5 +27,5 @@ def test_positions_survive(tmp_path: Path) -> None:
 def test_what_is_no_file_of_positions_is_refused(tmp_path: Path) -> None:
     path = tmp_path / "positions.json"
     path.write_text("[1]")
-    with pytest.raises(OMSRuntimeException, match="holds no positions"):
+    with pytest.raises(OMSRuntimeException, match="is not a mirror's state file"):
         State(path)

@@ -12,7 +12,7 @@ from openmessaging.model.errors import Code, OMSRuntimeException, error
 _PROBE_TIMEOUT = 3.0
 """Seconds in which a broker that does not name itself must answer a management request."""
 _FOR_OTHERS = (
-    "Use an Artemis, or a system that has another driver. Queues are created through Artemis' management, "
+    "Use ActiveMQ Artemis, or a system with its own driver. Queues are created through Artemis' management, "
     "which ActiveMQ Classic, Amazon MQ for ActiveMQ and Azure Service Bus lack"
 )
 

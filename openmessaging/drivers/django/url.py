@@ -16,7 +16,7 @@ def parse_url(url: str) -> AccessPoint:
     found = _URL.fullmatch(url)
     if found is None:
         step = "Write `django://default`, with a key of DATABASES"
-        raise error(Code.ACCESS_POINT_URL_ILLEGAL, "the URL names no database of Django", next_step=step)
+        raise error(Code.ACCESS_POINT_URL_ILLEGAL, "the URL does not name a Django database", next_step=step)
 
     alias, query = found.groups("")
     if postgresql.parse_url(f"postgresql://localhost?{query}").query != query:

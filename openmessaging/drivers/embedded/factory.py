@@ -191,7 +191,7 @@ class EmbeddedFactory(FactoryDefaults):
             StoreLock.acquire(shared.key).release()  # raises an error that names the owner
             raise error(
                 Code.SERVICE_NOT_AVAILABLE,
-                f"{shared.key} was in use until now",
+                f"{shared.key} was still in use by another process",
                 next_step="Try again",
                 kind=ErrorKind.LOCKED,
             )

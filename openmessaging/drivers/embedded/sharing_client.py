@@ -137,7 +137,7 @@ def _unreachable(directory: str, remote: bool) -> OMSRuntimeException:
         text = f"the store {directory} is in use by {_owner(directory)}, which cannot be reached from this machine"
         step = "Run `oms serve --store DIR` there, and open oms:oms://HOST:PORT/REGION here"
     elif not may_own(directory):
-        text = f"no process serves the store {directory}, and this one leaves that to the process that started it"
+        text = f"no process serves the store {directory}, and this process leaves serving it to its parent"
         step = "Check whether that process has ended or is suspended"
     else:
         text = f"the store {directory} is in use by {_owner(directory)}, which does not answer"

@@ -118,7 +118,9 @@ class BlockingEmbeddedDriver(Admin, BackupAdmin, DriverDefaults):
             subscription = settlement.subscription
             if getattr(subscription, "runner", None) is not self.runner:
                 step = "Acknowledge it with its consumer, after the transaction"
-                raise bad_receipt("a message that was received elsewhere", next_step=step)
+                raise bad_receipt(
+                    "the message was received elsewhere, so this transaction cannot acknowledge it", next_step=step
+                )
 
             group: Group = subscription.group  # type: ignore[attr-defined] # both embedded subscriptions have it
             found.append(Settled(group.id, settlement.lease_id, settlement.offsets, settlement.passage))

@@ -146,7 +146,7 @@ class Commits:
             elif pending.problem is not None and pending.claim:
                 text = f"an earlier commit that this depends on cannot be sent yet: {pending.problem}"
                 raise error(
-                    Code.SERVICE_NOT_AVAILABLE, text, next_step="Mend that; the commit is tried again by itself"
+                    Code.SERVICE_NOT_AVAILABLE, text, next_step="Fix that error. The commit is retried automatically"
                 )
             else:
                 await attempts.pause()
@@ -186,8 +186,8 @@ class Commits:
         undo = view.undo()
         data = encoded(batches) if batches else b""
         if len(data) > MAX_COMMIT_BYTES:
-            text = f"an emulated commit of {len(data):,} bytes, the limit is {MAX_COMMIT_BYTES:,}"
-            raise error(Code.BAD_PARAMETER, text, next_step="Commit less at once", kind=ErrorKind.TOO_LARGE)
+            text = f"the emulated commit has {len(data):,} bytes, but the limit is {MAX_COMMIT_BYTES:,}"
+            raise error(Code.BAD_PARAMETER, text, next_step="Commit fewer messages at a time", kind=ErrorKind.TOO_LARGE)
         parts = len(self._parts(data))
         pending = Pending(view.now_ms, parts, view.now_ms + CLAIM_MS)
         if parts > 1 and data != staged:
@@ -363,7 +363,7 @@ class Commits:
 
 
 def _unfinished(failure: OMSRuntimeException) -> OMSRuntimeException:
-    text = f"it is committed, but not all of its messages may be stored yet: {failure.reason}"
+    text = f"the transaction is committed, but not all of its messages may be stored yet: {failure.reason}"
     return error(
         Code.FLUSH_TO_DISK_TIMED_OUT, text, next_step="Do not send them again: a connected client completes the commit"
     )

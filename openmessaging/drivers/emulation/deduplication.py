@@ -83,7 +83,7 @@ class Numbers(msgspec.Struct, array_like=True):
             if begin <= first and first + count <= end:
                 return True
             if begin < first + count and first < end:
-                text = f"the numbers {first} to {first + count - 1} were stored in part"
+                text = f"only some of the sequence numbers {first} to {first + count - 1} were stored before"
                 raise bad_argument(text, next_step="Send the same batches again, or one message at a time")
         return False
 
@@ -118,9 +118,12 @@ def _current(view: View, unique: Unique) -> Named:
     data = view.get(f"producer/{unique.producer}")
     named = None if data is None else _named(data)
     if named is None or named.epoch != unique.epoch:
-        text = f"another producer has opened the name {unique.producer!r} since"
+        text = f"another producer has opened the name {unique.producer!r} and replaced this one"
         raise error(
-            Code.PRODUCER_ID_ALREADY_EXISTS, text, next_step="One producer per name: stop this one", field="name"
+            Code.PRODUCER_ID_ALREADY_EXISTS,
+            text,
+            next_step="Stop this producer: only one can use a name at a time",
+            field="name",
         )
     return named
 
@@ -358,5 +361,5 @@ class DeduplicationLayer(Layer):
 def _seconds(config: dict[str, Any]) -> float | None:
     given = config.get(WINDOW)
     if given is not None and (isinstance(given, bool) or not isinstance(given, int | float) or not 0 < given < 1e9):
-        raise bad_argument(f"{WINDOW}: {given!r} is not a time in seconds above 0", field=WINDOW)
+        raise bad_argument(f"{WINDOW}: {given!r} is not a positive number of seconds", field=WINDOW)
     return None if given is None else float(given)

@@ -177,11 +177,13 @@ class EmulatingDriver(Layer):
             if not value:
                 continue
             if not isinstance(value, str):
-                raise bad_argument(f"{name}: {value!r} is no text", field=name)
+                raise bad_argument(f"{name}: {value!r} is not a string", field=name)
             if name == "filter":
                 _compiled(value)
             elif full_name(value, split_name(queue)[0]) == queue:
-                raise bad_argument(f"{name}: {queue} names itself", next_step="Name another queue", field=name)
+                raise bad_argument(
+                    f"{name}: {queue} cannot refer to itself", next_step="Name another queue", field=name
+                )
             if self._settings.obstacle is not None:
                 step = f"Leave it out: it cannot be stored on this system, as {self._settings.obstacle}"
                 failure = unsupported(f"the setting {name} of {queue}, emulated,", next_step=step)

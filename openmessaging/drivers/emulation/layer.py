@@ -34,7 +34,7 @@ def log_obstacle(driver: Driver) -> str | None:
     needed = {Capability.KEEP, Capability.ADMIN, Capability.BROWSE, Capability.SEEK}
     if needed <= native.capabilities and native.traits.group_offsets != "none":
         return None
-    return "its queues are no logs that each group reads at its own offsets"
+    return "its queues are not logs that each group reads at its own offsets"
 
 
 async def outline(driver: Any, queue: str) -> QueueInfo:

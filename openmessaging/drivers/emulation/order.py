@@ -152,7 +152,7 @@ class OrderLayer(Layer):
         ordered = {use.queue for use in uses if use.config.order == "key"}
         compacted = sorted(ordered & {use.queue for use in uses if use.settings and use.settings.get("compact")})
         step = "Run one consumer of the group, or leave the queue uncompacted"
-        reason = "on the compacted queue {}, a message may be handled while another consumer has the one it replaced"
+        reason = "on the compacted queue {}, a message may be handled while another consumer handles the older one"
         found = [Problem(reason.format(queue), step, fatal=False) for queue in compacted]
         return found + await self._state.problems(self.native) if ordered else []
 

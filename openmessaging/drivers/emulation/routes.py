@@ -152,7 +152,7 @@ class RoutingLayer(Layer):
         """
         if any(isinstance(each, Deduplicate) for each in route.operators):
             step = "Leave the operator out, and deduplicate with send_once where the messages are sent"
-            raise unsupported("deduplicate in an emulated route, which a crash could make forget,", next_step=step)
+            raise unsupported("deduplicate in an emulated route, whose state a crash could lose,", next_step=step)
         if route.functions and Capability.KEY_ORDER not in self.capabilities:
             with advising(self):
                 raise missing_capability(Capability.KEY_ORDER, "a route with functions")
@@ -164,7 +164,7 @@ class RoutingLayer(Layer):
                 step = "Delete it, or choose another name"
                 raise error(
                     Code.DESTINATION_ALREADY_EXISTS,
-                    f"there is a route {route.name} already",
+                    f"the route {route.name} already exists",
                     next_step=step,
                     field="name",
                 )

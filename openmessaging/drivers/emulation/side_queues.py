@@ -102,7 +102,7 @@ class SideQueues:
             index = await described(self._driver, queue + INDEX)
         except OMSSecurityException as refusal:
             if not known.forbidden:
-                logger.info("priorities and long delays of %s are not seen by this account: %s", queue, refusal)
+                logger.info("priorities and long delays of %s are not visible to this account: %s", queue, refusal)
             self._known[queue] = _Known(until=now + _LOOK_RARELY, forbidden=True)
             return frozenset()
         if index is None:

@@ -47,6 +47,6 @@ def stacked(driver: Driver, allowed: frozenset[Capability], named: frozenset[Cap
     if unsafe := sorted(named.intersection(refused) - driver.capabilities):
         reason = "; ".join(f"{each.value!r} cannot be emulated on this system: {refused[each]}" for each in unsafe)
         own = [next_step_for(each, driver.enabled_by) for each in unsafe if each in driver.enabled_by]
-        step = ". ".join(["Leave it out, or write emulate='all' for all that is safe here", *own])
+        step = ". ".join(["Leave it out, or write emulate='all' for every emulation that is safe on this system", *own])
         raise OMSUnsupportException(Code.BAD_REQUEST, f"emulate: {reason}", next_step=step, field="emulate")
     return driver

@@ -153,7 +153,9 @@ class SharedState:
             if self._replica is not None:
                 raise
             if not self._warned:
-                logger.warning("emulations take %s for empty, as this account cannot read it: %s", self.queue, refusal)
+                logger.warning(
+                    "emulations treat %s as empty, because this account cannot read it: %s", self.queue, refusal
+                )
             replica, self._warned, self._read_at = None, True, asyncio.get_running_loop().time()
         if fresh and replica is not None:
             await self.update(lambda _: None)
@@ -199,7 +201,7 @@ class SharedState:
                         if replica is self._replica and not self._apply(replica, _records_of(deliveries)):
                             await self._load()
             except OMSRuntimeException as failure:  # Readers ask the system again, and report it.
-                logger.debug("%s cannot be followed now: %s", self.queue, failure)
+                logger.debug("new messages of %s cannot be read at present: %s", self.queue, failure)
                 if failure.code == Code.FORBIDDEN:
                     return
 
@@ -234,7 +236,7 @@ class SharedState:
 
     def _wrong_partitions(self, info: QueueInfo) -> OMSRuntimeException:
         text = f"the queue {self.queue} has {info.partitions} partitions, and the emulations need exactly one"
-        return bad_argument(text, next_step=f"Delete {self.queue}: it is made again with the right settings")
+        return bad_argument(text, next_step=f"Delete {self.queue}: it is then created again with the right settings")
 
     async def close(self) -> None:
         """Stop writing; updates in progress fail. A later call starts anew, so each user of the state may close it."""
@@ -367,7 +369,7 @@ class SharedState:
         change = view.change(self.new_id())
         data = encoded(change)
         if len(data) > self.record_bytes:
-            text = f"a change of {len(data):,} bytes to the emulations' state, the limit is {self.record_bytes:,}"
+            text = f"a change to the emulations' state has {len(data):,} bytes, but the limit is {self.record_bytes:,}"
             raise error(
                 Code.BAD_PARAMETER, text, next_step="Acknowledge fewer messages at once", kind=ErrorKind.TOO_LARGE
             )

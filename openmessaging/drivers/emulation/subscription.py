@@ -133,8 +133,8 @@ class DeliveryFilter:
             numbers = {name: float(value) for name, value in own.properties.items() if _is_number_as_text(value)}
             if numbers and self.condition.matches(own.properties | numbers, known.get):
                 self._checks_left = 0
-                text = "a filter on %s skips a message because %s is text, as in all other clients' messages. "
-                text += "Compare with text, or decide in the listener"
+                text = "a filter on %s skips a message because %s is a string, as in all other clients' messages. "
+                text += "Compare with a string, or decide in the listener"
                 logger.warning(text, delivery.destination, " or ".join(numbers))
         return False
 
@@ -443,7 +443,10 @@ class EmulatingSubscription(LayerSubscription):
             self.inner.ack(inner, list(copies))
         except OMSRuntimeException as failure:
             logger.warning(
-                "messages of %s come again, as %s did not take them: %s", self._spec.destination, queue, failure
+                "messages of %s will be redelivered, because %s did not accept them: %s",
+                self._spec.destination,
+                queue,
+                failure,
             )
             self._failure = self._failure or failure
 

@@ -96,7 +96,7 @@ class TableLayer(Layer):
                 self._views.pop(view_id, None)
             view.offsets, view.checked = offsets, now
         if view_id not in self._views:
-            raise bad_argument(f"the view {view_id} is over", next_step="Read the table again")
+            raise bad_argument(f"the view {view_id} has expired or was closed", next_step="Read the table again")
 
     async def close_view(self, view_id: int) -> None:
         """Close a view."""

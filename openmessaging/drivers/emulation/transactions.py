@@ -170,7 +170,7 @@ class TransactionLayer(Layer):
             text = (
                 f"{len(repeated)} of the messages were acknowledged by an earlier transaction, so this one is dropped"
             )
-            raise bad_argument(text, next_step="Handle the others when they come again", field="receipt")
+            raise bad_argument(text, next_step="Handle the other messages when they are redelivered", field="receipt")
 
         for subscription, messages in held.items():
             subscription.acknowledge(messages)
@@ -344,8 +344,12 @@ class TransactionalSubscription(LayerSubscription):
     def _lease(self, lease_id: int, offsets: Sequence[int]) -> _Lease:
         lease = self._leases.get(lease_id)
         if lease is None or not lease.left.issuperset(offsets):
-            text = f"lease {lease_id} of group {self._spec.group} is over, or a message of it is settled already"
-            raise bad_argument(text, next_step="Acknowledge it in the transaction only, and in time", field="receipt")
+            text = f"lease {lease_id} of group {self._spec.group} is over, or one of its messages is already settled"
+            raise bad_argument(
+                text,
+                next_step="Acknowledge the message only in the transaction, and before its lease expires",
+                field="receipt",
+            )
         return lease
 
     def acknowledge(self, messages: Sequence[_Held]) -> None:

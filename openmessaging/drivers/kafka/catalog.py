@@ -135,7 +135,8 @@ class Catalog:
 
 def unreadable(topic: Topic) -> str:
     """The warning for a topic whose partitioner cannot be detected without READ permission."""
-    return f"keys of {topic.native} are placed by CRC-32C, as up to 0.2, because the account may not read the topic"
+    cause = "the account may not read the topic"
+    return f"keys of {topic.native} are placed by CRC-32C, as in releases up to 0.2, because {cause}"
 
 
 def _shared(tasks: dict[str, asyncio.Task[T]], name: str, work: Callable[[], Awaitable[T]]) -> asyncio.Task[T]:

@@ -92,11 +92,12 @@ class Checks:
             yield Problem(unreadable(topic), SAY_IT, fatal=False)
         if topic.max_bytes > self._largest:
             reason = (
-                f"{topic.native} takes records of {topic.max_bytes:,} bytes, but at most {self._largest:,} are sent"
+                f"{topic.native} accepts records of {topic.max_bytes:,} bytes, but "
+                f"this client sends at most {self._largest:,}"
             )
             yield Problem(reason, f'Set KAFKA_SETTINGS={{"message.max.bytes": {topic.max_bytes}}}', fatal=False)
         if topic.replicas == 1 and self._topics.brokers.count > 1:
-            reason = f"{topic.native} has one replica, so it is lost with its broker"
+            reason = f"{topic.native} has one replica, so it is lost if its broker is lost"
             yield Problem(reason, f"Raise its {REPLICAS} with Kafka's own tools", fatal=False)
         elif topic.replicas > 2 and topic.config.get(IN_SYNC) == "1":
             reason = f"{topic.native} confirms sends that only one broker has, when the others lag"
@@ -121,7 +122,11 @@ class Checks:
             if failure.code not in (Code.FORBIDDEN, *_CERTAIN):
                 raise
             return Problem(f"the cluster refuses to {change} ({failure.reason})", failure.next_step)
-        return Problem(f"the declared settings {change}", "Leave them out if the topic is another team's", fatal=False)
+        return Problem(
+            f"the declared settings {change}",
+            "Leave the settings out if the topic belongs to another team",
+            fatal=False,
+        )
 
     async def _of_dead_letters(self, queue: str) -> Problems:
         step = "Create it and grant WRITE on it, or grant CREATE and WRITE"

@@ -78,9 +78,16 @@ class Creator:
     def _log_concessions(self, native: str, factor: int, left_out: list[str]) -> None:
         if left_out:
             level = logging.WARNING if IN_SYNC in left_out else logging.INFO
-            logger.log(level, "the topic %s has the cluster's own %s, by its policy", native, " and ".join(left_out))
+            logger.log(
+                level,
+                "the topic %s has the cluster's own %s, as the cluster's policy requires",
+                native,
+                " and ".join(left_out),
+            )
 
         if factor == BROKERS_CHOICE:
-            logger.warning("the topic %s has the cluster's own replication factor, by its policy", native)
+            logger.warning(
+                "the topic %s has the cluster's own replication factor, as the cluster's policy requires", native
+            )
         elif self._brokers.absent and factor == self._brokers.count:
             logger.warning("the topic %s has %d replicas, as the other brokers were down", native, factor)

@@ -284,7 +284,7 @@ def _without_transactions(reason: str, step: str) -> Feature:
 
 def _without_idempotence(reason: str) -> Feature:
     effect = "a message may be stored twice after a lost connection"
-    return Feature(False, Problem(f"{reason}: {effect}", "Drop repeats by their message id", fatal=False))
+    return Feature(False, Problem(f"{reason}: {effect}", "Drop duplicates by their message id", fatal=False))
 
 
 def _in_doubt(feature: str, failure: KafkaError, step: str) -> Feature:

@@ -118,7 +118,7 @@ def settings_of(access_point: AccessPoint, attributes: Mapping[str, Any]) -> dic
     given = attributes.get("TLS")
     if given is not None and not isinstance(given, bool | str | int):
         step = "Give True, or the files of TLS_AUTHORITY, TLS_CERTIFICATE and TLS_KEY"
-        raise bad_argument("TLS: Kafka's client takes no ssl.SSLContext", next_step=step, field="TLS")
+        raise bad_argument("TLS: Kafka's client does not accept an ssl.SSLContext", next_step=step, field="TLS")
     tls = (bool(given) and str(given).lower() not in ("0", "false", "no")) or any(files.values())
     settings: dict[str, Any] = {
         "bootstrap.servers": ",".join(
@@ -140,7 +140,7 @@ def settings_of(access_point: AccessPoint, attributes: Mapping[str, Any]) -> dic
     more = attributes.get(SETTINGS) or {}
     if not isinstance(more, Mapping):
         text = f"{SETTINGS}: a {type(more).__name__} is not a mapping"  # its value may hold a password
-        raise bad_argument(text, next_step="Give names and values", field=SETTINGS)
+        raise bad_argument(text, next_step="Give a dict of names and values", field=SETTINGS)
 
     settings.update(more)
     is_encrypted = tls or str(settings["security.protocol"]).upper().endswith("SSL")

@@ -11,12 +11,12 @@ _ASSIGNOR = (
     "Its consumers use another assignment strategy or protocol: stop them first, or match them with "
     '"partition.assignment.strategy" or "group.protocol" in KAFKA_SETTINGS'
 )
-_TOPIC_RIGHTS = "Ask for the right on the topic: WRITE to send, READ to receive"
+_TOPIC_RIGHTS = "Grant the permission on the topic: WRITE to send, READ to receive"
 _UNREACHABLE = Code.SERVICE_NOT_AVAILABLE, "Try again when Kafka answers"
 _PASSING = Code.SERVICE_NOT_AVAILABLE, "Try again in a moment"
 _ABORTED = "The brokers have aborted the transaction, as they do after a timeout. Try again"
 TRANSACTION_RIGHTS = (
-    'Ask for WRITE on transactional ids that begin with oms-, or with "transactional.id" of KAFKA_SETTINGS'
+    'Grant WRITE on transactional ids that begin with oms-, or with "transactional.id" of KAFKA_SETTINGS'
 )
 IF_NO_TRANSACTIONS = "If this service has no transactions, add transactions=false to the URL"
 IF_NO_IDEMPOTENCE = "If this service has no idempotent producers, add idempotence=false to the URL"
@@ -32,15 +32,15 @@ _CODES: dict[int, tuple[int, str]] = {
         Code.MESSAGE_BODY_TOO_LARGE,
         "Send a reference to it instead, or raise the topic's max.message.bytes",
     ),
-    KafkaError.RECORD_LIST_TOO_LARGE: (Code.MESSAGE_BODY_TOO_LARGE, "Send fewer at once"),
+    KafkaError.RECORD_LIST_TOO_LARGE: (Code.MESSAGE_BODY_TOO_LARGE, "Send fewer messages at a time"),
     KafkaError.INVALID_MSG_SIZE: (Code.MESSAGE_BODY_TOO_LARGE, "Send a reference to it instead"),
     KafkaError.TOPIC_AUTHORIZATION_FAILED: (Code.FORBIDDEN, _TOPIC_RIGHTS),
-    KafkaError.GROUP_AUTHORIZATION_FAILED: (Code.FORBIDDEN, "Ask for READ on the group"),
+    KafkaError.GROUP_AUTHORIZATION_FAILED: (Code.FORBIDDEN, "Grant READ on the group"),
     KafkaError.CLUSTER_AUTHORIZATION_FAILED: (Code.FORBIDDEN, "Request permission"),
     KafkaError.TRANSACTIONAL_ID_AUTHORIZATION_FAILED: (Code.FORBIDDEN, TRANSACTION_RIGHTS),
     KafkaError.SASL_AUTHENTICATION_FAILED: (Code.UNAUTHORIZED, "Check ACCOUNT_ID and ACCOUNT_KEY"),
     KafkaError._AUTHENTICATION: (Code.UNAUTHORIZED, "Check ACCOUNT_ID and ACCOUNT_KEY"),
-    KafkaError._TIMED_OUT: (Code.REQUEST_TIMEOUT, "It may have been done anyway"),
+    KafkaError._TIMED_OUT: (Code.REQUEST_TIMEOUT, "The call may have taken effect anyway"),
     KafkaError._MSG_TIMED_OUT: (Code.REQUEST_TIMEOUT, "It may have been stored anyway"),
     KafkaError._TIMED_OUT_QUEUE: _UNREACHABLE,
     KafkaError.REQUEST_TIMED_OUT: (Code.REQUEST_TIMEOUT, "It may have been stored anyway"),
@@ -102,7 +102,7 @@ def translate_error(failure: KafkaError | KafkaException, what: str = "", right:
     unlisted = _PASSING if is_retriable(said) else (Code.SERVER_ERROR, "Check the broker's log")
     code, step = _CODES.get(number, unlisted)
     if right and number == KafkaError.TOPIC_AUTHORIZATION_FAILED:
-        step = f"Ask for {right} on the topic"
+        step = f"Grant {right} on the topic"
 
     reason = f"{what}: {said.str()}" if what else said.str()
     found = error(code, reason, next_step=step, kind=_KINDS.get(number))

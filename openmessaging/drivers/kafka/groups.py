@@ -199,7 +199,7 @@ class Groups:
         except OMSRuntimeException as failure:
             if failure.code != Code.BAD_PARAMETER:
                 raise
-            step = "Stop them first: Kafka moves only groups without consumers"
+            step = "Stop the consumers first: Kafka can seek a group only while it has none"
             raise error(Code.BAD_REQUEST, f"group {group!r} has consumers", next_step=step) from failure
         finally:
             self._outdated.add(group)
@@ -273,7 +273,7 @@ class Groups:
         native = await self.id_of(group, topic)
         [positions] = await self.committed([native], topic)
         if not positions:
-            step = "List the groups; one that has settled nothing yet is not known"
+            step = "List the groups. Kafka knows a group only after it has settled a message"
             raise error(Code.DESTINATION_NOT_FOUND, f"group {group!r} of {topic.name!r} does not exist", next_step=step)
         return native, positions
 
@@ -326,7 +326,7 @@ class Groups:
         [positions] = await self.committed([native], stable=True)
         others = {each.topic for each in positions} - {topic.native}
         if others:
-            step = "Delete it with Kafka's own tools, which can leave the others"
+            step = "Delete it with Kafka's own tools, which can keep its offsets for the other topics"
             raise error(Code.BAD_REQUEST, f"group {group!r} also reads {', '.join(sorted(others))}", next_step=step)
         deleted = self._topics.admin.delete_consumer_groups([native], request_timeout=self._timeout)
         await self._topics.awaited(deleted[native], group)

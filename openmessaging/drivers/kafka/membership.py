@@ -43,7 +43,7 @@ _HAND_OVER = 10.0
 """The longest wait for in-flight messages to be settled when their partition is revoked, in seconds."""
 _REST, _SOON = 0.05, 0.005
 """Seconds between polls for rebalances: normally, and while joining."""
-_REJOINING = KafkaError(KafkaError._WAIT_COORD, "the consumer joins its group again")
+_REJOINING = KafkaError(KafkaError._WAIT_COORD, "the consumer is rejoining its group")
 _COMMIT_EVERY = 1.0
 _JOINING = 5.0
 """How long a seek or a close waits for a new consumer's first assignment, in seconds."""
@@ -387,7 +387,7 @@ class Membership:
                     raise
             if not has_told and (has_told := self._ask_coordinator() is None):
                 text = "a consumer of %s waits for an open transaction that has its group's offsets. "
-                text += "That of a killed worker ends after its transaction.timeout.ms"
+                text += "The transaction of a killed worker ends after its transaction.timeout.ms"
                 logger.warning(text, self.topic)
             self._check_in_callback()  # in the `except` block, a failed client call would keep this frame forever
             with self._mutex:

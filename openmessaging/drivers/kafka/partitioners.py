@@ -72,7 +72,7 @@ class Stated:
             raise bad_argument(f"partitioners: {by_topic!r} is not a mapping", next_step=step, field="partitioners")
         for name in (default or MURMUR2, *by_topic.values()):
             if not isinstance(name, str) or name not in PARTITIONERS:
-                step = f"There are: {', '.join(sorted(PARTITIONERS))}"
+                step = f"Choose from: {', '.join(sorted(PARTITIONERS))}"
                 raise bad_argument(f"partitioner: {name!r} is unknown", next_step=step, field="partitioner")
         self._default: str | None = default or None
         self._by_topic: Mapping[str, str] = by_topic

@@ -90,7 +90,11 @@ def _own(configs: Any) -> dict[str, str]:
 def count_of(given: Any, name: str) -> int:
     """Parse a replica count. Raises `Code.BAD_PARAMETER`."""
     if not str(given).isdecimal() or not 0 < int(given) < 1 << 15:
-        raise bad_argument(f"{name}: {given!r} is not a count", next_step="Give a whole number, 1 or more", field=name)
+        raise bad_argument(
+            f"{name}: {given!r} is not a valid number of replicas",
+            next_step="Give a whole number, 1 or more",
+            field=name,
+        )
     return int(given)
 
 

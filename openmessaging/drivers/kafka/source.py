@@ -263,7 +263,7 @@ class Member:
                 if at >= topic.partitions or (tracker.first and await reader.has(topic, at, *tracker.first)):
                     behind.remove(at)
         if behind:
-            text = "the topic %s was deleted and made again: partitions %s are read from their beginning"
+            text = "the topic %s was deleted and created again: partitions %s are read from their beginning"
             logger.warning(text, topic.native, sorted(behind))
             self.group.seek(dict.fromkeys(behind, 0))
 

@@ -360,7 +360,9 @@ class Topics:
             except OMSRuntimeException as failure:
                 if failure.code == Code.DESTINATION_NOT_FOUND and await self._exists(wanted[0][0].topic):
                     raise error(
-                        Code.SERVICE_NOT_AVAILABLE, failure.reason, next_step="Try again when its leader has it"
+                        Code.SERVICE_NOT_AVAILABLE,
+                        failure.reason,
+                        next_step="Try again when the partition's leader knows the topic",
                     ) from failure
                 raise
             if any(each.offset == OFFSET_INVALID for each in found):  # the only sign of a broken connection

@@ -324,7 +324,7 @@ class NamedTransactor(Transactor):
             if not failure.indefinite:
                 failure = fenced(self._name)
         elif failure.code == Code.MESSAGE_BODY_TOO_LARGE and self._sizes != self._client_sizes:
-            failure = self._given_up("was not made for the size limit of a topic")
+            failure = self._given_up("was opened with a size limit that does not fit one of the topics")
         return [failure] * len(requests)
 
     def _opened(self, topics: Sequence[Topic]) -> Producer:
@@ -348,12 +348,17 @@ class NamedTransactor(Transactor):
 
 def fenced(name: str) -> OMSRuntimeException:
     """The error for a commit of a named producer's earlier epoch."""
-    text = f"another producer has opened the name {name!r} since, or its transaction has timed out"
-    return error(Code.PRODUCER_ID_ALREADY_EXISTS, text, next_step="One producer per name: stop this one", field="name")
+    text = f"another producer has opened the name {name!r} and replaced this one, or its transaction has timed out"
+    return error(
+        Code.PRODUCER_ID_ALREADY_EXISTS,
+        text,
+        next_step="Stop this producer: only one can use a name at a time",
+        field="name",
+    )
 
 
 def _log_stalled() -> None:
-    text = "a transaction has waited %g s for Kafka, and holds up lists, results and the ends of jobs. %s"
+    text = "a transaction has waited %g s for Kafka, and delays atomic sends, results and the completion of jobs. %s"
     logger.warning(text, _STALLED_AFTER, IF_NO_TRANSACTIONS)
 
 

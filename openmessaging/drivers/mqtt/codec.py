@@ -53,7 +53,7 @@ def to_properties(record: Record, now_ms: int) -> Properties:
     for name, value in fields:
         if _REFUSED.search(name):
             step = "Use letters, digits and punctuation"
-            raise bad_format(name, "a name in MQTT holds no control characters", next_step=step)
+            raise bad_format(name, "a name in MQTT cannot contain control characters", next_step=step)
         if max(len(name), len(value)) * 4 > _LONGEST and max(len(name.encode()), len(value.encode())) > _LONGEST:
             reason = f"{name[:80]}: an MQTT string has at most {_LONGEST:,} bytes"
             raise error(Code.MESSAGE_ATTRIBUTES_TOO_LARGE, reason, field=name)

@@ -58,7 +58,7 @@ class MqttSource:
         """
         if self._session is not None and not self._session.client.is_connected():
             reason = "there is no connection to the broker"
-            raise error(Code.SERVICE_NOT_AVAILABLE, reason, next_step="Check whether it runs")
+            raise error(Code.SERVICE_NOT_AVAILABLE, reason, next_step="Check whether the broker is running")
 
     def resume(self, present: bool) -> None:
         """Handle a reconnect. If the session is `present`, the broker resends unacknowledged messages."""

@@ -110,7 +110,7 @@ class Checks:
         name = stream.native
         if info["config"].get("storage") == "memory":
             yield Problem(
-                f"the stream {name} is in memory, and does not outlast its servers", "Use `storage: file`", fatal=False
+                f"the stream {name} is in memory, and is lost when its servers stop", "Use `storage: file`", fatal=False
             )
         if stream.replicas < 3 and (info.get("cluster") or {}).get("name"):
             reason = f"the stream {name} has {stream.replicas} of 3 copies, so it stops when one of its nodes does"
@@ -163,7 +163,9 @@ class Checks:
             return
         config, edit = group.info["config"], f"nats consumer edit {group.info['stream_name']} {group.consumer}"
         if group.max_deliver > 0:
-            reason = f"{about} has max_deliver {group.max_deliver}: restarts can make dead letters of unseen messages"
+            reason = (
+                f"{about} has max_deliver {group.max_deliver}: restarts can turn unprocessed messages into dead letters"
+            )
             yield Problem(reason, f"{edit} --max-deliver=-1", fatal=False)
         if (waits := group.config.invisible_time + MARGIN) + MARGIN < spec.config.invisible_time:
             reason = f"{about} keeps its ack_wait of {waits:g} s: a process that stalls that long loses its leases"

@@ -337,7 +337,7 @@ def parse_response(data: bytes) -> dict[str, Any]:
     try:
         found: dict[str, Any] = _RESPONSE.decode(data)
     except msgspec.DecodeError:
-        raise ApiError(0, f"a subscriber that is no stream answered {data[:40]!r}") from None
+        raise ApiError(0, f"a subscriber that is not a stream answered {data[:40]!r}") from None
     refused = found.get("error")
     if refused:
         raise ApiError(int(refused.get("err_code", 0)), str(refused.get("description", "refused")))

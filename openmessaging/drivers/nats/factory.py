@@ -253,7 +253,7 @@ def _seed_in(name: str, given: str) -> str:
         found = None
     if found is None:
         step = "Give the path of a readable file from `nsc` or `nk -gen user`"
-        raise bad_argument(f"{name} leads to no seed of a user (SU…)", next_step=step, field=name)
+        raise bad_argument(f"{name} does not contain a user's seed (SU…)", next_step=step, field=name)
     return found[0]
 
 

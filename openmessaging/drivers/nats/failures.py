@@ -7,7 +7,7 @@ from openmessaging.model.errors import Code, OMSRuntimeException, error
 NO_STREAM, NO_CONSUMER, NO_MESSAGE = 10059, 10014, 10037
 PASSING = frozenset((10004, 10008, 10009, 10118, 10119, 10158, 10167))
 """Error codes of a cluster that is electing, recovering or overloaded. The request had no effect."""
-_ROOM = "Let space become free, or raise the limits of the stream or the account"
+_ROOM = "Free some space, or raise the limits of the stream or the account"
 _ONE_GROUP = "A work queue gives each subject to one group. Join that group, or receive from a subject that none has"
 _TRANSLATIONS = {
     code: translation
@@ -25,7 +25,10 @@ _TRANSLATIONS = {
         ((10101,), (Code.BAD_PARAMETER, "A group of a work queue starts at `earliest`, and cannot broadcast")),
         ((10109,), (Code.BAD_PARAMETER, "Use a stream that is not sealed")),
         ((10039, 10076), (Code.SERVICE_NOT_AVAILABLE, "Turn JetStream on for the server and the account")),
-        (PASSING, (Code.SERVICE_NOT_AVAILABLE, "Check that most nodes of the cluster run, then try again")),
+        (
+            PASSING,
+            (Code.SERVICE_NOT_AVAILABLE, "Check that a majority of the cluster's nodes are running, then try again"),
+        ),
     )
     for code in codes
 }
@@ -65,12 +68,14 @@ def forbidden(subject: str) -> OMSRuntimeException:
 
 def no_jetstream(about: str) -> OMSRuntimeException:
     """The error for requests that nothing answers."""
-    step = "Check that the server runs with JetStream (-js), and most nodes of a cluster"
+    step = "Check that the server runs with JetStream (-js), and that a majority of a cluster's nodes are up"
     return error(Code.SERVICE_NOT_AVAILABLE, f"{about}: JetStream does not answer", next_step=step)
 
 
 def unreachable(reason: str) -> OMSRuntimeException:
     """The error for a server that stays unreachable."""
     return error(
-        Code.SERVICE_NOT_AVAILABLE, f"the NATS server: {reason}", next_step="Check whether it runs, then try again"
+        Code.SERVICE_NOT_AVAILABLE,
+        f"the NATS server: {reason}",
+        next_step="Check whether the server is running, then try again",
     )

@@ -104,7 +104,7 @@ class Stream(msgspec.Struct, frozen=True):
         Raises `Code.BAD_PARAMETER` for a stream that cannot be sent to.
         """
         if not self.confirms or not self.subjects:
-            why = "confirms no message (no_ack)" if self.subjects else "has no subjects: it copies other streams"
+            why = "does not confirm messages (no_ack)" if self.subjects else "has no subjects: it copies other streams"
             raise bad_argument(f"the stream {self.native} {why}", next_step="Send to another queue")
         if not self.ours:
             return self.only_subject
@@ -126,7 +126,7 @@ class Stream(msgspec.Struct, frozen=True):
         is_subject = isinstance(chosen, str) and is_literal(chosen)
         if is_subject and all(any(covers(each, str(chosen)) for each in one) for one in (taken, self.subjects)):
             return str(chosen)
-        reason = f"{self.queue} takes {', '.join(taken)}: a message for it has no one subject"
+        reason = f"{self.queue} takes {', '.join(taken)}: it is unclear which subject to send the message to"
         step = f"Send to the subject as if it were a queue, or name one of these in the property {SUBJECT}"
         raise bad_argument(reason, next_step=step, field="destination")
 

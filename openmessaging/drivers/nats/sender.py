@@ -315,7 +315,7 @@ class Sender:
                 try:
                     answer = parse_response(reply.data)
                     if "seq" not in answer:
-                        raise ApiError(0, f"a subscriber of {messages[at][0]} that is no stream answered")
+                        raise ApiError(0, f"a subscriber of {messages[at][0]} that is not a stream answered")
                     acks[at] = int(answer["seq"]), bool(answer.get("duplicate"))
                 except ApiError as cause:
                     refusal = refusal or cause
@@ -358,7 +358,7 @@ def _timed(stream: Stream, partition: int, subject: str, record: Record, headers
 
 def _not_accepting(queue: str) -> OMSRuntimeException:
     step = "Check that a majority of the nodes that hold its stream are running"
-    return error(Code.SERVICE_NOT_AVAILABLE, f"{queue} takes no messages", next_step=step)
+    return error(Code.SERVICE_NOT_AVAILABLE, f"{queue} is not accepting messages", next_step=step)
 
 
 def _in_doubt(queue: str) -> OMSRuntimeException:

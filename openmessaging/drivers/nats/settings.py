@@ -123,7 +123,7 @@ def _applied(before: dict[str, Any], settings: Mapping[str, Any], version: Versi
     own = _native(settings.get("nats"), version)
     subject_fields = sorted(_OWN_SUBJECTS.intersection(own))
     if PARTITIONS in metadata and subject_fields:
-        reason = f"nats: the subjects of {config['name']} are its partitions, so it takes no `{subject_fields[0]}`"
+        reason = f"nats: the subjects of {config['name']} are its partitions, so it cannot have `{subject_fields[0]}`"
         raise bad_argument(reason, next_step="Create a new queue with that setting", field="nats")
 
     metadata |= own.pop("metadata", {})
@@ -174,7 +174,7 @@ def _fit_window(config: dict[str, Any], age_before: int) -> None:
     age, window = config.get("max_age", 0), config.get("duplicate_window")
     if DEDUPLICATES in config["metadata"]:
         if window and 0 < age < window:
-            reason = f"NATS deduplicates no longer than it keeps messages: {age / 1e9:g} s"
+            reason = f"NATS cannot deduplicate for longer than it keeps messages: {age / 1e9:g} s"
             step = "Raise `retention_age`, or lower `deduplication_window`"
             raise bad_argument(reason, next_step=step, field="deduplication_window")
     elif "mirror" not in config:
@@ -218,12 +218,16 @@ def _holds(present: Any, wanted: Any) -> bool:
 def _native(given: Any, version: Version) -> dict[str, Any]:
     """Check the setting `nats`, and convert its durations from seconds."""
     if not isinstance(given, Mapping | None):
-        raise bad_argument(f"nats: {shown(given)} is no dictionary", next_step="Give a stream's fields", field="nats")
+        raise bad_argument(
+            f"nats: {shown(given)} is not a dictionary",
+            next_step="Give a dictionary of a stream's settings",
+            field="nats",
+        )
     own = dict(given or {})
     for name, value in own.items():
         if name not in _SINCE:
-            step = f"There are: {', '.join(sorted(_SINCE))}"
-            raise bad_argument(f"nats: {shown(name)} is no setting of a stream", next_step=step, field="nats")
+            step = f"Choose from: {', '.join(sorted(_SINCE))}"
+            raise bad_argument(f"nats: {shown(name)} is not a stream setting", next_step=step, field="nats")
         if version < _SINCE[name]:
             raise unsupported(f"{name} before NATS {'.'.join(map(str, _SINCE[name]))}", next_step="Use a newer server")
         if name in _CHOICES and value not in _CHOICES[name]:
@@ -234,7 +238,9 @@ def _native(given: Any, version: Version) -> dict[str, Any]:
         elif name == "subjects" and isinstance(value, str):
             own[name] = value.split(",")
         elif name == "metadata" and not isinstance(value, Mapping):
-            raise bad_argument("nats: metadata is no dictionary", next_step="Give names with texts", field="nats")
+            raise bad_argument(
+                "nats: metadata is not a dictionary", next_step="Give a dictionary of strings", field="nats"
+            )
     return own
 
 
@@ -252,7 +258,9 @@ def _set(metadata: dict[str, str], key: str, present: bool) -> None:
 def _nanoseconds(name: str, seconds: Any) -> int:
     nanoseconds = round(_number(name, seconds) * 10**9)
     if nanoseconds >= 2**63:
-        raise bad_argument(f"{name}: {shown(seconds)} is too long", next_step="Give seconds", field=name)
+        raise bad_argument(
+            f"{name}: {shown(seconds)} is too long", next_step="Give a smaller number of seconds", field=name
+        )
     return nanoseconds
 
 

@@ -128,7 +128,7 @@ class NatsSource:
         self._trimmer.consider(self._stream)
         if forgotten:
             reason = f"NATS has forgotten the delivery of {forgotten} acknowledged message(s) of {self._stream.queue}"
-            step = "They come again: the server was killed, or the group was moved"
+            step = "They will be redelivered: the server was killed, or the group was moved"
             raise bad_argument(reason, next_step=step, field="receipt")
 
     async def nack(self, messages: Sequence[Received], delay: float, counted: bool) -> None:

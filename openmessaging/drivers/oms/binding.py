@@ -71,7 +71,7 @@ class Binding:
         if 2 * support[0] > len(self._listed):
             return None
         if not self._listed <= self._answers.keys() | self._silent:
-            return f"{node}, which the other hosts have yet to confirm"
+            return f"{node}, which the other hosts have not confirmed yet"
         for other in map(self._answers.get, sorted(self._listed)):
             # A node in term 0 is empty, and may be waiting to be added.
             if other is not None and other.term and not _alike(other, view) and self._support(other) >= support:

@@ -278,7 +278,9 @@ class ConnectionPool:
         try:
             self._sign_in(connection, secrets.token_hex(16), monotonic() + timeout)
         except (OSError, ProtocolError) as cause:
-            logger.debug("threads use the event loop's connection, since no other could be opened: %s", cause)
+            logger.debug(
+                "threads share the event loop's connection, because no other connection could be opened: %s", cause
+            )
             connection.close()
             self._paused_until = monotonic() + OPEN_PAUSE
             return False

@@ -528,4 +528,6 @@ def _copy_result(future: asyncio.Future[Any], task: asyncio.Task[Any]) -> None:
 def in_doubt(name: str) -> OMSRuntimeException:
     """Build the error for a non-idempotent call whose connection broke."""
     step = "Check whether it took effect, and retry if not"
-    return error(Code.REQUEST_TIMEOUT, f"the connection broke; {name} may have been done", next_step=step)
+    return error(
+        Code.REQUEST_TIMEOUT, f"the connection broke, so {name} may or may not have taken effect", next_step=step
+    )

@@ -225,7 +225,7 @@ class Connection(FramedConnection):
                 self._handle_unsolicited(frame)
             elif frame.skipped:
                 text = f"the answer has {frame.skipped:,} bytes, the limit is {self._reader.max_bytes:,}"
-                on_response(None, error(Code.MESSAGE_BODY_TOO_LARGE, text, next_step="Ask for less at once"))
+                on_response(None, error(Code.MESSAGE_BODY_TOO_LARGE, text, next_step="Request less data at a time"))
             elif kind == Kind.ERROR:
                 on_response(None, decode_body(kind, frame.body).error())
             else:
@@ -264,7 +264,7 @@ def plain_connection() -> Connection:
 
 def too_long(size: int, limit: int) -> OMSRuntimeException:
     """Build the error for a send that exceeds the frame limit."""
-    text = f"the list has {size:,} bytes, the limit is {limit:,} for what is stored together over a connection"
+    text = f"the list has {size:,} bytes, but the limit is {limit:,} for one send over a connection"
     return error(Code.MESSAGE_BODY_TOO_LARGE, text, next_step="Send several lists")
 
 

@@ -205,7 +205,7 @@ class OmsMailbox:
 
     def deny(self, failure: OMSSecurityException) -> None:
         """Log that the server refused to reopen it."""
-        logger.warning("a mailbox is closed: %s", failure)
+        logger.warning("a mailbox was closed, because the server refused to reopen it: %s", failure)
 
     def wake(self) -> None:
         """Do nothing: a mailbox has no pending work."""

@@ -128,7 +128,7 @@ class Hosts:
         """Find the serving leader. Raises `Code.SERVICE_NOT_AVAILABLE` if none does in time."""
         found = await self._find()
         if found is None:
-            raise _no_leader("no host of the URL answers as a node any more")
+            raise _no_leader("none of the URL's hosts answers as a cluster node any more")
         return found
 
     async def _find(self) -> Address | None:
@@ -297,5 +297,7 @@ class Hosts:
         return link.welcome.cluster
 
 
-def _no_leader(reason: str, step: str = "Try again; if it lasts, see `oms cluster status`") -> OMSRuntimeException:
+def _no_leader(
+    reason: str, step: str = "Try again. If the error persists, run `oms cluster status`"
+) -> OMSRuntimeException:
     return error(Code.SERVICE_NOT_AVAILABLE, reason, next_step=step, field=NOT_LEADER)

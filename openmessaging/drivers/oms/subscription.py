@@ -525,7 +525,7 @@ def too_late(spec: SubscriptionSpec, steps: Sequence[Step]) -> OMSRuntimeExcepti
 
     more = f"; {len(steps) - MAX_LISTED} more" if len(steps) > MAX_LISTED else ""
     text = f"{spec.destination}, group {spec.group}: too late for {'; '.join(named)}{more}"
-    step = "Expect these messages again; settle within the invisible time, or extend it"
+    step = "These messages will be delivered again. Settle within the invisible time, or extend it"
     return error(Code.BAD_PARAMETER, text, next_step=step, field="receipt")
 
 
@@ -568,7 +568,9 @@ class LeaseExtender:
             try:
                 asyncio.run(self._extend(asked))
             except (OSError, OMSRuntimeException) as cause:
-                logger.warning("messages in flight may be redelivered, their leases cannot be extended: %s", cause)
+                logger.warning(
+                    "messages in flight may be redelivered, because their leases cannot be extended: %s", cause
+                )
 
     async def _extend(self, asked: list[tuple[int, float]]) -> None:
         """Extend leases through a new connection, and wait until the server has confirmed that."""

@@ -27,7 +27,9 @@ _DELAYED = "SELECT message_id, partition, due_ms, key, length(body) FROM {schema
 def check_partitions(count: int) -> None:
     """Raise `Code.BAD_PARAMETER` for a number of partitions that a queue cannot have."""
     if not 1 <= count <= MAX_PARTITIONS:
-        raise bad_argument(f"partitions: {count}", next_step=f"Give 1 to {MAX_PARTITIONS}", field="partitions")
+        raise bad_argument(
+            f"partitions: {count}", next_step=f"Give a number from 1 to {MAX_PARTITIONS}", field="partitions"
+        )
 
 
 class Admin(Reader):
@@ -225,5 +227,7 @@ class Admin(Reader):
 
 def _checked_id(message_id: str) -> str:
     if not re.fullmatch("[0-9a-fA-F]{32}", message_id):
-        raise bad_argument(f"{message_id!r} is not a message id", next_step="Give that of the send", field="message_id")
+        raise bad_argument(
+            f"{message_id!r} is not a message id", next_step="Give the id that the send returned", field="message_id"
+        )
     return message_id.lower()

@@ -45,7 +45,9 @@ async def _server(pool: Pool) -> Problems:
         yield Problem(f"{name} is off, so {_IF_OFF[name]}", f"Set {name} = on", fatal=False)
     for holder, _, age in await pool.query(OLDEST_TRANSACTION):
         if age >= OLD_TRANSACTION:
-            yield Problem(f"{holder} keeps the dead rows of {age:,} transactions", END_IT, fatal=False)
+            yield Problem(
+                f"{holder} keeps vacuum from freeing the dead rows of {age:,} transactions", END_IT, fatal=False
+            )
 
 
 async def _queue(admin: Admin, queue: str, declared: Use | None, auto_create: bool) -> Problems:

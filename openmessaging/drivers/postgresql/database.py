@@ -104,9 +104,13 @@ def _check_server(facts: asyncpg.Record, is_pooled: bool) -> None:
     if facts["is_read_only"]:
         raise _unusable("the database is read-only", next_step="Connect to the primary")
     if facts["encoding"] not in ("UTF8", "SQL_ASCII"):
-        raise _unusable(f"the database's encoding is {facts['encoding']}", next_step="Use one in UTF8")
+        raise _unusable(
+            f"the database's encoding is {facts['encoding']}", next_step="Use a database with the encoding UTF8"
+        )
     if is_pooled and facts["isolation"] != _ISOLATION:
-        step = f"Use a role of its own, with ALTER ROLE … SET default_transaction_isolation = '{_ISOLATION}'"
+        step = (
+            f"Use a separate role for the queues, with ALTER ROLE … SET default_transaction_isolation = '{_ISOLATION}'"
+        )
         raise _unusable(f"transactions are {facts['isolation']} by default, behind a pooler", next_step=step)
 
 

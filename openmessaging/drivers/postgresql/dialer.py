@@ -125,7 +125,7 @@ class Dialer:
                 raise
             if tls.is_optional:
                 return await connect(ssl="disable")
-            step = "Turn it on there; or write sslmode=disable in the URL, if the network is trusted"
+            step = "Turn TLS on in the server, or write sslmode=disable in the URL, if the network is trusted"
             raise bad_argument(f"PostgreSQL at {host}:{port} has no TLS", next_step=step, field="TLS") from cause
 
 

@@ -47,11 +47,11 @@ class InBackground(NamedTuple):
 
 def other_database(vendor: str = "") -> OMSRuntimeException:
     """Return the error for a connection that does not lead to the queues."""
-    place = "another database than the queues are in"
+    place = "a database other than the one that has the queues"
     if vendor:
         place = f"{vendor}, {place}"
 
-    step = "Use a connection to their database, or the outbox"
+    step = "Use a connection to the queues' database, or the outbox"
     return bad_argument(f"connection: it leads to {place}", next_step=step, field="connection")
 
 

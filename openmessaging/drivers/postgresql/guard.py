@@ -72,8 +72,8 @@ class Guard:
         if identity is None:
             identity = yield InBackground(partial(self._await_visit, min(_LONG_WAIT, self._timeout)))
         if identity is None:
-            reason = "the queues cannot be checked, because a connection by their URL gets no answer"
-            step = "If a pool is full, name the same host, port and database as for yours, and start a worker first"
+            reason = "the queues cannot be checked, because a connection to the queues' URL gets no answer"
+            step = "If a pool is full, give the URL your connection's host, port and database, and start a worker first"
             raise error(Code.STORAGE_SERVICE_BUSY, reason, next_step=step, field="connection")
 
         if identity != (yield Statement(_IDENTITY, is_occasional=True)):

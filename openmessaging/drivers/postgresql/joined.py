@@ -132,7 +132,7 @@ def encode_batches(batches: Sequence[OutgoingBatch], targets: Mapping[str, Targe
             raise bad_argument("a send in your transaction cannot be deduplicated", next_step=step)
         if target.is_compacted and any(key is None for key, *_ in batch.messages):
             reason = f"{batch.queue} is compacted, so each message needs a key"
-            raise bad_argument(reason, next_step="Give it one", field="key")
+            raise bad_argument(reason, next_step="Give each message a key", field="key")
         encoded.append(batch)
 
     checked_size(encoded)

@@ -22,7 +22,7 @@ GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA "{schema}" TO "{role}";"""
 def check_schema(name: str) -> str:
     """Return a schema's name, which is the only name that stands in SQL. Raises `Code.BAD_PARAMETER`."""
     if not re.fullmatch("(?!pg_|public$)[a-z_][a-z0-9_]{0,62}", name):
-        step = "Name a schema for the queues alone, with up to 63 of a-z, 0-9 and _"
+        step = "Use a separate schema for the queues, named with up to 63 characters from a-z, 0-9 and _"
         raise bad_argument(f"schema: {name!r}", next_step=step, field="schema")
     return name
 

@@ -39,8 +39,8 @@ def checked_size(batches: Sequence[Batch]) -> int:
     """The bytes of one transaction's batches. Raises `Code.MESSAGE_BODY_TOO_LARGE` beyond `MAX_BYTES`."""
     size = sum(len(each[0] or b"") + len(each[1]) + len(each[2]) for batch in batches for each in batch.messages)
     if size > MAX_BYTES:
-        reason = f"the messages take {size:,} bytes; PostgreSQL stores {MAX_BYTES:,} at once"
-        raise error(Code.MESSAGE_BODY_TOO_LARGE, reason, next_step="Send fewer together")
+        reason = f"the messages take {size:,} bytes, but the limit for one send is {MAX_BYTES:,}"
+        raise error(Code.MESSAGE_BODY_TOO_LARGE, reason, next_step="Send fewer messages at a time")
     return size
 
 

@@ -109,7 +109,7 @@ class Source:
         in_time = await self._pool.value("acknowledge", to_runs(each.receipt for each in messages), False)
         self._changed(self._spec.destination)
         if not in_time:
-            reason = f"a lease of group {self._spec.group} was over before its acknowledgement arrived"
+            reason = f"a lease of group {self._spec.group} expired before its acknowledgement arrived"
             raise bad_argument(reason, next_step="Settle within the invisible time, or extend it", field="receipt")
 
     async def nack(self, messages: Sequence[Received], delay: float, counted: bool) -> None:

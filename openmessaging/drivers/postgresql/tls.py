@@ -110,9 +110,15 @@ def _tls_files(options: Mapping[str, str], attributes: Mapping[str, Any]) -> lis
 
 def _check_context(given: ssl.SSLContext, mode: str, oldest: str) -> None:
     if {"verify-full": not given.check_hostname, "verify-ca": given.verify_mode == ssl.CERT_NONE}.get(mode):
-        raise _refusal(f"the options need {mode}, but the context in TLS checks less", "Give one that verifies")
+        raise _refusal(
+            f"the options need {mode}, but the SSLContext in the attribute TLS verifies less",
+            "Give a context that verifies the server's certificate",
+        )
     if oldest and given.minimum_version < _VERSIONS[oldest]:
-        raise _refusal(f"the options need {oldest}, but the context in TLS allows less", "Set its minimum_version")
+        raise _refusal(
+            f"the options need {oldest}, but the SSLContext in the attribute TLS allows older versions",
+            "Set its minimum_version",
+        )
 
 
 def _mode(options: Mapping[str, str], authority: str) -> str:

@@ -92,7 +92,7 @@ def _options(query: str) -> tuple[dict[str, str], str, str]:
             options[name] = part
         elif not _IGNORED.fullmatch(name):  # before connecting, since it may be a mistyped sslmode or schema
             what = "an unknown option" if "@" in query or "password" in place else f"the unknown option {name}"
-            raise _invalid(f"has {what}", f"There are schema, emulate, partitions, {', '.join(VARIABLES)}")
+            raise _invalid(f"has {what}", f"The options are schema, emulate, partitions, {', '.join(VARIABLES)}")
         if name == "hostaddr":
             place[name] = value
         if name != "password":
@@ -106,10 +106,10 @@ def _addresses(written: str, place: dict[str, str]) -> tuple[tuple[str, int], ..
     other = place.get("host") or ("" if own[0][0] else os.environ.get("PGHOST") or place.get("hostaddr"))
     hosts = list(map(_address, other.split(","))) if other else own
     if not hosts[0][0] and (os.environ.get("PGSERVICE") or os.environ.get("PGHOSTADDR")):
-        raise _invalid("has no host", "Name it: PGSERVICE and PGHOSTADDR are not read")
+        raise _invalid("has no host", "Put the host in the URL: PGSERVICE and PGHOSTADDR are not read")
     ports = (place.get("port") or (other and own[0][1]) or os.environ.get("PGPORT") or str(PORT)).split(",")
     if len(ports) not in (1, len(hosts)):
-        raise _invalid("has not one port for each host")
+        raise _invalid("must have one port, or one port for each host")
     addresses = []
     for (host, own_port), listed in zip(hosts, ports * len(hosts), strict=False):
         port = listed if place.get("port") else own_port or listed

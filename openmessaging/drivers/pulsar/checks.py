@@ -86,7 +86,7 @@ class Checks:
             await self._connection.admin("GET", f"namespaces/{quote(space)}/permissions")
         except OMSRuntimeException as failure:
             if failure.code == Code.FORBIDDEN:  # not fatal: a cluster may have its own authorization rules
-                return Problem(f"there is no queue {queue}, and the account is no admin of its tenant", step, False)
+                return Problem(f"there is no queue {queue}, and the account is not an admin of its tenant", step, False)
             if failure.code == Code.DESTINATION_NOT_FOUND:
                 return Problem(f"there is no namespace {space} for {queue}", "Create it first", fatal=False)
             raise

@@ -253,7 +253,7 @@ def check_redirect(url: str, location: str, *, may_leave: bool) -> None:
     origin, target = urlsplit(url), urlsplit(location)
     step = "Give every broker a webServicePortTls, or name a Pulsar proxy in the attribute admin"
     if target.scheme not in ("http", "https") or "/admin/v2/" not in target.path:
-        why, step = "which is no broker's admin API", "Name the brokers or a Pulsar proxy in the attribute admin"
+        why, step = "which is not a broker's admin API", "Name the brokers or a Pulsar proxy in the attribute admin"
     elif target.scheme == "http" and origin.scheme == "https":
         why = "which is without TLS"
     elif (

@@ -13,7 +13,10 @@ from openmessaging.model.errors import Code, OMSRuntimeException, error
 _LOG_IN = "Check the attribute ACCOUNT_KEY (a token), OAUTH2 or TLS_CERTIFICATE"
 CHECK_SETTINGS = "Check the attributes PULSAR_CLIENT, PULSAR_PRODUCER and PULSAR_CONSUMER"
 _CODES = {
-    "TopicNotFound": (Code.DESTINATION_NOT_FOUND, "Create it, or let the first use do so: attribute auto_create"),
+    "TopicNotFound": (
+        Code.DESTINATION_NOT_FOUND,
+        "Create it, or set the attribute auto_create to create it on first use",
+    ),
     "SubscriptionNotFound": (Code.DESTINATION_NOT_FOUND, "A group is created by its first consumer"),
     "MessageTooBig": (
         Code.MESSAGE_BODY_TOO_LARGE,
@@ -31,7 +34,7 @@ _CODES = {
     ),
     "ProducerBusy": (
         Code.BAD_PARAMETER,
-        "The topic has an exclusive producer, one of this name, or its most producers",
+        "The topic has an exclusive producer, a producer of this name, or its maximum number of producers",
     ),
     "ProducerFenced": (Code.BAD_PARAMETER, "The topic has an exclusive producer: close that first"),
     "IncompatibleSchema": (

@@ -95,7 +95,7 @@ def _parameters(given: object) -> dict[str, str]:
         try:
             found = {**json.loads(Path(file).read_bytes()), **found}
         except (OSError, TypeError, ValueError) as failure:
-            reason = f"OAUTH2: private_key is no readable JSON file: {type(failure).__name__}"
+            reason = f"OAUTH2: private_key is not a readable JSON file: {type(failure).__name__}"
             raise bad_argument(reason, next_step=step, field="OAUTH2") from None
     if missing := [name for name in ("issuer_url", "client_id", "client_secret") if not found.get(name)]:
         raise bad_argument(f"OAUTH2 lacks {missing[0]}", next_step=step, field="OAUTH2")

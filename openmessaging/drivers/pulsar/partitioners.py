@@ -70,7 +70,9 @@ def _place(name: str, key: str, count: int) -> int:
 def partitioner(name: object) -> Callable[[str, int], int]:
     """The function from a key and a number of partitions to the partition. Raises `Code.BAD_PARAMETER`."""
     if not isinstance(name, str) or name not in _HASHES:
-        raise bad_argument(f"partitioner: {name!r}", next_step=f"There are: {', '.join(_HASHES)}", field="partitioner")
+        raise bad_argument(
+            f"partitioner: {name!r}", next_step=f"Choose from: {', '.join(_HASHES)}", field="partitioner"
+        )
     return partial(_place, name)
 
 

@@ -60,7 +60,7 @@ def checked(config: Mapping[str, Any]) -> dict[str, Any]:
     if not isinstance(given, Mapping) or given.keys() - _NATIVE:
         wrong = sorted(given.keys() - _NATIVE)[0] if isinstance(given, Mapping) else given
         step = f"Give a dict with some of: {', '.join(sorted(_NATIVE))}"
-        raise bad_argument(f"pulsar: {wrong!r} is no topic policy", next_step=step, field="pulsar")
+        raise bad_argument(f"pulsar: {wrong!r} is not a topic policy", next_step=step, field="pulsar")
     native = {name: _decoded(name, value) for name, value in given.items()}
     if "partitioner" in native:
         partitioner(native["partitioner"])

@@ -128,8 +128,8 @@ def _with_encryption(producer: dict[str, Any], key_reader: object) -> dict[str, 
     Raises `Code.BAD_PARAMETER` if they would send in clear unasked.
     """
     if key_reader is not None and "encryption_key" not in producer:
-        reason = "PULSAR_CONSUMER decrypts messages, and their dead letters would be stored in clear"
-        step = "Give PULSAR_PRODUCER an encryption_key: the key's name, or None to send in clear"
+        reason = "PULSAR_CONSUMER decrypts messages, and their dead letters would be stored unencrypted"
+        step = "Give PULSAR_PRODUCER an encryption_key: the key's name, or None to send unencrypted"
         raise bad_argument(reason, next_step=step, field="PULSAR_PRODUCER")
     if not producer.get("encryption_key") or producer.get("crypto_key_reader") is not None:
         return producer
@@ -149,7 +149,7 @@ def _arguments(attributes: Mapping[str, Any], attribute: str, function: Callable
         if name in _RESERVED:
             raise bad_argument(f"{attribute}: {name} cannot be set", next_step=_RESERVED[name], field=attribute)
         if name == "self" or name not in parameters:
-            step = f"There are: {', '.join(sorted(parameters.keys() - _RESERVED.keys() - {'self'}))}"
+            step = f"Choose from: {', '.join(sorted(parameters.keys() - _RESERVED.keys() - {'self'}))}"
             raise bad_argument(f"{attribute}: pulsar-client has no {name!r}", next_step=step, field=attribute)
     return {name: _converted(f"{attribute}.{name}", value, parameters[name].default) for name, value in given.items()}
 

@@ -213,7 +213,7 @@ class RabbitmqAdmin(PartialDriver):
         found = sorted(name for name in await self._names("listing queues") if split_name(name)[0] == namespace)
         if not found and namespace != DEFAULT_NAMESPACE:
             reason = f"there is no namespace {namespace}"
-            raise error(Code.NAMESPACE_NOT_FOUND, reason, next_step="It begins with its first queue")
+            raise error(Code.NAMESPACE_NOT_FOUND, reason, next_step="A namespace exists once it has a queue")
         return found
 
     async def list_namespaces(self) -> list[str]:

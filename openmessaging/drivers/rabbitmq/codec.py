@@ -123,7 +123,7 @@ def _move_own_fields(fields: dict[str, Any], properties: Properties, user: str) 
 def short_text(name: str, value: object) -> str:
     """Check the value of a routing key or a property of RabbitMQ's own. Raises `Code.MESSAGE_ATTRIBUTES_TOO_LARGE`."""
     if not isinstance(value, str) or len(value.encode() if name == ROUTING_KEY else bytes_of_key(value)) > 255:
-        step = f"Give text of at most {MAX_SHORT_BYTES} bytes"
+        step = f"Give a string of at most {MAX_SHORT_BYTES} bytes"
         reason = f"{name}: RabbitMQ cannot take {value!r:.60}"
         raise error(Code.MESSAGE_ATTRIBUTES_TOO_LARGE, reason, next_step=step, field=name)
     return value
@@ -134,13 +134,13 @@ def _check_size(fields: dict[str, Any]) -> None:
     for name, value in fields.items():
         length = len(name) if name.isascii() else len(name.encode())
         if length > MAX_NAME_BYTES:
-            reason = f"RabbitMQ takes names of properties of at most {MAX_NAME_BYTES} bytes, {name[:40]}… has {length}"
+            reason = f"RabbitMQ limits a property's name to {MAX_NAME_BYTES} bytes, but {name[:40]}… has {length}"
             raise error(Code.MESSAGE_ATTRIBUTES_TOO_LARGE, reason, next_step="Use a shorter name", field=name)
         size += length + 16
         if isinstance(value, str):
             size += len(value) if value.isascii() else len(value.encode())
     if size > MAX_HEADER_BYTES:
-        reason = f"properties and headers have {size:,} bytes, RabbitMQ takes {MAX_HEADER_BYTES:,}"
+        reason = f"properties and headers have {size:,} bytes, but RabbitMQ's limit is {MAX_HEADER_BYTES:,}"
         raise error(Code.MESSAGE_ATTRIBUTES_TOO_LARGE, reason, next_step="Put them into the body", field="properties")
 
 

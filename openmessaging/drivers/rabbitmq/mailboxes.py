@@ -142,7 +142,7 @@ class Mailboxes:
             try:
                 return await self._attach(address, declare)
             except OMSRuntimeException as failure:
-                logger.debug("the mailbox %s is not open again yet: %s", address, failure)
+                logger.debug("the mailbox %s has not been reopened yet: %s", address, failure)
                 is_locked = failure.kind == ErrorKind.LOCKED
             if is_locked and was_locked:
                 self._moved[address] = _new_name()

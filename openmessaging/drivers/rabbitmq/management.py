@@ -89,5 +89,5 @@ def _node(url: str) -> SplitResult:
         parts = urlsplit(url)
         if parts.scheme in ("http", "https") and parts.hostname and parts.port != 0 and parts.username is None:
             return parts
-    reason = "management: not an http or https URL without an account"
+    reason = "management: must be an http or https URL without a user name or password"
     raise bad_argument(reason, next_step=f"Write {_EXAMPLE}", field="management")

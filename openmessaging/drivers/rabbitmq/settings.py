@@ -48,7 +48,7 @@ def plan_of(partitions: int, config: Mapping[str, Any], streams: bool) -> Plan:
     """
     for name, value in config.items():
         if name not in _SUPPORTED and value != getattr(QueueConfig(), name, None):
-            step = 'RabbitMQ lacks it. Leave it out, or allow the emulations there are: emulate="all"'
+            step = 'RabbitMQ lacks it. Leave it out, or allow the available emulations with emulate="all"'
             raise unsupported(f"the setting {name}", next_step=step)
     if partitions < 1:
         raise bad_argument(f"partitions: {partitions} is less than 1", next_step="Use 1 or more", field="partitions")
@@ -68,7 +68,7 @@ def plan_of(partitions: int, config: Mapping[str, Any], streams: bool) -> Plan:
     if plan.exchange and (partitions > 1 or plan.arguments != QUORUM or config.get("retention") == "keep"):
         raise _wrong("an exchange holds no messages", "Leave out partitions, retention and x-… arguments")
     if plan.bindings and partitions > 1:
-        raise _wrong("a queue with bindings has one partition", "Leave out `partitions`")
+        raise _wrong("a queue with bindings must have one partition", "Leave out `partitions`")
     if not plan.exchange and (streams or config.get("retention") == "keep"):
         plan.stream = stream
     return plan
@@ -82,12 +82,14 @@ def _add_own(plan: Plan, given: object) -> None:
             plan.bindings = _bindings(value)
         elif name == "exchange":
             if value not in _EXCHANGE_TYPES:
-                raise _wrong(f"exchange: {value!r}", f"There are: {', '.join(_EXCHANGE_TYPES)}")
+                raise _wrong(f"exchange: {value!r}", f"Choose from: {', '.join(_EXCHANGE_TYPES)}")
             plan.exchange = value
         elif str(name).startswith("x-") and isinstance(value, str | int):
             plan.arguments[name] = value
         else:
-            raise _wrong(f"{name}={value!r}", "There are `bindings`, `exchange`, and x-… with text or a whole number")
+            raise _wrong(
+                f"{name}={value!r}", "Use `bindings`, `exchange`, or an x-… argument with a string or a whole number"
+            )
     kind = plan.arguments["x-queue-type"]
     if kind not in ("quorum", "classic"):
         raise _wrong(f"x-queue-type: {kind!r}", 'Use quorum or classic; retention="keep" adds a stream')

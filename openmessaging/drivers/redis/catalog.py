@@ -253,7 +253,7 @@ class Catalog:
     def accepted(self, config: Mapping[str, Any], partitions: int, before: Queue | None) -> dict[str, Any]:
         """Validate and return the settings of a new or changed queue. Raises as `checked_config`."""
         if not 1 <= partitions <= 1024:
-            raise bad_argument(f"{partitions} partitions, 1 to 1,024 are possible", field="partitions")
+            raise bad_argument(f"partitions: {partitions} is not between 1 and 1,024", field="partitions")
         return checked_config(config, {} if before is None else before.settings)
 
     async def create(self, name: str, partitions: int, config: Mapping[str, Any], keys: Keys | None = None) -> Queue:

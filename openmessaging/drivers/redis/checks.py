@@ -78,7 +78,7 @@ def _settings_problem(catalog: Catalog, use: Use, queue: Queue | None) -> Proble
 
     if setting := trimming(settings):
         text = f"{use.queue} has no settings of this library yet, and {setting} will delete its entries"
-        return Problem(text, "Leave it out if other programs read the stream", fatal=False)
+        return Problem(text, "Leave that setting out if other programs read the stream", fatal=False)
     return None
 
 
@@ -155,7 +155,8 @@ async def _refused(connection: Connection, commands: Sequence[Command]) -> str:
 async def _of_account(features: Features) -> Problems:
     if not features.has_scripts:
         text = (
-            "the account has no scripts or no keys __oms:*: a repeated send may be stored twice, and nothing is trimmed"
+            "the account may not run scripts or use the keys __oms:*, "
+            "so a repeated send may be stored twice, and nothing is trimmed"
         )
         yield Problem(text, MORE_RIGHTS, fatal=False)
         return
@@ -200,7 +201,8 @@ async def _of_replicas(connection: Connection) -> Problems:
         yield NotChecked.of(f"the login at {silent} (no answer)", "Check that these nodes run and can be reached")
     if listed := ", ".join(refusing):
         text = (
-            f"the login is refused by {listed}, so calls fail with 1401 when a failover makes such a replica a master"
+            f"the login is refused by {listed}, "
+            "so calls will fail as unauthorized if a failover makes such a replica a master"
         )
         yield Problem(text, "Run ACL SETUSER on each node, and save it (ACL SAVE or CONFIG REWRITE)", fatal=False)
 
@@ -214,7 +216,11 @@ async def _of_settings(connection: Connection) -> Problems:
     unknown = []
     step = "Set appendonly yes and appendfsync always. On a managed service, turn on persistence or add a replica"
     if has_log == b"no":
-        yield Problem("Redis writes no log, so a restart loses all since its last snapshot", step, fatal=False)
+        yield Problem(
+            "Redis writes no log (appendonly is off), so a restart loses everything since its last snapshot",
+            step,
+            fatal=False,
+        )
     elif syncs is None:
         unknown.append("persistence")
     elif syncs != b"always":
@@ -259,7 +265,7 @@ async def _of_replication(connection: Connection, wait_replicas: int | None) -> 
         yield NotChecked.of("the number of replicas (the server does not show its role)", "Allow +role")
     elif replicas is not None and replicas < wait_replicas:
         text = f"wait_replicas is {wait_replicas}, but the master has {replicas}, so sends fail"
-        yield Problem(text, "Bring the replicas back, or lower it", fatal=False)
+        yield Problem(text, "Bring the replicas back, or lower wait_replicas", fatal=False)
 
 
 def _no_wait(role: object, waited: object) -> Problem:

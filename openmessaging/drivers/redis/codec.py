@@ -94,7 +94,7 @@ def _restore_binary_fields(values: dict[str, Any], members: dict[str, bytes], pr
 
 
 def _not_a_field_map() -> OMSRuntimeException:
-    text = f"a queue of field maps takes a JSON object with at least one value, and no name that begins with {PREFIX}"
+    text = f"a queue of field maps needs a JSON object with at least one value, and no name that begins with {PREFIX}"
     step = 'Send a dict or a dataclass, or set redis={"fields": False}'
     return error(Code.MESSAGE_ATTRIBUTES_TOO_LARGE, text, next_step=step, field="data")
 
@@ -115,8 +115,8 @@ def _counted(entry: list[Argument]) -> list[Argument]:
     if len(entry) > 2 * MAX_FIELDS:
         raise error(
             Code.MESSAGE_ATTRIBUTES_TOO_LARGE,
-            f"{len(entry) // 2:,} fields, Redis takes {MAX_FIELDS:,}",
-            next_step="Put them into the body",
+            f"the message has {len(entry) // 2:,} fields, but the limit in Redis is {MAX_FIELDS:,}",
+            next_step="Move some properties into the body",
         )
     return entry
 

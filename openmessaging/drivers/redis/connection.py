@@ -48,7 +48,9 @@ class Outage:
         if not await self._attempts.pause():
             text = f"Redis was unavailable for {self._seconds:.0f} s: {lost}"
             if self._sent:
-                raise error(Code.REQUEST_TIMEOUT, f"{text}; it may have been done", next_step=lost.next_step) from lost
+                raise error(
+                    Code.REQUEST_TIMEOUT, f"{text}; the call may have taken effect", next_step=lost.next_step
+                ) from lost
             raise error(Code.SERVICE_NOT_AVAILABLE, text, next_step=lost.next_step) from lost
 
 

@@ -163,7 +163,7 @@ class RedisDriver(Admin):
         prefixes = {self._sender.prefix_of(outgoing.destination) for outgoing in batches}
         prefixes.update(source.queue.keys.prefix for source in sources)
         if len(prefixes) > 1:
-            step = "Give their names one hash tag, as in {shop}:orders"
+            step = "Put the same hash tag in the queues' names, as in {shop}:orders"
             if all(isinstance(source, RedisSource) for source in sources):  # The emulation cannot settle a task's job.
                 step += '; or connect with emulate="transactions"'
             raise unsupported("a transaction over queues in several slots of a cluster", next_step=step)

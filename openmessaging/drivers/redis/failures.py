@@ -13,7 +13,7 @@ from redis.exceptions import (
 
 from openmessaging.model.errors import Code, OMSRuntimeException, error
 
-RIGHTS = "Let the account use it (ACL SETUSER); the page on Redis lists the rights"
+RIGHTS = "Let the account use it (ACL SETUSER); the guide to Redis lists the permissions"
 _CODES: dict[str, tuple[int, str]] = {
     "OMSCHANGED": (Code.SERVICE_NOT_AVAILABLE, "The queue was deleted or changed meanwhile: try again"),
     "OMSTHERE": (Code.DESTINATION_ALREADY_EXISTS, "Use another name"),
@@ -68,5 +68,10 @@ def translate_error(answer: Exception | str, what: str = "") -> OMSRuntimeExcept
 
 def fenced(producer: str | None) -> OMSRuntimeException:
     """The error for a named producer that a newer one of the same name has fenced."""
-    text = f"another producer has opened the name {producer!r} since"
-    return error(Code.PRODUCER_ID_ALREADY_EXISTS, text, next_step="One producer per name: stop this one", field="name")
+    text = f"another producer has opened the name {producer!r} and replaced this one"
+    return error(
+        Code.PRODUCER_ID_ALREADY_EXISTS,
+        text,
+        next_step="Stop this producer: only one can use a name at a time",
+        field="name",
+    )

@@ -33,7 +33,7 @@ _FOR_JOBS = (
 )
 """The commands that the job table needs."""
 OTHER_LAYOUT = (
-    "this database needs the key layout of a cluster, but has queues in that of a single server, "
+    "this database needs the key layout of a cluster, but has queues in the layout of a single server, "
     "whose settings, partitions, retries and jobs cannot be used"
 )
 LEAVE_OTHER_LAYOUT = (

@@ -149,7 +149,7 @@ def known_offset(entry: bytes) -> int:
         step = "Consume it in a group; only reading by position needs an offset"
         raise error(
             Code.STORAGE_SERVICE_ERROR,
-            f"entry {entry.decode()} has no offset: its id is beyond 2^43 ms or 2^20 a ms",
+            f"entry {entry.decode()} has no offset: its id has a time beyond 2^43 ms or a sequence number beyond 2^20",
             next_step=step,
         )
     return offset

@@ -65,7 +65,9 @@ class Node:
     def check_master(self) -> None:
         """Raise ConnectionLost if the server is a replica. In a cluster a replica redirects instead."""
         if self.mode != b"cluster" and self.facts.get(b"role", b"master") != b"master":
-            raise ConnectionLost(f"{shown(self.address)} is a replica", next_step="Name the master or the Sentinels")
+            raise ConnectionLost(
+                f"{shown(self.address)} is a replica", next_step="Put the master or the Sentinels in the URL"
+            )
 
     async def ask(self, *commands: Command, wait: float = 0.0) -> list[Any]:
         """Run a pipeline that may block for `wait` seconds, and return its replies, including error replies.

@@ -28,7 +28,7 @@ from openmessaging.model.destination import DEFAULT_NAMESPACE
 from openmessaging.model.errors import Code, OMSRuntimeException, error, unsupported
 from openmessaging.model.spi import Durability, GroupConfig
 
-MORE_RIGHTS = "Let the account run scripts and use the keys __oms:*, as the page on Redis lists"
+MORE_RIGHTS = "Let the account run scripts and use the keys __oms:*, as the guide to Redis describes"
 _PROBED = 16
 """The number of partitions that one pipeline looks for."""
 _PAGE = 1_000

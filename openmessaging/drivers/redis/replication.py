@@ -100,7 +100,7 @@ class Replicas:
                 self._in_sync = copies
                 return int(copies)
             if self._loop.time() > deadline:
-                text = f"{copies} of {wanted} replicas of {shown(address)} have it, so a failover may lose it"
+                text = f"{copies} of {wanted} replicas of {shown(address)} have the write, so a failover may lose it"
                 raise error(
                     Code.REQUEST_TIMEOUT,
                     text,

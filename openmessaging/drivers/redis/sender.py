@@ -237,8 +237,8 @@ class Sender:
 
         if arguments > CALL_ARGUMENTS:
             total = sum(len(part.records) for part in step.parts)
-            text = f"{total:,} messages are more than Redis takes in one step"
-            raise bad_argument(text, next_step="Send less at once")
+            text = f"{total:,} messages are more than Redis can store in one call"
+            raise bad_argument(text, next_step="Send fewer messages at a time")
 
     async def _call(self, prefix: str, steps: Sequence[Step]) -> tuple[Sequence[str | OMSRuntimeException], Durability]:
         """Run `PUT`, retrying after a lost connection, and return its answer for each step."""
@@ -332,7 +332,7 @@ def _check_key(outgoing: OutgoingBatch, queue: Queue) -> None:
         step = f"Set one: oms queue update {outgoing.destination} --deduplication-window 600"
         raise bad_argument(text, next_step=step, field="key")
     if outgoing.batch.count != 1:
-        raise bad_argument("a batch with a key holds one message", field="key")
+        raise bad_argument("a batch with a deduplication key must have exactly one message", field="key")
 
 
 def _duplicate(part: Part, place: str, durability: Durability) -> Placement:
@@ -355,9 +355,11 @@ def _refusal(step: Step, answer: str) -> OMSRuntimeException:
         return fenced(next(part.outgoing.unique.producer for part in step.parts if part.outgoing.unique))
     if answer == "OMSPART":
         advice = "Send the same batches again, or one message at a time"
-        return bad_argument(f"the numbers of a batch for {queues} were stored in part", next_step=advice)
+        return bad_argument(
+            f"only some of the sequence numbers of a batch for {queues} were stored before", next_step=advice
+        )
     if answer == "OMSLEASE":
-        advice = "Nothing was done: handle the message when it comes again, or ask for a longer invisible time"
+        advice = "Nothing was committed. Handle the message when it is redelivered, or use a longer invisible time"
         return bad_argument("a lease of the transaction has ended", next_step=advice, field="receipt")
     return translate_error("WRONGTYPE" if answer == "OMSTYPE" else answer, queues)
 
@@ -376,7 +378,7 @@ def _joined(steps: Sequence[Step]) -> Outcome:
     placements: list[Placement] = []
     for step in steps:
         if not isinstance(step.outcome, list):
-            return step.outcome or error(Code.SERVER_ERROR, "it was not sent")
+            return step.outcome or error(Code.SERVER_ERROR, "the batch was not sent")
         placements += step.outcome
     if len(placements) == 1:
         return placements[0]

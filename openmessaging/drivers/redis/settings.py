@@ -78,13 +78,19 @@ def checked_config(config: Mapping[str, Any], before: Mapping[str, Any]) -> dict
     try:
         native = msgspec.convert({**before.get("redis", {}), **(config.get("redis") or {})}, _Native, strict=False)
     except msgspec.ValidationError as cause:
-        raise bad_argument(f"redis: {cause}", next_step="There are maxlen and fields", field="redis") from cause
+        raise bad_argument(
+            f"redis: {cause}", next_step="The valid names are maxlen and fields", field="redis"
+        ) from cause
     if whole.retention_bytes is not None:
         raise unsupported("retention_bytes", next_step='Limit the number of messages instead: redis={"maxlen": N}')
     merged.pop("retention_age", None)  # releases have stored it without a bound
     checked_settings(merged, ("retention", *_COMMON))
     if whole.compact and native.fields:
-        raise bad_argument("a compacted queue cannot hold field maps", next_step="Leave one out", field="compact")
+        raise bad_argument(
+            "a compacted queue cannot hold field maps",
+            next_step="Leave out either `compact` or `fields`",
+            field="compact",
+        )
     options = Options(whole.deduplication_window, native.maxlen, native.fields, whole.compact, whole.tombstone_age)
     return {
         "retention": "keep" if whole.compact else whole.retention,

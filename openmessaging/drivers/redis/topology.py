@@ -106,7 +106,7 @@ class Topology:
             return
         masters = await ask_all(self.dialer, addresses, _run_id, GRACE)
         if len(set(masters.values())) > 1:  # one is a stale master, and will lose all writes
-            step = "Name the Sentinels in the URL, which know the right one; or make the other a replica"
+            step = "Name the Sentinels in the URL, which know the right master, or make one of the servers a replica"
             raise ConnectionLost(f"{' and '.join(map(shown, masters))} are both masters", next_step=step)
         self._master = next(iter(masters))
 
@@ -278,7 +278,7 @@ async def _slots(node: Node) -> list[tuple[int, int, list[Address]]] | ResponseE
     if isinstance(ranges, NoPermissionError):
         return ranges
     if isinstance(ranges, ResponseError) or not ranges:
-        step = "Name nodes of a running cluster"
+        step = "Put the nodes of a running cluster in the URL"
         raise ConnectionLost(f"{shown(node.address)} knows no slots: {ranges or 'none are assigned'}", next_step=step)
     return [
         (low, high, [announced((host or b"").decode(), port, node.address) for host, port, *_ in servers])

@@ -77,7 +77,7 @@ def _check_supported(name: str, value: Any, kept: float) -> None:
     if name.startswith("retention"):
         step = f"Brokers keep all messages for {how_long(kept)}: change their setting fileReservedTime"
     elif name == "compact":
-        step = f"Use another system for tables: brokers keep also the newest message of a key for {how_long(kept)}"
+        step = f"Use another system for tables: brokers keep even the newest message of a key only for {how_long(kept)}"
     else:
         step = 'Leave it out; or try emulate="all", with which the client provides what it can'
     raise unsupported(f"{name}={value!r}", next_step=step)

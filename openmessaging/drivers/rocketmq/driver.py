@@ -219,7 +219,7 @@ class RocketmqDriver(PartialDriver):
         """
         settings = settings_of(config, self._kept)
         if not 1 <= partitions <= _MOST_PARTITIONS:
-            what = f"{partitions} partitions, 1 to {_MOST_PARTITIONS} are possible"
+            what = f"partitions: {partitions} is not between 1 and {_MOST_PARTITIONS}"
             raise bad_argument(what, next_step="Give another number", field="partitions")
         await self._topics.create(name, partitions, settings)
 

@@ -147,7 +147,7 @@ def _dialer(servers: Servers, attributes: Mapping[str, Any]) -> Callable[[str], 
         return partial(grpc.aio.insecure_channel, options=_OPTIONS)
     if isinstance(attributes.get("TLS"), ssl.SSLContext):
         step = "Give True, or the files of TLS_AUTHORITY, TLS_CERTIFICATE and TLS_KEY"
-        raise bad_argument("TLS: gRPC takes no ssl.SSLContext", next_step=step, field="TLS")
+        raise bad_argument("TLS: gRPC does not accept an ssl.SSLContext", next_step=step, field="TLS")
     if verification_of(attributes) != "full":
         raise bad_argument("TLS_VERIFY: gRPC always verifies", next_step="Give TLS_AUTHORITY", field="TLS_VERIFY")
 

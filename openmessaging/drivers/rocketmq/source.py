@@ -388,7 +388,7 @@ class RocketmqSource:
         try:
             await self._change(handle, self._lease, False)
         except OMSRuntimeException as failure:
-            logger.debug("a message of %s may come again: %s", self._about, failure)
+            logger.debug("a message of %s may be redelivered: %s", self._about, failure)
         finally:
             handle.renewing = None
 

@@ -35,7 +35,7 @@ class Admin:
         retention = checked_retention(config)
         with unless_missing():
             self._catalog.find(name)
-            raise error(Code.DESTINATION_ALREADY_EXISTS, f"{name} exists already", next_step="Use it, or delete it")
+            raise error(Code.DESTINATION_ALREADY_EXISTS, f"{name} already exists", next_step="Use it, or delete it")
 
         self._catalog.create(name, self._catalog.names.native(name), retention)
 

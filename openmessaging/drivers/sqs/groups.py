@@ -90,7 +90,7 @@ class Groups:
         first = self._unrecorded.setdefault(name, group)
         problem = unrecorded_group(queue, first)
         if first != group:
-            raise unsupported(f"a second group on {name}, beside {first},", next_step=problem.next_step)
+            raise unsupported(f"a second group on {name}, in addition to {first},", next_step=problem.next_step)
         if is_new:
             logger.warning("%s. %s", problem.reason, problem.next_step)
 

@@ -116,7 +116,7 @@ class SqsSource:
                 await in_thread(self._receiver.delete, messages)
         except OMSRuntimeException as failure:
             if self.failure is None:
-                logger.warning("acknowledged messages will come again: %s", failure)
+                logger.warning("acknowledged messages will be redelivered: %s", failure)
                 self.failure = failure
 
 

@@ -124,7 +124,7 @@ async def test_an_unanswered_acknowledgement_fails_the_next_flush(artemis: Artem
         await consumer.flush()
         proxy.hold()
         await second.ack()
-        await until_async(lambda: "will come again" in caplog.text)
+        await until_async(lambda: "will be redelivered" in caplog.text)
         proxy.flow()
         with pytest.raises(oms.OMSRuntimeException, match="1 messages may not be settled"):
             await consumer.flush()

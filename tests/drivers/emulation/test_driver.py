@@ -266,4 +266,4 @@ async def test_a_filter_warns_when_it_skips_a_number_that_came_as_text(caplog):
             await mq.send("orders", str(total), properties={"total": total})
         async with mq.create_pull_consumer("orders", "g", filter="total >= 50") as consumer:
             assert (await consumer.receive(timeout=30)).text == "902"
-    assert caplog.text.count("because total is text") == 1
+    assert caplog.text.count("because total is a string") == 1

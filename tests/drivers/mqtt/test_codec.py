@@ -47,7 +47,7 @@ def test_topics() -> None:
 
 
 def test_what_no_text_can_hold_is_refused() -> None:
-    with pytest.raises(OMSMessageFormatException, match=r"a name in MQTT holds no control characters"):
+    with pytest.raises(OMSMessageFormatException, match=r"a name in MQTT cannot contain control characters"):
         to_properties(Record(b"", None, {"pri\nce": "1"}), 0)
     with pytest.raises(OMSMessageFormatException, match="1411"):
         to_properties(Record(b"", None, {"note": "x" * 65_536}), 0)

@@ -33,7 +33,7 @@ async def test_all_problems_are_listed_at_once(mq, js, queue) -> None:
         ("max_mgs", True),
         ("work queue", True),
         ("could drop a message", True),
-        ("unseen messages", False),
+        ("unprocessed messages", False),
         ("ack_wait of 5 s", False),
     ]
     assert len(problems) == len(expected), problems

@@ -56,7 +56,7 @@ async def reading_theirs(server: Nats, queue: str) -> None:
             await consumer.ack([other, again])
         async with access_point.create_producer() as producer:
             failure = await asyncio.gather(producer.send(producer.create_message(queue, b"")), return_exceptions=True)
-            assert "no one subject" in str(failure[0])
+            assert "unclear which subject" in str(failure[0])
             await stream.add_stream(name=f"{queue}-one", subjects=[f"plain.{queue}"])
             await producer.send(producer.create_message(f"{queue}-one", b"three"))
             many = [producer.create_message(f"{queue}-one", b"%d" % at) for at in range(600)]

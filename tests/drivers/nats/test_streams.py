@@ -83,7 +83,7 @@ async def test_dead_letters_leave_the_stream_and_return_to_their_subject(mq, js,
         await mq.send(name, letter.data, properties=dict(letter.properties))
         await mq.send(f"{queue}.other", letter.data, properties=dict(letter.properties))
     assert [(await js.get_msg(theirs, at)).subject for at in (2, 3)] == [f"{queue}.paid", f"{queue}.other"]
-    with pytest.raises(OMSRuntimeException, match=r"1418.*no one subject"):
+    with pytest.raises(OMSRuntimeException, match=r"1418.*unclear which subject"):
         await mq.send(theirs, b"", properties={"nats_subject": "elsewhere"})
 
 

@@ -209,7 +209,7 @@ def test_a_poolers_alias_is_judged_by_where_it_leads(pooled_url, direct_url, ser
         twice = oms.App(url).task(double)
         with until(lambda: connect("shop")) as right, connect("other") as wrong:
             twice.using(connection=right).enqueue(1)
-            with refused("another database"):
+            with refused("a database other than"):
                 twice.using(connection=wrong).enqueue(2)
             wrong.execute("SELECT 1")
 

@@ -139,7 +139,7 @@ async def test_a_blocking_send_takes_effect_with_the_commit(kind, dsn, mq, app):
             [message] = arrived(mq)
             assert message.body.decode() == message.key == message.properties["a"] == AWKWARD
             assert (result.message_id, result.offset) == (message.message_id, -1)
-            with refused("another database"):
+            with refused("a database other than"):
                 send("orders", "lost", connection=open_sync(kind, dsn.replace("/local", "/postgres"), stack))
 
     async with app.sending():
@@ -164,7 +164,7 @@ async def test_an_awaited_send_takes_effect_with_the_commit(kind, dsn, mq, app):
             with refused("is for asyncio"):
                 mq.send("orders", "lost", connection=connection)
             connection, transaction = await open_async(kind, dsn.replace("/local", "/postgres"), stack)
-            with refused("another database"):
+            with refused("a database other than"):
                 await send("orders", "lost", connection=connection)
             await transaction.rollback()
 
@@ -207,12 +207,12 @@ def test_serializable_senders_do_not_conflict_and_may_send_a_message_again(mq, d
 def test_what_is_no_connection_to_the_queues_is_refused(mq, server, schema, dsn, connection):
     with closing(sqlite3.connect(":memory:")) as lite:
         for wrong in (engine_of(dsn, "psycopg"), sessionmaker(), connection.cursor(), lite, dsn, False):
-            with refused("a database connection is wanted"):
+            with refused("expected a database connection"):
                 mq.send("orders", "lost", connection=wrong)
     with sqlalchemy.create_engine("sqlite://", poolclass=sqlalchemy.NullPool).connect() as lite, refused("to sqlite"):
         mq.send("orders", "lost", connection=lite)
     server.execute(migrations.script(schema, roles=["oms"]), database="postgres")
-    with closing(psycopg.connect(dsn.replace("/local", "/postgres"))) as with_queues, refused("another database"):
+    with closing(psycopg.connect(dsn.replace("/local", "/postgres"))) as with_queues, refused("a database other than"):
         mq.send("orders", "lost", connection=with_queues)
     assert texts(mq) == []
 

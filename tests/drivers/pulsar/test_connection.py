@@ -99,7 +99,7 @@ async def test_the_token_does_not_follow_a_redirect_to_a_login_page():
         answering(lambda request, _: (302, {"Location": f"{page}/login?next={request.path}"}, None)) as gateway,
     ):
         connection = Connection(Address(gateway.removeprefix("http://"), gateway, "public", lambda: "token"))
-        with pytest.raises(OMSRuntimeException, match="no broker's admin API"):
+        with pytest.raises(OMSRuntimeException, match="not a broker's admin API"):
             await connection.admin("GET", "namespaces/public")
         await connection.close()
     assert asked == []

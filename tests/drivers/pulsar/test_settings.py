@@ -34,7 +34,7 @@ def test_sends_and_acks_are_repeated_for_as_long_as_their_caller_waits():
         ({"PULSAR_PRODUCER": {"compression_type": "rar"}}, "compression_type"),
         ({"PULSAR_CONSUMER": {"dead_letter_policy": 1}}, "dead_letter_policy"),
         ({"PULSAR_CONSUMER": {"receiver_queue_size": 0}}, "receiver_queue_size"),
-        ({"PULSAR_CONSUMER": {"crypto_key_reader": object()}}, "in clear"),
+        ({"PULSAR_CONSUMER": {"crypto_key_reader": object()}}, "stored unencrypted"),
         ({"PULSAR_PRODUCER": {"encryption_key": "k"}}, "crypto_key_reader"),
     ],
 )

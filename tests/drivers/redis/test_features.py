@@ -33,7 +33,7 @@ async def receive(access_point, queue):
 async def test_a_database_that_has_got_shards_is_refused_until_its_queues_are_given_up(server, client, queue):
     await fill(server.url, queue)
     with Enterprise(server) as service:
-        with pytest.raises(oms.OMSRuntimeException, match="has queues in that of a single server"):
+        with pytest.raises(oms.OMSRuntimeException, match="has queues in the layout of a single server"):
             await fill(service.url, queue)
         assert await receive(oms.connect(server.url), queue) == "kept"
 

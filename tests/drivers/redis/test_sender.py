@@ -80,7 +80,7 @@ async def test_the_numbers_of_a_named_producer_are_stored_once(server, queue):
         (first,) = await driver.commit(numbered(1, 0, b"a", b"b"), ())
         (again,) = await driver.commit(numbered(1, 1, b"b"), ())
         assert (first.original, again.base_offset, again.original[2]) == (None, first.base_offset + 1, 1)
-        with pytest.raises(oms.OMSRuntimeException, match="in part"):
+        with pytest.raises(oms.OMSRuntimeException, match="only some of the sequence numbers"):
             await driver.commit(numbered(1, 1, b"b", b"c"), ())
         await asyncio.gather(*[driver.commit(numbered(1, at, b"%d" % at), ()) for at in range(2, 300)])
         (forgotten,) = await driver.commit(numbered(1, 0, b"a"), ())

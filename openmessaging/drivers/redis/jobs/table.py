@@ -399,5 +399,5 @@ def _conflict_of(answer: list[str]) -> Conflict | None:
 
 
 def _held_by_redrive(job_id: str) -> OMSRuntimeException:
-    text = f"a redrive holds the dead letter of the job {job_id}"
-    return error(Code.STORAGE_SERVICE_BUSY, text, next_step="Try again when it has ended")
+    text = f"a redrive is moving the dead letter of the job {job_id}"
+    return error(Code.STORAGE_SERVICE_BUSY, text, next_step="Try again when the redrive has ended")
