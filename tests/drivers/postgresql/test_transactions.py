@@ -222,7 +222,7 @@ async def test_a_call_that_cannot_join_is_refused(mq, app, dsn, connection):
         app.send("orders", "lost", connection=connection)
 
     async with app.sending(), asyncpg.create_pool(dsn, min_size=1) as pool, pool.acquire() as lent:
-        with refused("not Pool"):
+        with refused("but got Pool"):
             await app.send("orders", "lost", connection=pool)
         with refused("is not awaited"):
             forgets_await(lent)
