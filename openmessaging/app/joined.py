@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from openmessaging.drivers.postgresql.exchange import Exchange
+from openmessaging.drivers.postgresql.coroutines import SqlCoroutine
 from openmessaging.model.arguments.keywords import settings_for
 from openmessaging.model.errors import unsupported
 from openmessaging.model.message import Message
@@ -26,22 +26,22 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
-async def run(app: Sender, connection: object, statements: Exchange[T]) -> T:
+async def run(app: Sender, connection: object, statements: SqlCoroutine[T]) -> T:
     """Run a series of SQL statements on an async database connection."""
     return await run_awaiting(statements, connection, partial(_call_producer, app))
 
 
-def run_sync(app: Sender, connection: object, statements: Exchange[T]) -> T:
+def run_sync(app: Sender, connection: object, statements: SqlCoroutine[T]) -> T:
     """Run a series of SQL statements on a blocking database connection."""
     return run_blocking(statements, connection, partial(_call_producer_sync, app))
 
 
-def sending(app: Sender, messages: Sequence[Message]) -> Exchange[Sequence[SendResult]]:
+def sending(app: Sender, messages: Sequence[Message]) -> SqlCoroutine[Sequence[SendResult]]:
     """Return the SQL statements that send messages. Running them raises as `Producer.send`."""
     return joined_send.sending(app._connection().producer, messages, _declared_queues(app))
 
 
-def enqueuing(app: Sender, request: EnqueueRequest) -> Exchange[str | None]:
+def enqueuing(app: Sender, request: EnqueueRequest) -> SqlCoroutine[str | None]:
     """Return the SQL statements that store jobs. Running them returns and raises as `JobClient.enqueue`."""
     own = app._connection()
     tasks = app._declared().tasks

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from inspect import iscoroutinefunction
 from typing import Any, NamedTuple
 
-from openmessaging.drivers.postgresql.exchange import Address, Statement, other_database
+from openmessaging.drivers.postgresql.coroutines import Address, Statement, other_database
 from openmessaging.model.errors import OMSRuntimeException, bad_argument
 
 

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, cast
 
-from openmessaging.drivers.postgresql.exchange import Exchange, InBackground, Locate, Statement
+from openmessaging.drivers.postgresql.coroutines import InBackground, Locate, SqlCoroutine, Statement
 from openmessaging.drivers.postgresql.factory import PostgresFactory
 from openmessaging.model.access_point import AccessPoint
 from openmessaging.model.message import Message
@@ -44,19 +44,19 @@ def joined_database(access_point: AccessPoint, attributes: Mapping[str, Any]) ->
 def intercepted(
     interceptors: Sequence[ProducerInterceptor],
     messages: Sequence[Message],
-    exchange: Exchange[T],
+    coroutine: SqlCoroutine[T],
     refusal_for: Callable[[T], Exception | None] = lambda _: None,
-) -> Exchange[T]:
+) -> SqlCoroutine[T]:
     """Call the interceptors before and after the SQL statements that store messages.
 
     `refusal_for` returns the error that they hear for a result which means that nothing was stored.
     """
     if not interceptors:
-        return (yield from exchange)
+        return (yield from coroutine)
 
     hooks = yield ProducerCall(partial(SendHooks, interceptors, messages))
     try:
-        result = yield from exchange
+        result = yield from coroutine
     except GeneratorExit:
         raise
     except BaseException as failure:
@@ -67,7 +67,7 @@ def intercepted(
     return result
 
 
-def run_blocking(exchange: Exchange[T], connection: object, call_producer: Callable[[ProducerCall], Any]) -> T:
+def run_blocking(coroutine: SqlCoroutine[T], connection: object, call_producer: Callable[[ProducerCall], Any]) -> T:
     """Run SQL statements on a blocking connection, and return the result. Raises as they and `executor_of` do."""
     executor = executor_of(connection, awaits=False)
 
@@ -81,7 +81,7 @@ def run_blocking(exchange: Exchange[T], connection: object, call_producer: Calla
                 return _start(request).result()
         return call_producer(request)
 
-    resume = partial(exchange.send, None)
+    resume = partial(coroutine.send, None)
     while True:
         try:
             request = resume()
@@ -89,13 +89,13 @@ def run_blocking(exchange: Exchange[T], connection: object, call_producer: Calla
             return cast(T, end.value)
 
         try:
-            resume = partial(exchange.send, answer(request))
+            resume = partial(coroutine.send, answer(request))
         except BaseException as failure:
-            resume = partial(exchange.throw, failure)
+            resume = partial(coroutine.throw, failure)
 
 
 async def run_awaiting(
-    exchange: Exchange[T], connection: object, call_producer: Callable[[ProducerCall], Awaitable[Any]]
+    coroutine: SqlCoroutine[T], connection: object, call_producer: Callable[[ProducerCall], Awaitable[Any]]
 ) -> T:
     """Run SQL statements on an async connection. Otherwise as `run_blocking`."""
     import asyncio  # The blocking API starts without it.
@@ -113,7 +113,7 @@ async def run_awaiting(
                 return await asyncio.wrap_future(_start(request))
         return await call_producer(request)
 
-    resume = partial(exchange.send, None)
+    resume = partial(coroutine.send, None)
     while True:
         try:
             request = resume()
@@ -121,9 +121,9 @@ async def run_awaiting(
             return cast(T, end.value)
 
         try:
-            resume = partial(exchange.send, await answer(request))
+            resume = partial(coroutine.send, await answer(request))
         except BaseException as failure:
-            resume = partial(exchange.throw, failure)
+            resume = partial(coroutine.throw, failure)
 
 
 def _start(request: InBackground) -> Future[Any]:

@@ -40,7 +40,7 @@ from openmessaging.tasks.store.queues import has_job_store, needs_job_store, tas
 from openmessaging.tasks.workflow import Workflow, jobs_in
 
 if TYPE_CHECKING:
-    from openmessaging.drivers.postgresql.exchange import Exchange
+    from openmessaging.drivers.postgresql.coroutines import SqlCoroutine
     from openmessaging.drivers.postgresql.joined import Declaration, JoinedDatabase
     from openmessaging.runtime.aio.access_point import AccessPoint
     from openmessaging.runtime.aio.producing.producer import Producer
@@ -128,7 +128,7 @@ class JobClient:
         tasks: TaskRegistry,
         request: EnqueueRequest,
         declared: Mapping[str, Declaration],
-    ) -> Exchange[str | None]:
+    ) -> SqlCoroutine[str | None]:
         """Return a generator of the SQL statements that enqueue jobs on an application's database connection.
 
         Any thread may run the statements. `declared` has the app's declared queues, by their full names.
@@ -140,7 +140,7 @@ class JobClient:
         conditions = self._conditions(tasks, request, changes)
         draft = writes_of(queue, changes, conditions)
 
-        def store() -> Exchange[str | None]:
+        def store() -> SqlCoroutine[str | None]:
             writes = draft.finish(database.max_body_bytes)
             yield from database.guard.check()
             for name in sorted({message.queue for message in writes.messages}):

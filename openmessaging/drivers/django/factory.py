@@ -15,9 +15,9 @@ from openmessaging.drivers.postgresql.factory import PostgresFactory, schema_of
 from openmessaging.model.access_point import AccessPoint
 
 if TYPE_CHECKING:
+    from openmessaging.drivers.postgresql.coroutines import Address
     from openmessaging.drivers.postgresql.database import Database
     from openmessaging.drivers.postgresql.dialer import Dialer
-    from openmessaging.drivers.postgresql.exchange import Address
     from openmessaging.drivers.postgresql.joined import JoinedDatabase
 
 

@@ -13,9 +13,9 @@ from openmessaging.model.access_point import AccessPoint, operation_timeout
 from openmessaging.model.spi import Driver, FactoryDefaults
 
 if TYPE_CHECKING:
+    from openmessaging.drivers.postgresql.coroutines import Address
     from openmessaging.drivers.postgresql.database import Database
     from openmessaging.drivers.postgresql.dialer import Dialer
-    from openmessaging.drivers.postgresql.exchange import Address
     from openmessaging.drivers.postgresql.joined import JoinedDatabase
 
 

@@ -9,9 +9,16 @@ from functools import partial
 import msgspec
 
 from openmessaging.drivers.postgresql import migrations
+from openmessaging.drivers.postgresql.coroutines import (
+    Address,
+    InBackground,
+    Locate,
+    SqlCoroutine,
+    Statement,
+    other_database,
+)
 from openmessaging.drivers.postgresql.database import open_database
 from openmessaging.drivers.postgresql.dialer import Dialer
-from openmessaging.drivers.postgresql.exchange import Address, Exchange, InBackground, Locate, Statement, other_database
 from openmessaging.drivers.postgresql.failures import FAILURES, translate_error
 from openmessaging.model.errors import Code, error
 
@@ -48,7 +55,7 @@ class Guard:
         """Whether a rollback may still undo the schema that a connection sees."""
         self._visits: dict[asyncio.AbstractEventLoop, asyncio.Task[str]] = {}
 
-    def check(self) -> Exchange[None]:
+    def check(self) -> SqlCoroutine[None]:
         """Check the connection, and set the schema up if necessary. No refusal aborts the transaction.
 
         Raises `Code.BAD_PARAMETER` for another database, `Code.STORAGE_SERVICE_BUSY` if a full pool is in the way, and
@@ -87,7 +94,7 @@ class Guard:
         """Check all addresses again, because the schema may have been dropped."""
         self._checked.clear()
 
-    def _is_current(self) -> Exchange[bool]:
+    def _is_current(self) -> SqlCoroutine[bool]:
         if not (yield Statement(_IS_INSTALLED, self.schema, is_occasional=True)):
             return False
 
@@ -98,7 +105,7 @@ class Guard:
         version, oldest_client = msgspec.json.decode(versions, type=tuple[int, int])
         return oldest_client <= migrations.VERSION <= version
 
-    def _set_up_in_transaction(self) -> Exchange[bool]:
+    def _set_up_in_transaction(self) -> SqlCoroutine[bool]:
         """Do without the own connection, since a pool's connections may all be held by callers who wait for it."""
         self._may_be_uncommitted = True
         yield Statement(_SET_UP.format(script=migrations.script(self.schema)), is_occasional=True, has_value=False)

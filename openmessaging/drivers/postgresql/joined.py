@@ -12,7 +12,7 @@ import msgspec
 from openmessaging.drivers.partial import check_partition
 from openmessaging.drivers.postgresql.admin import SETTINGS, check_partitions
 from openmessaging.drivers.postgresql.codec import Batch, to_batch, to_json
-from openmessaging.drivers.postgresql.exchange import Exchange, Statement, is_schema_missing
+from openmessaging.drivers.postgresql.coroutines import SqlCoroutine, Statement, is_schema_missing
 from openmessaging.drivers.postgresql.guard import Guard
 from openmessaging.drivers.postgresql.jobs.codec import to_conflict, to_enqueue
 from openmessaging.drivers.postgresql.sender import checked_size
@@ -54,7 +54,7 @@ class JoinedDatabase:
         self._default_partitions = default_partitions
         self._targets: dict[str, tuple[float, Target]] = {}
 
-    def provide(self, queue: str, declaration: Declaration | None) -> Exchange[Target]:
+    def provide(self, queue: str, declaration: Declaration | None) -> SqlCoroutine[Target]:
         """Look a queue up. A missing one is created by the commit.
 
         Raises `Code.DESTINATION_NOT_FOUND` and `Code.NAMESPACE_NOT_FOUND`.
@@ -82,19 +82,19 @@ class JoinedDatabase:
             self._targets[queue] = time.monotonic() + _CACHED_FOR, target
         return target
 
-    def send(self, batches: Sequence[OutgoingBatch], targets: Mapping[str, Target]) -> Exchange[None]:
+    def send(self, batches: Sequence[OutgoingBatch], targets: Mapping[str, Target]) -> SqlCoroutine[None]:
         """Store batches in the queues that `provide` has described. Raises as `encode_batches`."""
         request = {"batches": encode_batches(batches, targets)}
         yield from self._call("send_in_transaction", to_json(request))
 
     def enqueue(
         self, queue: str, group: str, writes: JobWrites, conditions: JobConditions
-    ) -> Exchange[Conflict | None]:
+    ) -> SqlCoroutine[Conflict | None]:
         """Store jobs as `JobTable.enqueue` does."""
         answer = yield from self._call("enqueue_in_transaction", to_enqueue(queue, group, [writes], conditions))
         return to_conflict(answer)
 
-    def calls_of(self, task: str, namespace: str) -> Exchange[list[bytes]]:
+    def calls_of(self, task: str, namespace: str) -> SqlCoroutine[list[bytes]]:
         """Return the calls of all jobs of a task that the connection sees, the oldest first. This is for tests."""
         yield from self.guard.check()
         found = yield Statement(_CALLS.format(schema=self.guard.schema), task, is_occasional=True)
@@ -102,7 +102,7 @@ class JoinedDatabase:
         jobs = msgspec.json.decode(found or "[]", type=list[tuple[str, str]])
         return [bytes.fromhex(call) for queue, call in jobs if split_name(queue)[0] == namespace]
 
-    def _call(self, function: str, argument: str, *, is_occasional: bool = False) -> Exchange[Any]:
+    def _call(self, function: str, argument: str, *, is_occasional: bool = False) -> SqlCoroutine[Any]:
         try:
             return (yield Statement(f'SELECT "{self.guard.schema}".{function}($1)', argument, is_occasional))
         except Exception as failure:

@@ -6,7 +6,13 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from openmessaging.drivers.postgresql.exchange import Exchange, Statement, is_schema_missing, other_database, state_of
+from openmessaging.drivers.postgresql.coroutines import (
+    SqlCoroutine,
+    Statement,
+    is_schema_missing,
+    other_database,
+    state_of,
+)
 from openmessaging.model.errors import bad_argument
 from openmessaging.model.message import Message
 from openmessaging.runtime.aio.primitives import AWAITS, call
@@ -36,7 +42,9 @@ async def send_joined(producer: Producer, connection: object, messages: Sequence
     return results
 
 
-def sending(producer: Producer, messages: Sequence[Message], declared: Mapping[str, Declaration]) -> Exchange[Results]:
+def sending(
+    producer: Producer, messages: Sequence[Message], declared: Mapping[str, Declaration]
+) -> SqlCoroutine[Results]:
     """Return the SQL statements that send messages. `declared` has the queues of an app, by their full names."""
     if producer._packer.once:
         reason = "a named producer cannot send with connection=, since transactions commit in any order"
@@ -57,7 +65,9 @@ def warn_of_test_kit() -> None:
     logger.warning("the test kit has no database: a send with connection= is stored now, whether or not you commit")
 
 
-def _store(producer: Producer, messages: Sequence[Message], declared: Mapping[str, Declaration]) -> Exchange[Results]:
+def _store(
+    producer: Producer, messages: Sequence[Message], declared: Mapping[str, Declaration]
+) -> SqlCoroutine[Results]:
     access_point = producer._access_point
     database = access_point._joined_database
 
@@ -70,7 +80,7 @@ def _store(producer: Producer, messages: Sequence[Message], declared: Mapping[st
 
 def _store_directly(
     producer: Producer, database: JoinedDatabase, messages: Sequence[Message], declared: Mapping[str, Declaration]
-) -> Exchange[Results]:
+) -> SqlCoroutine[Results]:
     packer = producer._packer
     packer.capabilities = packer.capabilities or database.capabilities
     checked = checked_records(messages, database.max_body_bytes)
@@ -87,7 +97,7 @@ def _store_directly(
     return set_results(messages, places, [origin.placement for origin, _ in places])
 
 
-def _store_through_driver(producer: Producer, messages: Sequence[Message]) -> Exchange[Results]:
+def _store_through_driver(producer: Producer, messages: Sequence[Message]) -> SqlCoroutine[Results]:
     def encode() -> Any:
         checked = checked_records(messages, producer._max_body)
         return statement_for(producer._driver, producer._packer, messages, checked)

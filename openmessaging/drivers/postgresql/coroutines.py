@@ -1,6 +1,6 @@
-"""Exchanges: work on an application's database connection, written once for blocking code and for asyncio.
+"""SQL coroutines: work on an application's database connection, written once for blocking code and for asyncio.
 
-An exchange is a generator. It yields requests, and is sent each one's answer or thrown its error.
+A SQL coroutine is a generator. It yields requests, and is sent each one's answer or thrown its error.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from typing import Any, NamedTuple, TypeVar
 from openmessaging.model.errors import OMSRuntimeException, bad_argument
 
 T = TypeVar("T")
-Exchange = Generator[Any, Any, T]
+SqlCoroutine = Generator[Any, Any, T]
 
 
 class Address(NamedTuple):
