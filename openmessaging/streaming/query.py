@@ -195,9 +195,8 @@ class Query:
             text = as_written(str(cause).strip(), self._query)
             if isinstance(cause, duckdb.CatalogException) and "Table with name" in text:
                 step = "See `oms queue list`. Write a name with . or - in double quotes, and a file's in single ones"
-                raise error(
-                    Code.DESTINATION_NOT_FOUND, text.splitlines()[0].removeprefix("Catalog Error: "), next_step=step
-                ) from None
+                reason = text.splitlines()[0].removeprefix("Catalog Error: ").removesuffix("!")
+                raise error(Code.DESTINATION_NOT_FOUND, reason, next_step=step) from None
             step = self._about_columns(text) if "Binder Error" in text else "Correct the query or its options"
             if "Out of Memory" in text:
                 text, step = text.splitlines()[0], "Raise the memory limit"

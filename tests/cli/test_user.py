@@ -61,7 +61,7 @@ def test_a_token_is_printed_once_and_lets_its_user_in(oms: Cli) -> None:
     assert token not in oms("list")
     assert "already exists" in oms.fails("add", "alice")
     assert "is a role" in oms.fails("add", "@clerk")
-    assert "no valid name" in oms.fails("add", "a/b")
+    assert "not a valid name" in oms.fails("add", "a/b")
     assert "which does not exist" in oms.fails("add", "bob", "--role", "clerk")
     assert list(oms.users.users) == ["alice"]
 

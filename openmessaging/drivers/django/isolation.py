@@ -81,7 +81,7 @@ def refuse_real_database(alias: str) -> None:
     settings = connections.settings[alias]
     primary = connections.settings[settings["TEST"]["MIRROR"] or alias]
     if not str(settings["NAME"]).startswith(primary["TEST"]["NAME"] or "test_"):
-        reason = f"django://{alias}: a test would reach {settings['NAME']}, which is no test database"
+        reason = f"django://{alias}: a test would reach {settings['NAME']}, which is not a test database"
         step = "Use a TestCase with this alias in its `databases`, the mark django_db, or SyncTestApp"
         raise error(Code.CANNOT_BUILD_AN_ACCESS_POINT, reason, next_step=step)
 

@@ -78,7 +78,7 @@ def _of_leadership(views: Sequence[ClusterStatus], own: dict[str, ClusterStatus]
     lacking = [node for node in voters if node in own and _has_lost_entries(own[node])]
     if holders and 2 * (len(voters) - len(lacking)) <= len(voters):
         survivor = max(holders, key=lambda each: (each.last_term or 0, each.last_index)).node
-        text += f": {', '.join(lacking)} started empty or lost entries, and the others are no majority"
+        text += f": {', '.join(lacking)} started empty or lost entries, and the others are not a majority"
         step = (
             "Start them with their intact directories. If those are lost for good, stop all nodes and use `oms cluster "
             f"recover`; of the nodes that answer, {survivor} has the most"

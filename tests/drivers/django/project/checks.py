@@ -137,5 +137,5 @@ class WithoutDatabase(SimpleTestCase):
     def test_nothing_reaches_the_real_database(self):
         with self.assertRaisesMessage(AssertionError, "not allowed"):
             welcome.enqueue("ann")
-        with self.assertRaisesMessage(oms.OMSRuntimeException, "no test database"):
+        with self.assertRaisesMessage(oms.OMSRuntimeException, "not a test database"):
             welcome.handle("chosen").cancel()
