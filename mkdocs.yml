@@ -20,34 +20,66 @@ nav:
           - tutorial/orders/04-the-whole-system.md
   - Jobs and apps:
       - how-to/background-jobs.md
-      - how-to/periodic-jobs.md
-      - how-to/limit-jobs.md
-      - how-to/steps.md
-      - how-to/long-jobs.md
-      - how-to/state-url.md
-      - how-to/django-tasks.md
-      - how-to/django-database.md
-      - how-to/jobs-in-sql.md
+      - Write tasks:
+          - how-to/task-options.md
+          - how-to/task-arguments.md
+          - how-to/job-results.md
+          - how-to/steps.md
+          - how-to/organise-tasks.md
+          - how-to/job-context.md
+      - Choose when jobs run:
+          - how-to/delay-jobs.md
+          - how-to/periodic-jobs.md
+          - how-to/job-priorities.md
+          - how-to/unique-jobs.md
+          - how-to/debounce-jobs.md
+          - how-to/limit-jobs.md
+      - Handle failures:
+          - how-to/retry-jobs.md
+          - how-to/job-timeouts.md
+          - how-to/cancel-jobs.md
+          - how-to/long-jobs.md
+      - Test and debug:
+          - how-to/test-your-application.md
+          - how-to/debug-jobs.md
+          - how-to/list-jobs.md
+      - Workers:
+          - how-to/run-an-application.md
+          - how-to/worker-concurrency.md
+          - how-to/deploy-workers.md
+          - how-to/worker-health.md
+      - Web frameworks:
+          - how-to/django.md
+          - how-to/django-database.md
+          - how-to/django-tasks.md
+          - how-to/fastapi.md
+          - how-to/flask.md
+      - Databases and brokers:
+          - how-to/send-on-commit.md
+          - how-to/jobs-in-sql.md
+          - how-to/jobs-on-other-systems.md
+          - how-to/state-url.md
       - how-to/write-an-application.md
-      - how-to/run-an-application.md
-      - how-to/test-your-application.md
-      - how-to/job-context.md
-      - how-to/send-on-commit.md
-      - how-to/come-from-celery.md
-      - how-to/come-from-faststream.md
+      - Migrate:
+          - how-to/come-from-celery.md
+          - how-to/come-from-faststream.md
   - Messaging:
       - how-to/send-messages.md
       - how-to/consumers.md
       - explanation/delivery.md
       - how-to/consume-in-parallel.md
+      - how-to/prioritise-messages.md
       - how-to/dead-letters.md
       - how-to/pause-and-limit.md
       - how-to/delay-and-schedule.md
       - how-to/exactly-once.md
+      - how-to/filter-messages.md
       - how-to/route-messages.md
       - how-to/request-and-reply.md
       - how-to/replay.md
       - how-to/table.md
+      - how-to/namespaces.md
+      - how-to/intercept-messages.md
   - Server:
       - Run a server: how-to/serve.md
       - Share a directory: how-to/share-a-directory.md
@@ -57,7 +89,8 @@ nav:
           - Monitoring: how-to/observe.md
           - Dashboard: how-to/dashboard.md
           - Disk space: explanation/storage-in-short.md
-          - Back up and repair: how-to/back-up-and-restore.md
+          - Back up and restore: how-to/back-up-and-restore.md
+          - Inspect and repair: how-to/inspect-a-store.md
           - Offsets after a restore: explanation/stale-offsets.md
           - Signed proofs: how-to/prove-messages.md
           - Upgrade: how-to/upgrade.md
@@ -70,6 +103,9 @@ nav:
       - Clients:
           - Kafka for tests, without Java: how-to/kafka-clients.md
           - HTTP: how-to/http.md
+          - how-to/http-streams.md
+          - how-to/webhooks.md
+          - how-to/cloudevents.md
           - Firewalls and proxies: how-to/firewall.md
           - Java: how-to/java.md
           - TypeScript: how-to/typescript.md
@@ -95,54 +131,103 @@ nav:
       - how-to/mirror.md
       - how-to/real-servers.md
   - Data:
-      - how-to/sql.md
-      - tutorial/flights.md
-      - how-to/windows.md
-      - how-to/connect.md
-      - how-to/connect-files.md
-      - how-to/file-formats.md
-      - how-to/connect-databases.md
-      - how-to/capture-changes.md
-      - how-to/migrate-captured-tables.md
-      - how-to/filter-changes.md
-      - how-to/database-to-report.md
-      - how-to/connect-http.md
-      - how-to/connect-dlt.md
-      - how-to/connect-workers.md
-      - how-to/write-a-connector.md
-      - how-to/come-from-kafka-connect.md
-      - how-to/schemas.md
-      - how-to/spark.md
+      - SQL and windows:
+          - how-to/sql.md
+          - how-to/sql-files.md
+          - how-to/data-frames.md
+          - tutorial/flights.md
+          - how-to/windows.md
+          - how-to/spark.md
+      - Pipelines:
+          - how-to/connect.md
+          - how-to/transform-records.md
+          - how-to/connect-errors.md
+          - how-to/connect-files.md
+          - how-to/file-formats.md
+          - how-to/connect-databases.md
+          - how-to/connect-http.md
+          - how-to/connect-dlt.md
+          - how-to/connect-workers.md
+          - how-to/write-a-connector.md
+          - how-to/come-from-kafka-connect.md
+      - Change data capture:
+          - how-to/capture-changes.md
+          - how-to/connect-postgres.md
+          - how-to/connect-mysql.md
+          - how-to/database-to-report.md
+          - how-to/query-captured-tables.md
+          - how-to/filter-changes.md
+          - how-to/migrate-captured-tables.md
+          - how-to/verify-a-copy.md
+      - Schemas:
+          - how-to/schemas.md
+          - how-to/schema-registry.md
   - Reference:
       - Python API:
           - reference/python/index.md
-          - reference/python/connections.md
-          - reference/python/messages.md
-          - reference/python/producers.md
-          - reference/python/consumers.md
-          - reference/python/administration.md
-          - reference/python/requests.md
-          - reference/python/routing.md
-          - reference/python/applications.md
-          - reference/python/connectors.md
-          - reference/python/omci.md
-          - reference/python/schemas.md
-          - reference/python/streaming.md
+          - Jobs and apps:
+              - reference/python/applications.md
+              - reference/python/tasks.md
+              - reference/python/jobs.md
+              - reference/python/schedules.md
+              - reference/python/listeners.md
+              - reference/python/sending.md
+              - reference/python/testing.md
+          - Messaging:
+              - reference/python/connections.md
+              - reference/python/messages.md
+              - reference/python/producers.md
+              - reference/python/consumers.md
+              - reference/python/administration.md
+              - reference/python/requests.md
+              - reference/python/routing.md
+              - reference/python/interceptors.md
+          - Without asyncio:
+              - reference/python/blocking.md
+              - reference/python/blocking-producers.md
+              - reference/python/blocking-consumers.md
+              - reference/python/blocking-administration.md
+          - Data:
+              - reference/python/connectors.md
+              - reference/python/omci.md
+              - reference/python/schemas.md
+              - reference/python/streaming.md
           - reference/python/ledger.md
           - reference/python/benchmark.md
-          - reference/python/interceptors.md
           - reference/python/errors.md
-          - reference/python/blocking.md
-      - reference/cli.md
+      - Command line:
+          - reference/cli.md
+          - reference/cli/jobs.md
+          - reference/cli/messages.md
+          - reference/cli/routes.md
+          - reference/cli/data.md
+          - reference/cli/server.md
+          - reference/cli/tools.md
       - reference/configuration.md
       - reference/errors.md
       - reference/limits.md
       - reference/headers.md
       - reference/filters.md
       - reference/routing.md
-      - reference/http.md
+      - HTTP API:
+          - reference/http.md
+          - reference/http/queues.md
+          - reference/http/messages.md
+          - reference/http/jobs.md
+          - reference/http/schedules.md
+          - reference/http/routes.md
+          - reference/http/transactions.md
+          - reference/http/connect.md
+          - reference/http/confluent.md
+          - reference/http/openschema.md
+          - reference/http/server.md
       - reference/kafka-protocol.md
-      - reference/connectors.md
+      - Connectors:
+          - reference/connectors.md
+          - reference/connectors/sources.md
+          - reference/connectors/transforms.md
+          - reference/connectors/sinks.md
+          - reference/connectors/converters.md
       - reference/connect-rest.md
       - reference/database-types.md
       - reference/collations.md
@@ -255,6 +340,7 @@ plugins:
           options:
             docstring_style: google
             docstring_section_style: list # tables do not fit on a phone
+            extensions: [scripts/site_options.py] # shows the fields of `**options: Unpack[…]` as parameters
             filters: ["!^_", "!^(attach|detach|get_driver|is_own|group_name)$"]
             heading_level: 2
             inherited_members: true

@@ -6,17 +6,25 @@ are, source files as pages that show them.
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import shutil
 import subprocess
 import sys
 from pathlib import Path
+from typing import Any
 
 ROOT = Path(__file__).parent.parent
 PAGES = ROOT / "build" / "pages"
 UNSEARCHED = ROOT / "docs" / "design"
 """These pages use the words of the guides for the inside, and would crowd the guides out of the results."""
+SEARCH_INDEX = ROOT / "build" / "site" / "search.json"
+GUIDES = ("how-to/", "tutorial/", "explanation/")
+"""The folders whose pages come first in the results of a search."""
+WORD_START = re.compile(r"(<[^>]*>|&#?\w+;)|(?<![^\W_])(?=[^\W_])")
+"""The place before a word. Tags and entities are captured, so that they can be kept whole."""
+WORD_JOINER = "\N{WORD JOINER}"
 LINK = re.compile(r"(\]\(|src=\")([^)\s\"#]+)")
 FENCE = re.compile(r"\s*(```|~~~)")
 ITEM = re.compile(r"\s*([-*]|\d+\.) ")
@@ -95,9 +103,44 @@ def collect_pages() -> None:
     (PAGES / "site.css").write_text(STYLE)
 
 
+def guides_first(entries: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Return the entries of the search index, changed so that guides rank above the reference.
+
+    The site's search has no weights for pages. It ranks a match in a title above every match in a text, and breaks ties
+    by the order of the index. So the guides go to the front, and the other entries are found through their text alone.
+    """
+    guides = [entry for entry in entries if entry["location"].startswith(GUIDES)]
+    others = [entry for entry in entries if not entry["location"].startswith(GUIDES)]
+    return guides + [_found_by_text(entry) for entry in others]
+
+
+def _found_by_text(entry: dict[str, Any]) -> dict[str, Any]:
+    """Return an entry whose headings look the same but match no search, and whose text has the title instead."""
+    return {
+        **entry,
+        "title": _unsearchable(entry["title"]),
+        "path": [_unsearchable(heading) for heading in entry["path"]],
+        "text": f"{entry['text']} {entry['title']}",
+    }
+
+
+def _unsearchable(heading: str) -> str:
+    """Put an invisible character before each word. A search matches words by their beginning."""
+    return WORD_START.sub(lambda found: found[1] or WORD_JOINER, heading)
+
+
+def rank_search_results() -> None:
+    """Rewrite the search index of the built site."""
+    index = json.loads(SEARCH_INDEX.read_text())
+    index["items"] = guides_first(index["items"])
+    SEARCH_INDEX.write_text(json.dumps(index))
+
+
 if __name__ == "__main__":
     collect_pages()
     built = subprocess.run([sys.executable, "-m", "zensical", "build", "--clean", "--strict"], cwd=ROOT, check=False)
     if built.returncode:
         sys.exit(built.returncode)
+
+    rank_search_results()
     print("To read it with search: python3 -m http.server --bind 127.0.0.1 --directory build/site")

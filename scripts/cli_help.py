@@ -1,4 +1,4 @@
-"""The help of every command as Markdown: what docs/reference/cli.md shows."""
+"""The help of every command as Markdown: what docs/reference/cli.md and the pages in docs/reference/cli/ show."""
 
 from __future__ import annotations
 
@@ -6,33 +6,70 @@ from collections import Counter
 from collections.abc import Iterator
 
 import click
+from markdown_tables import row
+
+from openmessaging.cli.root import COMMANDS
 
 Option = tuple[str, str]
 """An option as it is written, and its help."""
 
+PAGES = {
+    "jobs": ("run", "job", "schedule", "dashboard", "check", "debug", "docs"),
+    "messages": ("send", "receive", "queue", "group", "dead-letter", "delayed"),
+    "routes": ("route", "transaction", "request", "rpc"),
+    "data": ("sql", "connect", "schema", "mirror", "diff"),
+    "server": ("serve", "status", "user", "cluster", "backup", "restore", "store", "ledger"),
+    "tools": ("demo", "servers", "bench", "chaos", "conformance", "completion"),
+}
+"""The commands on each page."""
+
 WIDTH = 100
 _EVERYWHERE = {("-h, --help", "Show this message and exit."), ("--json", "Print JSON.")}
-"""Options that the page explains at its top, and that usage lines leave out."""
+"""Options that the overview explains, and that usage lines leave out."""
 _COMMON = ("--url URL", "--yes")
 """Options whose most frequent meaning is explained once for all commands."""
 
 
-def cli_reference(main: click.Group) -> Iterator[str]:
-    """The common options, then a section for each command or group of commands."""
-    sections = _below(click.Context(main, info_name="oms", **main.context_settings))
-    uses = _uses([each for section in sections for each in _commands(section)])
-    common = [next(each for each, _ in uses.most_common() if each[0] == name) for name in _COMMON]
-    yield _shared(common)
-    for section in sections:
+def overview(main: click.Group) -> Iterator[str]:
+    """Yield the options that many commands share, and a table that links to every command."""
+    homes = {name: page for page, names in PAGES.items() for name in names}
+    assert homes.keys() == COMMANDS.keys(), "PAGES gives each command a page"
+
+    yield _shared(_common_options(_sections(main)))
+    yield "## Commands\n"
+    yield "| command | does |\n|---|---|"
+    for name, summary in COMMANDS.items():
+        yield row(f"[`oms {name}`](cli/{homes[name]}.md#oms-{name})", summary)
+
+
+def page(main: click.Group, name: str) -> Iterator[str]:
+    """Yield a section for each command or group of commands on one of `PAGES`."""
+    sections = _sections(main)
+    common = _common_options(sections)
+
+    for section in (sections[command] for command in PAGES[name]):
         yield f"## {section.command_path}\n"
+
         commands = _commands(section)
         shared = [each for each, count in _uses(commands).items() if count > 1 and each not in common]
         if shared:
             yield f"Shared options:\n\n{_shared(shared)}"
+
         for each in commands:
             if each is not section:
                 yield f"### {each.command_path}\n"
             yield _help(each, common + shared)
+
+
+def _sections(main: click.Group) -> dict[str, click.Context]:
+    """The commands directly below `oms`, by name."""
+    root = click.Context(main, info_name="oms", **main.context_settings)
+    return {str(section.info_name): section for section in _below(root)}
+
+
+def _common_options(sections: dict[str, click.Context]) -> list[Option]:
+    uses = _uses([command for section in sections.values() for command in _commands(section)])
+    return [next(option for option, _ in uses.most_common() if option[0] == name) for name in _COMMON]
 
 
 def _below(context: click.Context) -> list[click.Context]:

@@ -1,7 +1,7 @@
 """Writes the list of the package's public names, so that an addition shows in a diff. `--check` only compares.
 
 A name is public if an `__all__` has it or the manual shows it, and so are the members of a public class. Once it is
-released, `tests/releases/` holds it and its parameters in place. Commands and flags are in `docs/reference/cli.md`.
+released, `tests/releases/` holds it and its parameters in place. Commands and flags are in `docs/reference/cli/`.
 """
 
 from __future__ import annotations

@@ -6,15 +6,18 @@ import re
 import sys
 import textwrap
 from collections.abc import Callable, Iterator
+from functools import cache, partial
 from pathlib import Path
 from typing import Any, Literal, get_args, get_origin, get_type_hints
 
+import cli_help
+import http_tables
 import msgspec
-from cli_help import cli_reference
 from clusters import clusters_table
+from connector_tables import connector_sections
 from docstrings import attribute_docs
-from http_tables import http_reference
 from limits import LIMITS
+from markdown_tables import row
 from systems import systems_table, works_on
 from task_features import tasks_table
 
@@ -143,12 +146,11 @@ def group_table() -> Iterator[str]:
     yield "|---|---|---|"
     yield from settings(GroupConfig)
     yield ""
-    yield f"Back-off. {' '.join((inspect.getdoc(Backoff) or '').split())}"
+    yield "The setting `retry` is a [`Backoff`](python/consumers.md), which has these fields:"
     yield ""
-    yield "| setting | default |"
-    yield "|---|---|"
-    for field in msgspec.structs.fields(Backoff):
-        yield f"| `{field.name}` | {field.default} |"
+    yield "| setting | default | meaning |"
+    yield "|---|---|---|"
+    yield from settings(Backoff)
 
 
 def server_tables() -> Iterator[str]:
@@ -198,11 +200,12 @@ def limits_tables() -> Iterator[str]:
     """A table per kind of limit."""
     for title, limits in LIMITS.items():
         yield f"## {title}\n"
-        yield "| what | at most | setting | beyond it |"
+        yield "| what | at most | setting | beyond the limit |"
         yield "|---|---|---|---|"
         for each in limits:
             value = size(each.value) if each.bytes else f"{each.value:,}"
-            yield f"| {each.what} | {value} | {each.setting or 'none'} | {each.beyond} |"
+            beyond = f"`{each.beyond.name}`" if isinstance(each.beyond, errors.Code) else each.beyond
+            yield row(each.what, value, each.setting or "none", beyond)
         yield ""
 
 
@@ -214,48 +217,23 @@ def case_table() -> Iterator[str]:
         yield f"| `{key}` | {meaning} |"
 
 
-def connector_settings(plugin: plugins.Plugin) -> dict[str, str]:
-    """An item of a list for each setting, by name."""
-    items = {}
-    for each in plugin.settings.values():
-        default = "required" if each.required else each.default_text and f"default `{each.default_text}`"
-        kind = each.type_text.replace("\t", "\\t")
-        items[each.name] = f"- `{each.name}` ({'; '.join(filter(None, [kind, default]))}): {each.doc}"
-    return items
-
-
-def connector_sections() -> Iterator[str]:
-    """Document the built-in connectors, transforms and converters. Shared settings are explained once."""
-    part = connector_settings(plugins.find("transform", "cast"))["part"]
-    earlier: dict[str, dict[str, str]] = {}
-    for kind in plugins.KINDS:
-        yield f"## {kind.title()}s\n"
-        if kind == "transform":
-            yield "Where a transform takes `part`, that selects what it works on: `data` (the default) or `key`.\n"
-        for name in plugins.builtins(kind):
-            plugin = plugins.find(kind, name)
-            items = connector_settings(plugin)
-            notes = [plugin.description]
-            if items.get("part") == part:
-                del items["part"]
-                notes.append("It takes `part`.")
-            for link, theirs in earlier.items():
-                same = [each for each in items if items[each] == theirs.get(each)]
-                if len(same) > 3:  # fewer are quicker to read again than to look up
-                    notes.append(f"It shares these settings with the {link}: `{'`, `'.join(same)}`.")
-                    items = {each: item for each, item in items.items() if each not in same}
-            earlier[f"[`{name}` {kind}](#{name}-{kind})"] = items
-            yield f"### `{name}` {kind}\n\n{' '.join(notes)}\n"
-            if items:
-                yield "\n".join(items.values()) + "\n"
-
-
 def size(count: int) -> str:
     """Bytes as people read them."""
     for unit, name in ((1 << 20, "MiB"), (1 << 10, "KiB")):
         if count >= unit and not count % unit:
             return f"{count // unit} {name}"
     return f"{count:,} bytes"
+
+
+@cache
+def openapi_text() -> str:
+    """The OpenAPI document of today's server."""
+    return document_text()
+
+
+def http_page(name: str) -> Iterator[str]:
+    """The operations and objects of one page of the HTTP API."""
+    return http_tables.HttpPage(json.loads(openapi_text()), name).lines()
 
 
 TABLES: dict[str, Callable[[], Iterator[str]]] = {
@@ -268,13 +246,14 @@ TABLES: dict[str, Callable[[], Iterator[str]]] = {
     "queue": queue_table,
     "group": group_table,
     "server": server_tables,
-    "cli": lambda: cli_reference(cli.main),
+    "cli": partial(cli_help.overview, cli.main),
+    **{f"cli_{page}": partial(cli_help.page, cli.main, page) for page in cli_help.PAGES},
     "cases": case_table,
-    "connectors": connector_sections,
+    **{f"{kind}s": partial(connector_sections, kind) for kind in plugins.KINDS},
     "systems": systems_table,
     "tasks": tasks_table,
     "clusters": clusters_table,
-    "http": lambda: http_reference(json.loads(document_text())),
+    **{f"http_{page}": partial(http_page, page) for page in http_tables.PAGES},
 }
 
 
@@ -286,14 +265,14 @@ def written(text: str) -> str:
 
 def run(check: bool) -> int:
     """Write or check every page; the exit code."""
-    wanted = {page: written(page.read_text()) for page in sorted([*PAGES.glob("*.md"), *GUIDES.glob("*.md")])}
+    wanted = {page: written(page.read_text()) for page in sorted([*PAGES.rglob("*.md"), *GUIDES.glob("*.md")])}
     wanted[SAMPLE] = "\n".join(sample()) + "\n"
     stale = [page for page, text in wanted.items() if not page.exists() or page.read_text() != text]
     for page in stale:
         print(f"{page.name} {'is out of date: run python scripts/reference.py' if check else 'written'}")
         if not check:
             page.write_text(wanted[page])
-    described = document_text()
+    described = openapi_text()
     if not SPECIFICATION.exists() or SPECIFICATION.read_text() != described:
         stale.append(SPECIFICATION)
         print(f"openapi.json {'is out of date: run python scripts/reference.py' if check else 'written'}")

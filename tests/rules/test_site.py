@@ -16,10 +16,13 @@ from typing import Any
 import yaml
 
 import openmessaging
+from openmessaging.jobs import Module
 from tests.test_docs import BLOCK, PROSE, ROOT, page_id
 
 DOCS = ROOT / "docs"
 PARTS = [name for name in dir(openmessaging) if inspect.ismodule(getattr(openmessaging, name))]
+INHERITED_BY_APP = [name for name in dir(Module) if not name.startswith("_") and name not in vars(Module)]
+"""The methods that `App` shares with `Module`. The pages group them by purpose."""
 
 
 class _Loader(yaml.SafeLoader):
@@ -77,9 +80,24 @@ def test_every_public_name_is_in_the_reference() -> None:
         public += [f"{package}.{name}" for name in import_module(f"openmessaging.{package}").__all__]
     public += ["connectors.converters.Converter", "connectors.lint.lint", "streaming.spark.register"]
     public += ["django.testing.enqueued", "django.testing.run_jobs"]
+    public += [f"App.{name}" for name in INHERITED_BY_APP]
     for shown_elsewhere in ("FieldType", "KeyValue"):
         public.remove(f"connectors.omci.{shown_elsewhere}")
     assert sorted(shown) == sorted(public)
+
+
+def test_only_guides_are_found_by_their_headings() -> None:
+    """The search ranks a match in a heading above one in a text, and matches words by their beginning."""
+    guides_first = runpy.run_path(str(ROOT / "scripts" / "build_site.py"))["guides_first"]
+    member = {"location": "reference/python/jobs.html", "title": "<code>max_retry</code>", "path": ["Jobs"], "text": ""}
+    guide = {"location": "how-to/retry-jobs.html", "title": "Retry failed jobs", "path": ["Jobs"], "text": ""}
+
+    first, second = guides_first([member, guide])
+
+    assert first == guide
+    assert second["title"] == "<code>\N{WORD JOINER}max_\N{WORD JOINER}retry</code>"
+    assert second["path"] == ["\N{WORD JOINER}Jobs"]
+    assert "max_retry" in second["text"]
 
 
 def test_the_package_page_has_no_relative_links() -> None:
