@@ -38,88 +38,91 @@ const (
 
 // The causes of errors.
 const (
-	// ErrBadArgument: An argument, a setting or a request is wrong. Reason names it, and mostly Field too.
+	// ErrBadArgument: An argument, a setting or a request is invalid. The error's Reason names it, and usually so
+	// does its Field.
 	ErrBadArgument Kind = "bad_argument"
 
-	// ErrBadMessage: A message's body, header or property cannot be accepted or decoded.
+	// ErrBadMessage: The body, a header field or a property of a message is invalid or cannot be decoded.
 	ErrBadMessage Kind = "bad_message"
 
-	// ErrTooLarge: A message, or a list of them, is over a size limit.
+	// ErrTooLarge: A message, or a list of messages, exceeds a size limit.
 	ErrTooLarge Kind = "too_large"
 
-	// ErrUnsupported: The system, or its version, lacks the feature.
+	// ErrUnsupported: The system, or this version of it, does not support the feature.
 	ErrUnsupported Kind = "unsupported"
 
-	// ErrUnauthorized: The account or its key was not accepted.
+	// ErrUnauthorized: Authentication failed: the system did not accept the account or its key.
 	ErrUnauthorized Kind = "unauthorized"
 
-	// ErrForbidden: The user lacks a permission.
+	// ErrForbidden: The user does not have permission for the operation.
 	ErrForbidden Kind = "forbidden"
 
 	// ErrNotFound: A queue, group, namespace or other resource does not exist.
 	ErrNotFound Kind = "not_found"
 
-	// ErrAlreadyExists: A resource of that name exists.
+	// ErrAlreadyExists: A queue, namespace or other resource with that name already exists.
 	ErrAlreadyExists Kind = "already_exists"
 
-	// ErrNoMessage: No message was there to receive.
+	// ErrNoMessage: There is no message to receive or read.
 	ErrNoMessage Kind = "no_message"
 
 	// ErrOutOfRange: An index or position is outside the log.
 	ErrOutOfRange Kind = "out_of_range"
 
-	// ErrLeaseExpired: The lease no longer holds the message, which is delivered again unless it was settled.
+	// ErrLeaseExpired: The consumer's lease on the message has ended. The message is delivered again, unless it was
+	// already settled.
 	ErrLeaseExpired Kind = "lease_expired"
 
-	// ErrRebalanced: The partition went to another consumer of the group, which gets the message again.
+	// ErrRebalanced: The partition has moved to another consumer of the group, which receives the message again.
 	ErrRebalanced Kind = "rebalanced"
 
-	// ErrSnapshotExpired: A table view or a backup was not read for too long; begin again.
+	// ErrSnapshotExpired: The snapshot of a table or a backup has expired, because it was not read for too long.
+	// Start again.
 	ErrSnapshotExpired Kind = "snapshot_expired"
 
-	// ErrFenced: A newer producer or consumer has taken over the name.
+	// ErrFenced: A newer producer or consumer with the same name has replaced this one.
 	ErrFenced Kind = "fenced"
 
-	// ErrTransactionState: The transaction has ended, or is unknown.
+	// ErrTransactionState: The transaction has already ended, or is unknown.
 	ErrTransactionState Kind = "transaction_state"
 
-	// ErrLimitReached: There are too many queues, namespaces or connections.
+	// ErrLimitReached: The maximum number of queues, namespaces or connections has been reached.
 	ErrLimitReached Kind = "limit_reached"
 
-	// ErrQuotaExceeded: The user is over a quota of rate, storage or connections.
+	// ErrQuotaExceeded: The user has exceeded a quota for rate, storage or connections.
 	ErrQuotaExceeded Kind = "quota_exceeded"
 
-	// ErrBusy: The system or the producer's buffer is overloaded; try later.
+	// ErrBusy: The system is overloaded, or the producer's buffer is full. Try again later.
 	ErrBusy Kind = "busy"
 
-	// ErrTimeout: No answer came in time. The call may have taken effect.
+	// ErrTimeout: No answer arrived in time. The call may still have taken effect.
 	ErrTimeout Kind = "timeout"
 
-	// ErrNotLeader: This node does not lead its cluster, or no leader was found.
+	// ErrNotLeader: This node is not the leader of its cluster, or no leader was found.
 	ErrNotLeader Kind = "not_leader"
 
-	// ErrNoService: No service answers requests to the queue.
+	// ErrNoService: No running service answers requests to the queue.
 	ErrNoService Kind = "no_service"
 
-	// ErrClosed: The access point, producer, consumer or store is closed or not started.
+	// ErrClosed: The access point, producer, consumer or store is closed, or was not started.
 	ErrClosed Kind = "closed"
 
-	// ErrLocked: Another process or connection has the store or queue to itself.
+	// ErrLocked: Another process or connection has exclusive use of the store or the queue.
 	ErrLocked Kind = "locked"
 
-	// ErrUnavailable: The system cannot be reached or is stopping; try later.
+	// ErrUnavailable: The system cannot be reached, or is shutting down. Try again later.
 	ErrUnavailable Kind = "unavailable"
 
-	// ErrCannotConnect: The access point could not be opened; Cause may say more.
+	// ErrCannotConnect: The connection could not be opened. The exception's Cause may have details.
 	ErrCannotConnect Kind = "cannot_connect"
 
-	// ErrBadURL: The URL is not that of an access point.
+	// ErrBadURL: The connection URL is invalid.
 	ErrBadURL Kind = "bad_url"
 
 	// ErrDiskFull: The store's disk has no space left.
 	ErrDiskFull Kind = "disk_full"
 
-	// ErrDamaged: Stored or transferred data failed its check.
+	// ErrDamaged: Stored or transferred data is corrupt: it failed an integrity check.
 	ErrDamaged Kind = "damaged"
 
 	// ErrStorageFailed: Reading or writing the store failed.

@@ -79,7 +79,7 @@ struct ClusterView {
     std::optional<std::string> leader{};
     /// Host and port of each node: of HTTP if the connection is tunnelled, else of the native protocol.
     std::map<std::string, std::tuple<std::string, std::int64_t>, std::less<>> nodes{};
-    /// Tells apart clusters of one name. Empty from a node that has no log yet, or is of release 0.2.0.
+    /// Tells apart clusters with the same name. Empty if the node has no log yet or runs release 0.2.0.
     std::string id{};
 };
 
@@ -160,7 +160,7 @@ struct Send {
     std::optional<std::vector<LeaseOf>> settlements{};
     /// Non-zero on a retry after a lost connection: the earliest possible time of the first attempt (server clock).
     std::int64_t since_ms{};
-    /// Whether these are RPC requests, which are refused with 1503 if no service serves the queue.
+    /// Whether these are RPC requests, which are refused with SERVICE_NOT_AVAILABLE if the queue has no service.
     bool asks{};
 };
 
@@ -494,7 +494,7 @@ struct Declared {
 
 namespace op {
 
-/// Return a queue's number of partitions, creating the queue if auto-creation is on. Raises 1404.
+/// Return a queue's number of partitions, creating the queue if auto-creation is on.
 struct PartitionCount {
     std::string destination{};
     using Result = std::int64_t;
@@ -503,7 +503,7 @@ struct PartitionCount {
     static Result read(const Blob& value);
 };
 
-/// Create a namespace. Raises 1407 if it exists.
+/// Create a namespace. Raises `Code.NAMESPACE_ALREADY_EXISTS` if it exists.
 struct CreateNamespace {
     std::string name{};
     using Result = std::monostate;
@@ -512,7 +512,7 @@ struct CreateNamespace {
     static Result read(const Blob& value);
 };
 
-/// Delete a namespace. Raises 1405 if it is missing, 1400 if it has queues.
+/// Delete a namespace.
 struct DeleteNamespace {
     std::string name{};
     using Result = std::monostate;
@@ -529,7 +529,7 @@ struct ListNamespaces {
     static Result read(const Blob& value);
 };
 
-/// Create a queue. Raises 1406 if it exists, 1405 if its namespace is missing.
+/// Create a queue.
 struct CreateQueue {
     std::string name{};
     std::int64_t partitions{};
@@ -540,7 +540,7 @@ struct CreateQueue {
     static Result read(const Blob& value);
 };
 
-/// Change a queue's settings. Raises 1404 if it is missing.
+/// Change a queue's settings. Raises `Code.DESTINATION_NOT_FOUND` if it is missing.
 struct UpdateQueue {
     std::string name{};
     KeyValue config{};
@@ -550,7 +550,7 @@ struct UpdateQueue {
     static Result read(const Blob& value);
 };
 
-/// Delete a queue. Raises 1404 if it is missing.
+/// Delete a queue. Raises `Code.DESTINATION_NOT_FOUND` if it is missing.
 struct DeleteQueue {
     std::string name{};
     using Result = std::monostate;
@@ -559,7 +559,7 @@ struct DeleteQueue {
     static Result read(const Blob& value);
 };
 
-/// Delete all messages of a queue and return their number. Raises 1404 if it is missing.
+/// Delete all messages of a queue and return their number.
 struct PurgeQueue {
     std::string name{};
     using Result = std::int64_t;
@@ -568,7 +568,7 @@ struct PurgeQueue {
     static Result read(const Blob& value);
 };
 
-/// Return the full names of a namespace's queues, sorted. Raises 1405 if it is missing.
+/// Return the full names of a namespace's queues, sorted. Raises `Code.NAMESPACE_NOT_FOUND` if it is missing.
 struct ListQueues {
     std::string namespace_{};
     using Result = std::vector<std::string>;
@@ -577,7 +577,7 @@ struct ListQueues {
     static Result read(const Blob& value);
 };
 
-/// Return a queue's state. Raises 1404 if it is missing.
+/// Return a queue's state. Raises `Code.DESTINATION_NOT_FOUND` if it is missing.
 struct DescribeQueue {
     std::string name{};
     using Result = QueueInfo;
@@ -586,7 +586,7 @@ struct DescribeQueue {
     static Result read(const Blob& value);
 };
 
-/// Describe all queues of a namespace, sorted by name, in one call. Raises 1405.
+/// Describe all queues of a namespace, sorted by name, in one call. Raises `Code.NAMESPACE_NOT_FOUND`.
 struct DescribeQueues {
     std::string namespace_{};
     using Result = std::vector<QueueInfo>;
@@ -604,7 +604,7 @@ struct ListGroups {
     static Result read(const Blob& value);
 };
 
-/// Return a group's state. Raises 1404 if it is missing.
+/// Return a group's state. Raises `Code.DESTINATION_NOT_FOUND` if it is missing.
 struct DescribeGroup {
     std::string queue{};
     std::string group{};
@@ -614,7 +614,7 @@ struct DescribeGroup {
     static Result read(const Blob& value);
 };
 
-/// Delete a group. Raises 1404 if it is missing.
+/// Delete a group. Raises `Code.DESTINATION_NOT_FOUND` if it is missing.
 struct DeleteGroup {
     std::string queue{};
     std::string group{};
@@ -685,7 +685,7 @@ struct SeekGroup {
     static Result read(const Blob& value);
 };
 
-/// Pause a group, or resume it. Open leases go on, and `subscribe` never changes this. Raises 1404.
+/// Pause a group, or resume it. Open leases go on, and `subscribe` never changes this.
 struct PauseGroup {
     std::string queue{};
     std::string group{};
@@ -707,7 +707,7 @@ struct LimitGroup {
     static Result read(const Blob& value);
 };
 
-/// Open a named producer. Earlier producers of that name get error 1409 from now on.
+/// Open a named producer. From then on, earlier producers with that name fail with `ErrorKind.FENCED`.
 struct OpenProducer {
     std::string name{};
     using Result = ProducerEpoch;
@@ -774,7 +774,7 @@ struct RescheduleDelayed {
     static Result read(const Blob& value);
 };
 
-/// Return up to `maximum` messages of a queue that are not due yet. Raises 1404.
+/// Return up to `maximum` messages of a queue that are not due yet. Raises `Code.DESTINATION_NOT_FOUND`.
 struct ListDelayed {
     std::string destination{};
     std::int64_t maximum{};
@@ -795,7 +795,7 @@ struct FindDelayed {
     static Result read(const Blob& value);
 };
 
-/// Return the messages the group would fetch next, without leasing them (lease_id 0). Raises 1404.
+/// Return the messages the group would fetch next, without leasing them (lease_id 0).
 struct Peek {
     std::string queue{};
     std::string group{};
@@ -820,7 +820,7 @@ struct BeginCopy {
     static Result read(const Blob& value);
 };
 
-/// Copy about `max_messages` more messages and wait until they are durable. Raises 1404, 1418.
+/// Copy about `max_messages` more messages and wait until they are durable.
 struct AdvanceCopy {
     std::string name{};
     std::int64_t max_messages{};
@@ -838,7 +838,7 @@ struct ListCopies {
     static Result read(const Blob& value);
 };
 
-/// Abort a copy, or forget a completed one. Raises 1404.
+/// Abort a copy, or forget a completed one. Raises `Code.DESTINATION_NOT_FOUND`.
 struct EndCopy {
     std::string name{};
     using Result = std::monostate;
@@ -847,7 +847,7 @@ struct EndCopy {
     static Result read(const Blob& value);
 };
 
-/// Open a snapshot of a queue. Raises 1404.
+/// Open a snapshot of a queue. Raises `Code.DESTINATION_NOT_FOUND`.
 struct OpenView {
     std::string destination{};
     using Result = TableView;
@@ -856,7 +856,7 @@ struct OpenView {
     static Result read(const Blob& value);
 };
 
-/// Keep a view open. Raises 1418 if it was unused for a minute.
+/// Keep a view open. Raises `Code.BAD_PARAMETER` if it was unused for a minute.
 struct RenewView {
     std::int64_t view_id{};
     using Result = std::monostate;
@@ -884,7 +884,7 @@ struct CreateRoute {
     static Result read(const Blob& value);
 };
 
-/// Remove a route with its group. Raises 1404 when missing.
+/// Remove a route with its group. Raises `Code.DESTINATION_NOT_FOUND` when missing.
 struct DeleteRoute {
     std::string name{};
     using Result = std::monostate;
@@ -893,7 +893,7 @@ struct DeleteRoute {
     static Result read(const Blob& value);
 };
 
-/// Pause a route, or resume it where it stopped. Raises 1404 if it is missing.
+/// Pause a route, or resume it where it stopped. Raises `Code.DESTINATION_NOT_FOUND` if it is missing.
 struct PauseRoute {
     std::string name{};
     bool paused{};
@@ -912,7 +912,7 @@ struct ListRoutes {
     static Result read(const Blob& value);
 };
 
-/// Return a route's state. Raises 1404 if it is missing.
+/// Return a route's state. Raises `Code.DESTINATION_NOT_FOUND` if it is missing.
 struct DescribeRoute {
     std::string name{};
     using Result = RouteInfo;
@@ -921,8 +921,7 @@ struct DescribeRoute {
     static Result read(const Blob& value);
 };
 
-/// Create a schedule, and its queue on first use. An existing schedule of that name is an error, unless `replace`
-/// is set: then it is updated if it differs. Raises 1404, 1405, 1413, 1416, 1418.
+/// Create a schedule, and its queue on first use. With `replace`, update an existing schedule if it differs.
 struct CreateSchedule {
     ScheduleSpec spec{};
     bool replace{};
@@ -940,7 +939,7 @@ struct ListSchedules {
     static Result read(const Blob& value);
 };
 
-/// Return a schedule's definition, with its message. Raises 1404.
+/// Return a schedule's definition, with its message. Raises `Code.DESTINATION_NOT_FOUND`.
 struct ReadSchedule {
     std::string name{};
     using Result = ScheduleSpec;
@@ -949,7 +948,7 @@ struct ReadSchedule {
     static Result read(const Blob& value);
 };
 
-/// Pause a schedule, or resume it with the next occurrence from now. Raises 1404.
+/// Pause a schedule, or resume it with the next occurrence from now. Raises `Code.DESTINATION_NOT_FOUND`.
 struct PauseSchedule {
     std::string name{};
     bool paused{};
@@ -959,7 +958,7 @@ struct PauseSchedule {
     static Result read(const Blob& value);
 };
 
-/// Delete a schedule, but not the messages it has sent. Raises 1404.
+/// Delete a schedule, but not the messages it has sent. Raises `Code.DESTINATION_NOT_FOUND`.
 struct DeleteSchedule {
     std::string name{};
     using Result = std::monostate;

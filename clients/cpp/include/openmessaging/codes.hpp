@@ -43,61 +43,62 @@ enum class Code : int {
 /// The causes of errors.
 enum class Kind {
     unstated,
-    /// An argument, a setting or a request is wrong. `reason` names it, and mostly `field` too.
+    /// An argument, a setting or a request is invalid. The error's `reason` names it, and usually so does its
+    /// `field`.
     bad_argument,
-    /// A message's body, header or property cannot be accepted or decoded.
+    /// The body, a header field or a property of a message is invalid or cannot be decoded.
     bad_message,
-    /// A message, or a list of them, is over a size limit.
+    /// A message, or a list of messages, exceeds a size limit.
     too_large,
-    /// The system, or its version, lacks the feature.
+    /// The system, or this version of it, does not support the feature.
     unsupported,
-    /// The account or its key was not accepted.
+    /// Authentication failed: the system did not accept the account or its key.
     unauthorized,
-    /// The user lacks a permission.
+    /// The user does not have permission for the operation.
     forbidden,
     /// A queue, group, namespace or other resource does not exist.
     not_found,
-    /// A resource of that name exists.
+    /// A queue, namespace or other resource with that name already exists.
     already_exists,
-    /// No message was there to receive.
+    /// There is no message to receive or read.
     no_message,
     /// An index or position is outside the log.
     out_of_range,
-    /// The lease no longer holds the message, which is delivered again unless it was settled.
+    /// The consumer's lease on the message has ended. The message is delivered again, unless it was already settled.
     lease_expired,
-    /// The partition went to another consumer of the group, which gets the message again.
+    /// The partition has moved to another consumer of the group, which receives the message again.
     rebalanced,
-    /// A table view or a backup was not read for too long; begin again.
+    /// The snapshot of a table or a backup has expired, because it was not read for too long. Start again.
     snapshot_expired,
-    /// A newer producer or consumer has taken over the name.
+    /// A newer producer or consumer with the same name has replaced this one.
     fenced,
-    /// The transaction has ended, or is unknown.
+    /// The transaction has already ended, or is unknown.
     transaction_state,
-    /// There are too many queues, namespaces or connections.
+    /// The maximum number of queues, namespaces or connections has been reached.
     limit_reached,
-    /// The user is over a quota of rate, storage or connections.
+    /// The user has exceeded a quota for rate, storage or connections.
     quota_exceeded,
-    /// The system or the producer's buffer is overloaded; try later.
+    /// The system is overloaded, or the producer's buffer is full. Try again later.
     busy,
-    /// No answer came in time. The call may have taken effect.
+    /// No answer arrived in time. The call may still have taken effect.
     timeout,
-    /// This node does not lead its cluster, or no leader was found.
+    /// This node is not the leader of its cluster, or no leader was found.
     not_leader,
-    /// No service answers requests to the queue.
+    /// No running service answers requests to the queue.
     no_service,
-    /// The access point, producer, consumer or store is closed or not started.
+    /// The access point, producer, consumer or store is closed, or was not started.
     closed,
-    /// Another process or connection has the store or queue to itself.
+    /// Another process or connection has exclusive use of the store or the queue.
     locked,
-    /// The system cannot be reached or is stopping; try later.
+    /// The system cannot be reached, or is shutting down. Try again later.
     unavailable,
-    /// The access point could not be opened; `__cause__` may say more.
+    /// The connection could not be opened. The exception's `__cause__` may have details.
     cannot_connect,
-    /// The URL is not that of an access point.
+    /// The connection URL is invalid.
     bad_url,
     /// The store's disk has no space left.
     disk_full,
-    /// Stored or transferred data failed its check.
+    /// Stored or transferred data is corrupt: it failed an integrity check.
     damaged,
     /// Reading or writing the store failed.
     storage_failed,

@@ -12,212 +12,246 @@ namespace oms {
 
 /// A retry policy with exponential back-off.
 struct Backoff {
-    /// Seconds before the first retry.
+    /// The delay before the first retry, in seconds.
     double initial{1.0};
-    /// The number by which each further retry multiplies the delay.
+    /// Each further retry multiplies the delay by this number, which is at least 1. Use 1 for a constant delay.
     double factor{2.0};
-    /// The longest delay in seconds, before jitter.
+    /// The longest delay in seconds, before jitter is applied.
     double maximum{300.0};
-    /// The fraction, from 0 to 1, by which each delay varies at random.
+    /// The fraction by which each delay varies at random in both directions, from 0 to 1.
     double jitter{0.1};
-    /// The number of deliveries, including the first, after which a message becomes a dead letter.
+    /// The maximum number of attempts, including the first. After the last one, the message is a dead letter.
     std::int64_t max_delivery{16};
 };
 
-/// The schedule of status checks, which ask a producer whether to commit a prepared message. Times are seconds.
+/// When a producer is asked whether to commit a prepared message that is still undecided.
 struct TransactionCheck {
-    /// Time from `prepare` to the first check.
+    /// Seconds from `prepare` to the first check. Default: 6.
     double first{6.0};
-    /// Time between checks, and after the last one.
+    /// Seconds between checks, and to wait after the last one. Default: 30.
     double interval{30.0};
-    /// Number of unanswered checks after which the message is rolled back.
+    /// The message is rolled back after this many unanswered checks. Default: 15.
     std::int64_t limit{15};
-    /// Time after which the message is rolled back in any case, even if no producer could be asked.
+    /// The message is rolled back after this many seconds, even if no producer could be asked. Default: 86,400.
     double expire{86400.0};
 };
 
-/// Settings of a consumer group, stored with it.
+/// The settings of a consumer group, which are stored with the group.
 struct GroupConfig {
-    /// Where a new group begins: `earliest`, `latest`, `offset:<n>` or `ts:<ms>`.
+    /// Where a new group starts: `earliest`, `latest`, `offset:<n>` or `ts:<ms>`.
     std::string start{"earliest"};
-    /// `key`: messages with the same key are handled one after the other, others in parallel.
+    /// With `key`, the group handles one message per key at a time, and different keys in parallel.
     std::string order{"none"};
-    /// Seconds that a received message stays hidden from the rest of its group (its lease).
+    /// The visibility timeout, or lease. A received message is hidden from the rest of its group for this many
+    /// seconds.
     double invisible_time{30.0};
-    /// When a failed message is delivered again, and how often.
+    /// The retry policy: how long a failed message waits, and how often it is delivered.
     Backoff backoff{};
-    /// A group of one consumer that gets every message. It is deleted when that consumer ends.
+    /// Whether the group is private to one consumer, which gets every message. The group is deleted when that
+    /// consumer stops.
     bool broadcast{};
-    /// An SQL condition: the group gets only messages that match it. none or empty: all.
+    /// An SQL condition that messages must match to be delivered to the group. Without one, the group gets all
+    /// messages.
     std::optional<std::string> filter{};
 };
 
-/// State of a consumer group: what `describe_group` returns.
+/// The state of a consumer group, as `describe_group` returns it.
 struct GroupInfo {
+    /// The name of the group.
     std::string name{};
+    /// The full name of the queue that the group consumes.
     std::string queue{};
-    /// Messages that the group has not acknowledged yet, those in flight included.
+    /// The number of messages that the group has not acknowledged yet, including those in flight.
     std::int64_t lag{};
-    /// Messages that consumers have received and not acknowledged yet.
+    /// The number of messages that consumers have received but not acknowledged yet.
     std::int64_t in_flight{};
-    /// Messages that wait for their next attempt.
+    /// The number of messages that are waiting for their next attempt.
     std::int64_t retrying{};
     /// For each partition and priority partition, the offset below which all messages are acknowledged.
     std::vector<std::int64_t> floors{};
+    /// The queue that gets the group's dead letters.
     std::string dead_letter_queue{};
-    /// Store time of the oldest message that is not acknowledged; none without lag.
+    /// When the oldest unacknowledged message was stored, in milliseconds since the epoch. none if there is no lag.
     std::optional<std::int64_t> oldest_ms{};
+    /// The settings of the group.
     GroupConfig config{};
-    /// Messages that expired before delivery.
+    /// The number of messages that expired before delivery.
     std::int64_t expired{};
     /// Whether deliveries are stopped until the group is resumed.
     bool paused{};
-    /// Messages per second that its consumers get together; none: no limit.
+    /// The messages per second that all its consumers may receive together, or none for no limit.
     std::optional<double> rate_limit{};
 };
 
-/// State of a queue: what `describe_queue` returns.
+/// The state of a queue, as `describe_queue` returns it.
 struct QueueInfo {
-    /// Full name.
+    /// The full name of the queue.
     std::string name{};
+    /// The number of partitions.
     std::int64_t partitions{};
-    /// Messages that can still be read, over all partitions.
+    /// The number of messages that can still be read, in all partitions.
     std::int64_t messages{};
-    /// (first, next) offset of each partition, followed by those of the priority partitions.
+    /// The first and the next offset of each partition, followed by those of the priority partitions.
     std::vector<std::tuple<std::int64_t, std::int64_t>> offsets{};
+    /// The names of the queue's consumer groups.
     std::vector<std::string> groups{};
+    /// The settings of the queue, by name.
     KeyValue config{};
-    /// (partition, priority) of each priority partition. These are numbered after the ordinary partitions.
+    /// The partition and the priority of each priority partition. These are numbered after the ordinary partitions.
     std::vector<std::tuple<std::int64_t, std::int64_t>> lanes{};
-    /// Messages that are not due yet.
+    /// The number of delayed messages that are not due yet.
     std::int64_t delayed{};
-    /// Messages that expired before delivery, over all groups.
+    /// The number of messages that expired before delivery, in all groups.
     std::int64_t expired{};
-    /// (partition, messages) for those that cannot be read until a Kafka producer ends its transaction on our store.
+    /// Pairs of a partition and its number of messages that cannot be read until a Kafka producer ends its
+    /// transaction. This applies only to this library's own store.
     std::vector<std::tuple<std::int64_t, std::int64_t>> held_back{};
 };
 
-/// A delayed message that is not due yet: an item of `list_delayed`.
+/// A delayed message that is not due yet, as `list_delayed` returns it.
 struct DelayedInfo {
+    /// The id of the message, with which you can cancel or reschedule it.
     std::string message_id{};
-    /// Full name of the queue it is meant for.
+    /// The full name of the queue that it will be delivered from.
     std::string queue{};
+    /// The partition of the message.
     std::int64_t partition{};
-    /// When it is delivered, ms since the epoch.
+    /// When the message is due, in milliseconds since the epoch.
     std::int64_t due_ms{};
+    /// The key of the message, if it has one.
     std::optional<std::string> message_key{};
-    /// Size of its body.
+    /// The size of its body.
     std::int64_t size_bytes{};
 };
 
-/// Progress of a copy from one queue to another.
+/// The progress of a copy from one queue to another.
 struct CopyInfo {
+    /// The name of the copy.
     std::string name{};
-    /// Full name.
+    /// The full name of the queue that is read.
     std::string source{};
-    /// Full name.
+    /// The full name of the queue that gets the copies.
     std::string target{};
-    /// Per partition of the source, the offset up to which messages are copied.
+    /// For each partition of the source, the offset up to which messages have been copied.
     std::vector<std::int64_t> positions{};
-    /// Per partition, the offset where the copy ends.
+    /// For each partition of the source, the offset at which the copy ends.
     std::vector<std::int64_t> ends{};
 };
 
-/// Passes on messages that match an SQL condition.
+/// An operator that passes on only the messages that match a condition.
 struct Filter {
+    /// An SQL condition, such as `amount > 100`.
     std::string condition{};
 };
 
-/// Passes on only the first of several messages with the same id or key within a window of time.
+/// An operator that passes on only the first of several messages with the same id or key within a time window.
 struct Deduplicate {
-    /// Seconds between the store times of two messages, over 0 and at most a year.
+    /// The longest time in seconds between the store times of two messages that count as duplicates. It is more than
+    /// 0, and at most a year.
     double window{};
-    /// With `key`, messages without a key use their id.
+    /// Whether to compare messages by `id` or by `key`. A message without a key is always compared by its id.
+    /// Default: `id`.
     std::string by{"id"};
 };
 
-/// Passes on a share of the messages. A hash of the id decides, so it is always the same messages.
+/// An operator that passes on a share of the messages. A hash decides, so it always picks the same messages.
 struct Sample {
-    /// Over 0 and at most 1.
+    /// The share of messages to pass on. It is more than 0, and at most 1.
     double share{};
-    /// With `key`, all messages of a key pass or none do; messages without a key use their id.
+    /// Whether to hash the `id` or the `key`. With `key`, all messages with the same key pass or none do, and a
+    /// message without a key uses its id. Default: `id`.
     std::string by{"id"};
 };
 
-/// Sets properties, or the key (`header.messageKey`), to the values of expressions.
+/// An operator that sets properties, or the key, to the values of expressions.
 struct Assign {
+    /// The expression for each property, by name. The name `header.messageKey` sets the key.
     std::map<std::string, std::string, std::less<>> values{};
 };
 
-/// Calls a Python function. The route waits until a router registers a function of that name.
+/// An operator that calls a Python function. The route waits until a router has a function with that name.
 struct Transform {
+    /// The name under which the function was passed to `create_router`.
     std::string function{};
 };
 
-/// A route from a queue through operators to other queues. Queue names are full.
+/// The definition of a route, which leads from one queue through operators to other queues.
 struct Route {
-    /// `namespace://name`, in the namespace of the source.
+    /// The full name of the route, `namespace://name`, in the namespace of its source.
     std::string name{};
+    /// The full name of the queue that the route reads.
     std::string source{};
+    /// The full names of the queues that get its messages.
     std::vector<std::string> targets{};
+    /// The operators, in the order in which they are applied.
     std::vector<std::variant<Filter, Deduplicate, Sample, Assign, Transform>> operators{};
     /// Whether to record each message's path in the property `route.hops`.
     bool trace{};
-    /// The retry schedule after a function fails.
+    /// The retry policy for a message on which a function has failed.
     Backoff backoff{};
 };
 
-/// State of a route: what `describe_routing` returns.
+/// The state of a route, as `describe_routing` returns it.
 struct RouteInfo {
+    /// The definition of the route.
     Route route{};
+    /// The consumer group through which the route reads its source.
     std::string group{};
-    /// Messages of the source that the route has not handled yet.
+    /// The number of messages in the source that the route has not handled yet.
     std::int64_t lag{};
-    /// Messages that were passed on to the targets.
+    /// The number of messages that were passed on to the targets.
     std::int64_t routed{};
-    /// Messages that an operator dropped.
+    /// The number of messages that an operator has dropped.
     std::int64_t dropped{};
-    /// Messages that could not be routed, or on which a function failed too often, and are dead letters.
+    /// The number of dead letters: messages that could not be routed, or on which a function failed too often.
     std::int64_t dead{};
+    /// The queue that holds those dead letters.
     std::string dead_letter_queue{};
-    /// Why the route is stuck at the moment; none: it is not.
+    /// Why the route is currently stuck, or none if it is not.
     std::optional<std::string> trouble{};
-    /// Whether it waits to be resumed.
+    /// Whether the route is paused.
     bool paused{};
 };
 
-/// State of a schedule: what `describe_schedule` returns.
+/// The state of a schedule, as `describe_schedule` returns it.
 struct ScheduleInfo {
+    /// The name of the schedule.
     std::string name{};
-    /// Full name.
+    /// The full name of the queue that it sends to.
     std::string queue{};
+    /// The cron expression, or none if the schedule has an interval.
     std::optional<std::string> cron{};
+    /// The time zone of the cron expression.
     std::string zone{};
-    /// Seconds from one occurrence to the next; none with cron.
+    /// The interval in seconds, or none if the schedule has a cron expression.
     std::optional<double> every{};
+    /// When the schedule ends, in milliseconds since the epoch, or none if it has no end time.
     std::optional<std::int64_t> end_ms{};
-    /// Number of messages after which it ends; none: no limit.
+    /// The number of messages after which the schedule ends, or none for no limit.
     std::optional<std::int64_t> count{};
+    /// The maximum number of missed messages that are sent late.
     std::int64_t catch_up{};
-    /// The next occurrence, ms since the epoch; none when it is paused or over.
+    /// When the next message is due, in milliseconds since the epoch. none if the schedule is paused or has ended.
     std::optional<std::int64_t> next_ms{};
-    /// Messages sent so far.
+    /// The number of messages sent so far.
     std::int64_t sent{};
+    /// Whether the schedule is paused.
     bool paused{};
-    /// The newest occurrence that was skipped because `catch_up` newer ones were late too; none: none was.
+    /// The time of the newest message that was skipped because more than `catch_up` were late, or none if none was.
     std::optional<std::int64_t> left_out_ms{};
-    /// The error of the last send, which will be retried; none if it succeeded.
+    /// The error of the last send, which will be retried, or none if it succeeded.
     std::optional<std::string> problem{};
-    /// Factor by which the time between messages grows; none: it stays the same.
+    /// The factor by which the interval grows after each message, or none if it is constant.
     std::optional<double> growth{};
 };
 
-/// A running service: what `Producer.services` returns.
+/// A running service, as `Producer.services` returns it.
 struct ServiceInfo {
-    /// Full name.
+    /// The full name of the queue whose requests it answers.
     std::string queue{};
+    /// Its consumer group.
     std::string group{};
-    /// The address for CANCEL, CREDIT and PING.
+    /// The address at which it receives cancellations, flow-control credit and pings.
     std::string mailbox{};
 };
 

@@ -83,7 +83,7 @@ const (
 	CodeImplementationVersionNotCompatible = 10003
 )
 
-// Assign: Sets properties, or the key (header.messageKey), to the values of expressions.
+// Assign: An operator that sets properties, or the key, to the values of expressions.
 type Assign struct {
 	Values map[string]string
 }
@@ -275,7 +275,7 @@ func (v *ClusterView) Decode(r *Reader) {
 	}
 }
 
-// CopyInfo: Progress of a copy from one queue to another.
+// CopyInfo: The progress of a copy from one queue to another.
 type CopyInfo struct {
 	Name      string
 	Source    string
@@ -327,7 +327,8 @@ func (v *CopyInfo) Decode(r *Reader) {
 	r.require(seen, 5, "CopyInfo")
 }
 
-// Deduplicate: Passes on only the first of several messages with the same id or key within a window of time.
+// Deduplicate: An operator that passes on only the first of several messages with the same id or key within a
+// time window.
 type Deduplicate struct {
 	Window float64
 	By     string
@@ -362,7 +363,7 @@ func (v *Deduplicate) Decode(r *Reader) {
 	r.require(seen, 1, "Deduplicate")
 }
 
-// DelayedInfo: A delayed message that is not due yet: an item of list_delayed.
+// DelayedInfo: A delayed message that is not due yet, as list_delayed returns it.
 type DelayedInfo struct {
 	MessageID  string
 	Queue      string
@@ -652,7 +653,7 @@ func (v *Fetch) Decode(r *Reader) {
 	}
 }
 
-// Filter: Passes on messages that match an SQL condition.
+// Filter: An operator that passes on only the messages that match a condition.
 type Filter struct {
 	Condition string
 }
@@ -706,7 +707,7 @@ func (v *Goaway) Decode(r *Reader) {
 	}
 }
 
-// GroupConfig: Settings of a consumer group, stored with it.
+// GroupConfig: The settings of a consumer group, which are stored with the group.
 type GroupConfig struct {
 	Start         string
 	Order         string
@@ -761,7 +762,7 @@ func (v *GroupConfig) Decode(r *Reader) {
 	}
 }
 
-// GroupInfo: State of a consumer group: what describe_group returns.
+// GroupInfo: The state of a consumer group, as describe_group returns it.
 type GroupInfo struct {
 	Name            string
 	Queue           string
@@ -1322,7 +1323,7 @@ func (v *ProducerEpoch) Decode(r *Reader) {
 	r.require(seen, 4, "ProducerEpoch")
 }
 
-// QueueInfo: State of a queue: what describe_queue returns.
+// QueueInfo: The state of a queue, as describe_queue returns it.
 type QueueInfo struct {
 	Name       string
 	Partitions int64
@@ -1558,7 +1559,7 @@ func (v *Result) Decode(r *Reader) {
 	}
 }
 
-// Route: A route from a queue through operators to other queues. Queue names are full.
+// Route: The definition of a route, which leads from one queue through operators to other queues.
 type Route struct {
 	Name      string
 	Source    string
@@ -1613,7 +1614,7 @@ func (v *Route) Decode(r *Reader) {
 	r.require(seen, 3, "Route")
 }
 
-// RouteInfo: State of a route: what describe_routing returns.
+// RouteInfo: The state of a route, as describe_routing returns it.
 type RouteInfo struct {
 	Route           Route
 	Group           string
@@ -1763,7 +1764,8 @@ func (v *RpcMessage) Decode(r *Reader) {
 	}
 }
 
-// Sample: Passes on a share of the messages. A hash of the id decides, so it is always the same messages.
+// Sample: An operator that passes on a share of the messages. A hash decides, so it always picks the same
+// messages.
 type Sample struct {
 	Share float64
 	By    string
@@ -1798,7 +1800,7 @@ func (v *Sample) Decode(r *Reader) {
 	r.require(seen, 1, "Sample")
 }
 
-// ScheduleInfo: State of a schedule: what describe_schedule returns.
+// ScheduleInfo: The state of a schedule, as describe_schedule returns it.
 type ScheduleInfo struct {
 	Name      string
 	Queue     string
@@ -2079,7 +2081,7 @@ func (v *SendItem) Decode(r *Reader) {
 	}
 }
 
-// ServiceInfo: A running service: what Producer.services returns.
+// ServiceInfo: A running service, as Producer.services returns it.
 type ServiceInfo struct {
 	Queue   string
 	Group   string
@@ -2388,8 +2390,7 @@ func (v *Timing) Decode(r *Reader) {
 	}
 }
 
-// TransactionCheck: The schedule of status checks, which ask a producer whether to commit a prepared message.
-// Times are seconds.
+// TransactionCheck: When a producer is asked whether to commit a prepared message that is still undecided.
 type TransactionCheck struct {
 	First    float64
 	Interval float64
@@ -2434,7 +2435,8 @@ func (v *TransactionCheck) Decode(r *Reader) {
 	}
 }
 
-// Transform: Calls a Python function. The route waits until a router registers a function of that name.
+// Transform: An operator that calls a Python function. The route waits until a router has a function with that
+// name.
 type Transform struct {
 	Function string
 }
@@ -2570,8 +2572,7 @@ func (v *Welcome) Decode(r *Reader) {
 	}
 }
 
-// PartitionCountCall: Return a queue's number of partitions, creating the queue if auto-creation is on. Raises
-// 1404.
+// PartitionCountCall: Return a queue's number of partitions, creating the queue if auto-creation is on.
 type PartitionCountCall struct {
 	Destination string
 	Result      int64
@@ -2593,7 +2594,7 @@ func (v *PartitionCountCall) DecodeResult(r *Reader) {
 	v.Result = r.Int()
 }
 
-// CreateNamespaceCall: Create a namespace. Raises 1407 if it exists.
+// CreateNamespaceCall: Create a namespace. Raises Code.NAMESPACE_ALREADY_EXISTS if it exists.
 type CreateNamespaceCall struct {
 	Name   string
 	Result any
@@ -2615,7 +2616,7 @@ func (v *CreateNamespaceCall) DecodeResult(r *Reader) {
 	v.Result = r.Any()
 }
 
-// DeleteNamespaceCall: Delete a namespace. Raises 1405 if it is missing, 1400 if it has queues.
+// DeleteNamespaceCall: Delete a namespace.
 type DeleteNamespaceCall struct {
 	Name   string
 	Result any
@@ -2657,7 +2658,7 @@ func (v *ListNamespacesCall) DecodeResult(r *Reader) {
 	v.Result = readList((*Reader).Text)(r)
 }
 
-// CreateQueueCall: Create a queue. Raises 1406 if it exists, 1405 if its namespace is missing.
+// CreateQueueCall: Create a queue.
 type CreateQueueCall struct {
 	Name       string
 	Partitions int64
@@ -2683,7 +2684,7 @@ func (v *CreateQueueCall) DecodeResult(r *Reader) {
 	v.Result = r.Any()
 }
 
-// UpdateQueueCall: Change a queue's settings. Raises 1404 if it is missing.
+// UpdateQueueCall: Change a queue's settings. Raises Code.DESTINATION_NOT_FOUND if it is missing.
 type UpdateQueueCall struct {
 	Name   string
 	Config map[string]any
@@ -2707,7 +2708,7 @@ func (v *UpdateQueueCall) DecodeResult(r *Reader) {
 	v.Result = r.Any()
 }
 
-// DeleteQueueCall: Delete a queue. Raises 1404 if it is missing.
+// DeleteQueueCall: Delete a queue. Raises Code.DESTINATION_NOT_FOUND if it is missing.
 type DeleteQueueCall struct {
 	Name   string
 	Result any
@@ -2729,7 +2730,7 @@ func (v *DeleteQueueCall) DecodeResult(r *Reader) {
 	v.Result = r.Any()
 }
 
-// PurgeQueueCall: Delete all messages of a queue and return their number. Raises 1404 if it is missing.
+// PurgeQueueCall: Delete all messages of a queue and return their number.
 type PurgeQueueCall struct {
 	Name   string
 	Result int64
@@ -2751,7 +2752,8 @@ func (v *PurgeQueueCall) DecodeResult(r *Reader) {
 	v.Result = r.Int()
 }
 
-// ListQueuesCall: Return the full names of a namespace's queues, sorted. Raises 1405 if it is missing.
+// ListQueuesCall: Return the full names of a namespace's queues, sorted. Raises Code.NAMESPACE_NOT_FOUND if it
+// is missing.
 type ListQueuesCall struct {
 	Namespace string
 	Result    []string
@@ -2773,7 +2775,7 @@ func (v *ListQueuesCall) DecodeResult(r *Reader) {
 	v.Result = readList((*Reader).Text)(r)
 }
 
-// DescribeQueueCall: Return a queue's state. Raises 1404 if it is missing.
+// DescribeQueueCall: Return a queue's state. Raises Code.DESTINATION_NOT_FOUND if it is missing.
 type DescribeQueueCall struct {
 	Name   string
 	Result QueueInfo
@@ -2817,7 +2819,7 @@ func (v *ListGroupsCall) DecodeResult(r *Reader) {
 	v.Result = readList(readStruct[GroupInfo])(r)
 }
 
-// DescribeGroupCall: Return a group's state. Raises 1404 if it is missing.
+// DescribeGroupCall: Return a group's state. Raises Code.DESTINATION_NOT_FOUND if it is missing.
 type DescribeGroupCall struct {
 	Queue  string
 	Group  string
@@ -2841,7 +2843,7 @@ func (v *DescribeGroupCall) DecodeResult(r *Reader) {
 	v.Result.Decode(r)
 }
 
-// DeleteGroupCall: Delete a group. Raises 1404 if it is missing.
+// DeleteGroupCall: Delete a group. Raises Code.DESTINATION_NOT_FOUND if it is missing.
 type DeleteGroupCall struct {
 	Queue  string
 	Group  string
@@ -2975,7 +2977,7 @@ func (v *SeekGroupCall) DecodeResult(r *Reader) {
 	v.Result = r.Any()
 }
 
-// PauseGroupCall: Pause a group, or resume it. Open leases go on, and subscribe never changes this. Raises 1404.
+// PauseGroupCall: Pause a group, or resume it. Open leases go on, and subscribe never changes this.
 type PauseGroupCall struct {
 	Queue  string
 	Group  string
@@ -3028,7 +3030,8 @@ func (v *LimitGroupCall) DecodeResult(r *Reader) {
 	v.Result.Decode(r)
 }
 
-// OpenProducerCall: Open a named producer. Earlier producers of that name get error 1409 from now on.
+// OpenProducerCall: Open a named producer. From then on, earlier producers with that name fail with
+// ErrorKind.FENCED.
 type OpenProducerCall struct {
 	Name   string
 	Result ProducerEpoch
@@ -3173,7 +3176,8 @@ func (v *RescheduleDelayedCall) DecodeResult(r *Reader) {
 	v.Result = r.Bool()
 }
 
-// ListDelayedCall: Return up to maximum messages of a queue that are not due yet. Raises 1404.
+// ListDelayedCall: Return up to maximum messages of a queue that are not due yet. Raises
+// Code.DESTINATION_NOT_FOUND.
 type ListDelayedCall struct {
 	Destination string
 	Maximum     int64
@@ -3197,7 +3201,7 @@ func (v *ListDelayedCall) DecodeResult(r *Reader) {
 	v.Result = readList(readStruct[DelayedInfo])(r)
 }
 
-// PeekCall: Return the messages the group would fetch next, without leasing them (lease_id 0). Raises 1404.
+// PeekCall: Return the messages the group would fetch next, without leasing them (lease_id 0).
 type PeekCall struct {
 	Queue       string
 	Group       string
@@ -3256,7 +3260,7 @@ func (v *BeginCopyCall) DecodeResult(r *Reader) {
 	v.Result.Decode(r)
 }
 
-// AdvanceCopyCall: Copy about max_messages more messages and wait until they are durable. Raises 1404, 1418.
+// AdvanceCopyCall: Copy about max_messages more messages and wait until they are durable.
 type AdvanceCopyCall struct {
 	Name        string
 	MaxMessages int64
@@ -3280,7 +3284,7 @@ func (v *AdvanceCopyCall) DecodeResult(r *Reader) {
 	v.Result.Decode(r)
 }
 
-// EndCopyCall: Abort a copy, or forget a completed one. Raises 1404.
+// EndCopyCall: Abort a copy, or forget a completed one. Raises Code.DESTINATION_NOT_FOUND.
 type EndCopyCall struct {
 	Name   string
 	Result any
@@ -3302,7 +3306,7 @@ func (v *EndCopyCall) DecodeResult(r *Reader) {
 	v.Result = r.Any()
 }
 
-// OpenViewCall: Open a snapshot of a queue. Raises 1404.
+// OpenViewCall: Open a snapshot of a queue. Raises Code.DESTINATION_NOT_FOUND.
 type OpenViewCall struct {
 	Destination string
 	Result      TableView
@@ -3324,7 +3328,7 @@ func (v *OpenViewCall) DecodeResult(r *Reader) {
 	v.Result.Decode(r)
 }
 
-// RenewViewCall: Keep a view open. Raises 1418 if it was unused for a minute.
+// RenewViewCall: Keep a view open. Raises Code.BAD_PARAMETER if it was unused for a minute.
 type RenewViewCall struct {
 	ViewID int64
 	Result any
@@ -3393,7 +3397,7 @@ func (v *CreateRouteCall) DecodeResult(r *Reader) {
 	v.Result = r.Any()
 }
 
-// DeleteRouteCall: Remove a route with its group. Raises 1404 when missing.
+// DeleteRouteCall: Remove a route with its group. Raises Code.DESTINATION_NOT_FOUND when missing.
 type DeleteRouteCall struct {
 	Name   string
 	Result any
@@ -3415,7 +3419,8 @@ func (v *DeleteRouteCall) DecodeResult(r *Reader) {
 	v.Result = r.Any()
 }
 
-// PauseRouteCall: Pause a route, or resume it where it stopped. Raises 1404 if it is missing.
+// PauseRouteCall: Pause a route, or resume it where it stopped. Raises Code.DESTINATION_NOT_FOUND if it is
+// missing.
 type PauseRouteCall struct {
 	Name   string
 	Paused bool
@@ -3461,8 +3466,8 @@ func (v *ListRoutesCall) DecodeResult(r *Reader) {
 	v.Result = readList(readStruct[RouteInfo])(r)
 }
 
-// CreateScheduleCall: Create a schedule, and its queue on first use. An existing schedule of that name is an
-// error, unless replace is set: then it is updated if it differs. Raises 1404, 1405, 1413, 1416, 1418.
+// CreateScheduleCall: Create a schedule, and its queue on first use. With replace, update an existing schedule
+// if it differs.
 type CreateScheduleCall struct {
 	Spec    ScheduleSpec
 	Replace bool
@@ -3506,7 +3511,8 @@ func (v *ListSchedulesCall) DecodeResult(r *Reader) {
 	v.Result = readList(readStruct[ScheduleInfo])(r)
 }
 
-// PauseScheduleCall: Pause a schedule, or resume it with the next occurrence from now. Raises 1404.
+// PauseScheduleCall: Pause a schedule, or resume it with the next occurrence from now. Raises
+// Code.DESTINATION_NOT_FOUND.
 type PauseScheduleCall struct {
 	Name   string
 	Paused bool
@@ -3530,7 +3536,7 @@ func (v *PauseScheduleCall) DecodeResult(r *Reader) {
 	v.Result.Decode(r)
 }
 
-// DeleteScheduleCall: Delete a schedule, but not the messages it has sent. Raises 1404.
+// DeleteScheduleCall: Delete a schedule, but not the messages it has sent. Raises Code.DESTINATION_NOT_FOUND.
 type DeleteScheduleCall struct {
 	Name   string
 	Result any
