@@ -7,10 +7,13 @@ from openmessaging.conformance.cases.shutdown import replace_consumer
 from openmessaging.conformance.kit import Kit
 
 RULE = "runtime, lifecycle"
-LIFE = "lifecycle"
+"""The rule that these cases check."""
+CAPABILITY = "lifecycle"
+"""The capability that an implementation needs for these cases."""
 
 
 async def _check_states(kit: Kit, handle: str) -> None:
+    """Start and stop a new producer or consumer, and check its state before and after each step."""
     seen = [await kit.call("state", service=handle)]
     for step in ("start", "stop"):
         await kit.call(step, service=handle)
@@ -18,14 +21,14 @@ async def _check_states(kit: Kit, handle: str) -> None:
     equal(seen, ["INITIALIZED", "STARTED", "STOPPED"], "states")
 
 
-@case("lifecycle.states", RULE, LIFE)
+@case("lifecycle.states", RULE, CAPABILITY)
 async def states(kit: Kit) -> None:
     """A producer is INITIALIZED, then STARTED, then STOPPED."""
     handle = await kit.handle("createProducer", point=kit.point, start=False)
     await _check_states(kit, handle)
 
 
-@case("lifecycle.consumer-states", RULE, LIFE)
+@case("lifecycle.consumer-states", RULE, CAPABILITY)
 async def consumer_states(kit: Kit) -> None:
     """A consumer is INITIALIZED, then STARTED, then STOPPED."""
     handle = await kit.handle(
@@ -34,7 +37,7 @@ async def consumer_states(kit: Kit) -> None:
     await _check_states(kit, handle)
 
 
-@case("lifecycle.send-before-start", RULE, LIFE)
+@case("lifecycle.send-before-start", RULE, CAPABILITY)
 async def send_before_start(kit: Kit) -> None:
     """Sending before the start is refused (1503)."""
     producer = await kit.producer(start=False)
@@ -42,7 +45,7 @@ async def send_before_start(kit: Kit) -> None:
         await producer.send(kit.queue())
 
 
-@case("lifecycle.send-after-stop", RULE, LIFE)
+@case("lifecycle.send-after-stop", RULE, CAPABILITY)
 async def send_after_stop(kit: Kit) -> None:
     """Sending after the stop is refused (1503)."""
     producer = await kit.producer()
@@ -51,7 +54,7 @@ async def send_after_stop(kit: Kit) -> None:
         await producer.send(kit.queue())
 
 
-@case("lifecycle.receive-before-start", RULE, LIFE)
+@case("lifecycle.receive-before-start", RULE, CAPABILITY)
 async def receive_before_start(kit: Kit) -> None:
     """Receiving before the start is refused (1503)."""
     consumer = await kit.pull(kit.queue(), started=False)
@@ -59,7 +62,7 @@ async def receive_before_start(kit: Kit) -> None:
         await consumer.receive(0.1)
 
 
-@case("lifecycle.receive-after-stop", RULE, LIFE)
+@case("lifecycle.receive-after-stop", RULE, CAPABILITY)
 async def receive_after_stop(kit: Kit) -> None:
     """Receiving after the stop is refused (1503)."""
     consumer = await kit.pull(kit.queue())
@@ -68,7 +71,7 @@ async def receive_after_stop(kit: Kit) -> None:
         await consumer.receive(0.1)
 
 
-@case("lifecycle.repeated-start", RULE, LIFE)
+@case("lifecycle.repeated-start", RULE, CAPABILITY)
 async def repeated_start(kit: Kit) -> None:
     """Starting or stopping twice has no effect."""
     producer = await kit.producer()
@@ -77,7 +80,7 @@ async def repeated_start(kit: Kit) -> None:
     equal(await kit.call("state", service=producer.handle), "STARTED", "state")
 
 
-@case("lifecycle.producer-restarts", RULE, LIFE)
+@case("lifecycle.producer-restarts", RULE, CAPABILITY)
 async def producer_restarts(kit: Kit) -> None:
     """A producer that was stopped may be started again, several times, and sends."""
     queue, producer = await kit.set_up()
@@ -89,7 +92,7 @@ async def producer_restarts(kit: Kit) -> None:
     equal(sorted(each.text for each in await consumer.take(3)), ["0", "1", "2"], "bodies")
 
 
-@case("lifecycle.consumer-restarts", RULE, LIFE)
+@case("lifecycle.consumer-restarts", RULE, CAPABILITY)
 async def consumer_restarts(kit: Kit) -> None:
     """A stopped consumer can be restarted, and continues from its group's position."""
     queue, producer, consumer = await kit.set_up_pull()
@@ -101,8 +104,8 @@ async def consumer_restarts(kit: Kit) -> None:
     equal((await consumer.one()).text, "second", "body")
 
 
-@case("lifecycle.stop-gives-back", "runtime, consumers: unacknowledged messages may be redelivered", LIFE)
+@case("lifecycle.stop-gives-back", "runtime, consumers: unacknowledged messages may be redelivered", CAPABILITY)
 async def stop_gives_back(kit: Kit) -> None:
     """Messages that a stopped consumer had prefetched are available to the next one."""
-    first, second = await replace_consumer(kit, 10)
-    equal(len(first | second), 10, "different messages")
+    received_by_first, received_by_second = await replace_consumer(kit, 10)
+    equal(len(received_by_first | received_by_second), 10, "different messages")

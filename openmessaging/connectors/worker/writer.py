@@ -1,4 +1,12 @@
-"""Writes a batch of messages to a sink: converts, transforms, puts, and deals with what fails."""
+"""Writes a batch of messages to a sink.
+
+Each message is decoded and transformed into a list of records, which may be empty. The records are put into the sink,
+and then the messages are acknowledged. A failure is handled according to its kind:
+
+- An outage is waited out, unless a fallback sink takes the records.
+- A bad record goes to a fallback. Otherwise it becomes a dead letter if the error policy allows, or fails the task.
+- A fault of the connector itself fails the task.
+"""
 
 from __future__ import annotations
 
@@ -27,13 +35,14 @@ from openmessaging.records.digits import with_floats
 from openmessaging.records.record import Record
 
 Acknowledge = Callable[[Sequence[Message], dict[int, Message]], Awaitable[None]]
-"""Takes the messages that are done, and the dead letters for some of them by their `id()`."""
+"""Acknowledges messages. Its second argument maps the `id()` of each failed message to its dead letter."""
 
 
 class Target:
     """A sink or a fallback. After an outage it is stopped and started again, so that it reconnects.
 
-    A `custom` one gets plain floats, since libraries such as orjson refuse those that keep their digits.
+    A `custom` sink is one that is not built in. It gets plain floats, because libraries such as orjson refuse the
+    floats that remember their original digits.
     """
 
     def __init__(self, plugin: Any, transforms: Transforms, context: Context, *, custom: bool) -> None:
@@ -44,7 +53,7 @@ class Target:
         self._sink = Sink(plugin, context)
         self._started = False
         self._migrations: set[str] = set()
-        """The notes of migrations that the sink has not been given."""
+        """The migration notes that were already checked, so that each causes at most one warning."""
 
     async def start(self) -> None:
         """Start the sink unless it runs. Raises ConnectException, or the exception of an outage."""
@@ -62,13 +71,7 @@ class Target:
         try:
             if records:
                 await self.start()
-                for record in records if self._custom else ():
-                    record.data, record.key = with_floats(record.data), with_floats(record.key)
-                for record in () if self._keeps_notes else records:
-                    if record.operation:
-                        self._warn_of_migrations(record, take_notes(record).get(MIGRATIONS))
-                    elif record.extensions:  # a polled row
-                        take_notes(record)
+                self._prepare(records)
                 await self._sink.put(records)
         except Exception as failure:
             if is_outage(failure):
@@ -77,7 +80,22 @@ class Target:
             return failure
         return None
 
+    def _prepare(self, records: list[Record]) -> None:
+        """Adapt records to the sink, in place."""
+        if self._custom:
+            for record in records:
+                record.data, record.key = with_floats(record.data), with_floats(record.key)
+
+        # Notes are internal properties for queries and windows. Most sinks must not see them.
+        if not self._keeps_notes:
+            for record in records:
+                if record.operation:  # a captured change
+                    self._warn_of_migrations(record, take_notes(record).get(MIGRATIONS))
+                elif record.extensions:  # a polled row
+                    take_notes(record)
+
     def _warn_of_migrations(self, change: Record, note: str | None) -> None:
+        """Warn once if the source's columns have changed in a way that the rows already written do not show."""
         if note is None or note in self._migrations:
             return
 
@@ -97,7 +115,7 @@ class Target:
 
 
 class Writer:
-    """The part of a sink task from messages to the target."""
+    """Turns a sink task's messages into records, and writes them to the sink or its fallbacks."""
 
     def __init__(self, task: Task) -> None:
         self.batch: dict[str, Any] = {}
@@ -106,11 +124,15 @@ class Writer:
         self._errors = task.errors
         self._status = task.status
         self._targets: list[Target] = []
-        self._letters: dict[int, Message] = {}
+        """The sink, followed by its fallbacks in the order in which they are tried."""
+        self._dead_letters: dict[int, Message] = {}
+        """The dead letters of the current batch, by the `id()` of the failed message."""
         self._reported: list[tuple[Record, Exception]] = []
+        """The records that the sink has reported as bad during the current `put`."""
         self._falls_back = False
         self._wants = partial(wants, task.pipeline, task.pipeline.sinks[task.name])
         self._origin: object = None
+        """The delivery whose header fields `_decode` has cached in `_shared`."""
 
     @property
     def transforms(self) -> Transforms:
@@ -122,6 +144,7 @@ class Writer:
         task, context = self._task, self._task.context
         if self._errors.tolerates("put"):
             context.report = lambda record, failure: self._reported.append((record, failure))
+
         step: pipeline.Sink | None = task.pipeline.sinks[task.name]
         shared = () if task.pipeline.source else task.pipeline.transforms
         while step is not None:
@@ -131,7 +154,10 @@ class Writer:
             transforms = await task.transforms(shared, step)
             self._targets.append(Target(plugin, transforms, context, custom=step.type not in plugins.builtins("sink")))
             task.resources.push_async_callback(self._targets[-1].stop)
-            step, shared, context = step.fallback, (), dataclasses.replace(context, sink=f"{context.sink}-fallback")
+
+            step = step.fallback
+            shared = ()  # a fallback gets records that have already passed the pipeline's transforms
+            context = dataclasses.replace(context, sink=f"{context.sink}-fallback")
 
     async def start(self) -> None:
         """Start the sink, so that wrong settings show before the first record. With a fallback, `write` does that."""
@@ -140,16 +166,18 @@ class Writer:
 
     async def write(self, messages: list[Message], acknowledge: Acknowledge) -> None:
         """Write and acknowledge messages in order. If one fails the task, those before it are still written."""
-        made: list[list[Record]] = []
+        converted: list[list[Record]] = []  # one list of records for each message
         transforms = self.transforms
-        self._letters = {}
+        self._dead_letters = {}
         self._status.read += len(messages)
+
         for message in messages:
             try:
                 try:
                     records = [self._decode(message)]
                 except Exception as failure:
                     records = [await self._errors.retry("convert", failure, partial(self._decode, message))]
+
                 if records[0].operation and TRUNCATED in (records[0].extensions or ()):
                     records = []  # the sink has had the truncate itself
                 elif records[0].operation and not self._wants(records[0]):
@@ -158,21 +186,26 @@ class Writer:
                     records = await transforms.apply(records[0])
                     self._status.dropped += not records
             except RecordError as failure:
-                if made and not self._errors.tolerates(failure.stage):
-                    await self._deliver(messages[: len(made)], made, acknowledge)
+                if converted and not self._errors.tolerates(failure.stage):
+                    await self._deliver(messages[: len(converted)], converted, acknowledge)
                 self._reject(failure, [message])
                 records = []
-            made.append(records)
-        await self._deliver(messages, made, acknowledge)
+            converted.append(records)
+
+        await self._deliver(messages, converted, acknowledge)
 
     def _decode(self, message: Message) -> Record:
+        """Convert a message to a record that knows its partition, offset and time."""
         stored = message.record
-        # Messages of one delivery share these, unless they have headers of their own.
+
+        # The messages of one delivery share these fields, unless they have headers of their own.
         if message.origin is not self._origin or stored.headers:
-            self._origin, offset = None if stored.headers else message.origin, message.offset
+            self._origin = None if stored.headers else message.origin
+            offset = message.offset
             base = None if offset is None else offset - message.position
             self._shared = message.queue, str(message.partition or 0), base, message.get_header("bornTimestamp") or 0
         queue, partition, base, born = self._shared
+
         record = self._task.converter.decode(stored.data, stored.message_key, stored.properties, queue)
         record.partition, record.born = partition, born
         record.offset = message.message_id if base is None else base + message.position
@@ -180,122 +213,157 @@ class Writer:
             record.timestamp = record.born
         return record
 
-    async def _deliver(self, messages: list[Message], made: list[list[Record]], acknowledge: Acknowledge) -> None:
-        """Put and acknowledge the records that were made of each message. A bad record is found by halving."""
+    async def _deliver(self, messages: list[Message], unwritten: list[list[Record]], acknowledge: Acknowledge) -> None:
+        """Write the records of each message, and acknowledge the messages.
+
+        `unwritten` has one list of records for each message, and `_put` removes the records that it writes.
+        If the sink refuses the batch, each half is delivered separately, until the bad message is alone.
+        """
         divisible = len(messages) > 1 and (self._errors.tolerates("put") or len(self._targets) > 1)
-        # `_put` removes from `made` what it has written.
-        records = [list(its) for its in made] if self._targets[0].row_of else made
+        # `_outcomes` needs the written records too, but only if the sink can name their rows.
+        records = [list(each) for each in unwritten] if self._targets[0].row_of else unwritten
         if self._task.dead_rows:
             await self._task.note_changes(self._outcomes(messages, records, {}))
+
         try:
-            await self._put(messages, made, divisible)
+            await self._put(messages, unwritten, divisible)
         except RecordError as failure:
             if divisible:
                 middle = len(messages) // 2
-                await self._deliver(messages[:middle], made[:middle], acknowledge)
-                await self._deliver(messages[middle:], made[middle:], acknowledge)
+                await self._deliver(messages[:middle], unwritten[:middle], acknowledge)
+                await self._deliver(messages[middle:], unwritten[middle:], acknowledge)
                 return
             self._reject(failure, messages)
         except ConnectException as fault:
-            if fault.put_index and (count := len(list(takewhile(not_, made)))):
-                await self._finish(messages[:count], records[:count], acknowledge)
+            if fault.put_index:
+                # The task fails, but first acknowledges the leading messages that have no record left to write.
+                finished = len(list(takewhile(not_, unwritten)))
+                if finished:
+                    await self._finish(messages[:finished], records[:finished], acknowledge)
             raise
+
         self._errors.recovered()
         await self._finish(messages, records, acknowledge)
 
     async def _finish(self, messages: list[Message], records: list[list[Record]], acknowledge: Acknowledge) -> None:
         """Acknowledge messages that are written or have a dead letter."""
-        letters = (
-            {key: self._letters[key] for key in map(id, messages) if key in self._letters} if self._letters else {}
-        )
+        letters: dict[int, Message] = {}
+        if self._dead_letters:
+            letters = {key: self._dead_letters[key] for key in map(id, messages) if key in self._dead_letters}
+
         if letters:
             await self._task.note_changes(self._outcomes(messages, records, letters))
         await acknowledge(messages, letters)
         self._status.dead_letters += len(letters)
 
     def _outcomes(
-        self, messages: list[Message], made: list[list[Record]], letters: dict[int, Message]
+        self, messages: list[Message], converted: list[list[Record]], letters: dict[int, Message]
     ) -> list[Outcome]:
-        """The rows that messages overwrite, as their source or else the sink says."""
-        outcomes, row_of = [], self._targets[0].row_of
-        for message, records in zip(messages, made, strict=True):
-            letter, changes = letters.get(id(message)), []
+        """Return the rows that the messages change, each with its dead letter if it has one.
+
+        They are stored so that replaying a dead letter never undoes a later change. A captured change names its own
+        row. For other messages, the sink's `row_of` names the rows.
+        """
+        outcomes = []
+        row_of = self._targets[0].row_of
+        for message, records in zip(messages, converted, strict=True):
+            letter = letters.get(id(message))
+            changes = []
             if change := Change.of_message(message):
                 changes = [change]
             elif row_of is not None:
                 changes = [Change.of(row[0], None, row[1]) for row in map(row_of, records) if row is not None]
+
             if letter is not None and len(changes) > 1:  # a later change may replace only some of them
                 mark_unknown(letter)
                 letter = None
             outcomes += [Outcome(change, message.message_id or "", letter) for change in changes]
         return outcomes
 
-    async def _put(self, messages: list[Message], made: list[list[Record]], divisible: bool) -> None:
-        """Put records into the sink, or else a fallback. Raises RecordError only if none of these is down."""
+    async def _put(self, messages: list[Message], unwritten: list[list[Record]], divisible: bool) -> None:
+        """Put records into the sink, or else into a fallback, and wait out any outage.
+
+        Raises RecordError if the records are refused. If the batch is `divisible`, that happens at the first refusal,
+        so that the caller can split it. Otherwise it happens only if neither the sink nor a fallback is down.
+        """
         primary, *fallbacks = self._targets
         retried = 0
-        while (failure := await self._attempt(primary, messages, made)) is not None:
+        while (failure := await self._attempt(primary, messages, unwritten)) is not None:
             if divisible and not is_outage(failure):
                 raise RecordError("put", failure)
+
+            # Without a fallback, an outage uses up no retries: it is waited out below.
             if (fallbacks or not is_outage(failure)) and self._errors.may_retry("put", retried):
                 retried += 1
                 await self._errors.wait(failure)
                 continue
+
             if fallbacks and not self._falls_back:
                 logger.warning("%s: %s. The fallback takes over", self._task.key, describe(failure).rstrip("."))
                 self._falls_back = True
             for fallback in fallbacks:
-                further = await self._attempt(fallback, messages, await self._for_fallback(fallback, made))
-                if further is None:
+                fallback_failure = await self._attempt(
+                    fallback, messages, await self._for_fallback(fallback, unwritten)
+                )
+                if fallback_failure is None:
                     return
-                failure = failure if is_outage(failure) else further
+                if not is_outage(failure):  # an outage takes precedence, since that target may accept the records later
+                    failure = fallback_failure
+
             if not is_outage(failure):
                 raise RecordError("put", failure)
             await self._errors.wait(failure)
         self._falls_back = False
 
-    async def _for_fallback(self, fallback: Target, made: list[list[Record]]) -> list[list[Record]]:
-        """The sink's records after a fallback's transforms. What the sink's own have masked stays masked."""
+    async def _for_fallback(self, fallback: Target, unwritten: list[list[Record]]) -> list[list[Record]]:
+        """Apply a fallback's transforms to copies of the sink's records, so that masked fields stay masked."""
         if not fallback.transforms.steps:
-            return made
+            return unwritten
         return [
             [each for record in records for each in await fallback.transforms.apply(deepcopy(record))]
-            for records in made
+            for records in unwritten
         ]
 
-    async def _attempt(self, target: Target, messages: list[Message], made: list[list[Record]]) -> Exception | None:
-        """Call `put` once. If it fails, the records that it has written all the same are removed from `made`.
+    async def _attempt(
+        self, target: Target, messages: list[Message], unwritten: list[list[Record]]
+    ) -> Exception | None:
+        """Call `put` once. If it fails partway, the records that it has written are removed from `unwritten`.
 
         Returns the exception of an outage or a bad record. Raises a fault of the connector.
         """
         await self._task.member.confirm()
         self._reported.clear()
-        records = list(chain.from_iterable(made))
+
+        records = list(chain.from_iterable(unwritten))
         count = len(records)
         failure = await target.put(records)
         done = count if failure is None else int(getattr(failure, "put_index", 0))
         self._status.written += done
+
         if failure is not None or self._reported:
+            # Remove the first `done` records. Those that the sink has reported as bad become dead letters.
             reported = {id(record): cause for record, cause in self._reported}
-            for message, its in zip(messages, made, strict=True):
-                while its and done:
+            for message, remaining in zip(messages, unwritten, strict=True):
+                while remaining and done:
                     done -= 1
-                    if (cause := reported.pop(id(its.pop(0)), None)) is not None:
+                    cause = reported.pop(id(remaining.pop(0)), None)
+                    if cause is not None:
                         self._status.written -= 1
                         self._reject(RecordError("put", cause), [message])
             if reported and failure is None:
                 raise ConnectException(
                     "the sink has reported a record that is not in its batch. Report the record itself, not a copy"
                 )
+
         if failure is not None and is_fatal(failure):
             raise failure
         return failure
 
     def _reject(self, failure: RecordError, messages: list[Message]) -> None:
-        """Make the dead letter of a message, or raise ConnectException."""
+        """Make the dead letter of a message. Raises ConnectException if the error policy does not allow that."""
         first = messages[0]
         offset = first.message_id if first.offset is None else first.offset
         original = Original(first.body, first.key, first.properties, first.queue, str(first.partition or 0), offset)
         what = "the record at" if len(messages) == 1 else f"{len(messages):,} records from"
         self._errors.check(failure, f"{what} offset {offset} of {first.queue}")
-        self._letters[id(first)] = self._task.dead_letters.make(failure, original)
+        self._dead_letters[id(first)] = self._task.dead_letters.make(failure, original)
