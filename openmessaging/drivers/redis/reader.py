@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import math
 from collections import defaultdict
 from collections.abc import Sequence
@@ -23,6 +24,8 @@ from openmessaging.drivers.scheduling import SchedulingDriver
 from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.model.spi import Delivery
 from openmessaging.system.supervisor import detach
+
+logger = logging.getLogger("openmessaging.driver")
 
 TRIM_INTERVAL = 1.0
 """Seconds between trims of an active stream."""
@@ -79,8 +82,9 @@ class Reader(SchedulingDriver):
         keys = queue.keys
         try:
             await self.connection.execute(script(scripts.TRIM, [stream, keys.config, keys.groups], keys.queue))
-        except OMSRuntimeException as failure:  # the next message triggers a retry
-            self._loop.call_exception_handler({"message": f"{keys.queue} was not trimmed", "exception": failure})
+        except OMSRuntimeException as failure:
+            text = "the consumed messages of %s could not be deleted, which is tried again after its next message: %s"
+            logger.warning(text, keys.queue, failure)
 
     async def trim_before(self, queue: str, offset: int) -> None:
         """Delete the messages of a queue's first partition that lie before an offset.

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any
+from unittest import mock
 
 import pytest
 import redis.asyncio as redis
@@ -15,6 +16,7 @@ from openmessaging.model.errors import OMSDestinationException, OMSMessageFormat
 from openmessaging.model.message import Record
 from openmessaging.model.spi import Durability, OutgoingBatch
 from openmessaging.testing.servers import Server
+from tests.waiting import until_async
 
 PROPERTIES = {
     "text": "Grüße",
@@ -217,3 +219,19 @@ def test_a_call_that_is_made_again_is_answered_and_not_done_again(server: Server
         assert (await access_point.resource_manager().describe_queue(queue)).messages == 1
 
     run(server, work)
+
+
+def test_a_trim_that_fails_is_a_warning_without_a_traceback(server: Server, queue: str, caplog) -> None:
+    async def work(access_point: oms.AccessPoint) -> None:
+        await access_point.send(queue, b"first")
+        driver = await driver_of(access_point)
+
+        outage = OMSRuntimeException(1503, "Redis is unavailable")
+        with mock.patch.object(driver.connection, "execute", side_effect=outage):
+            await until_async(lambda: "could not be deleted" in caplog.text)
+
+    run(server, work)
+
+    [record] = [each for each in caplog.records if "could not be deleted" in each.message]
+    assert (record.levelname, record.exc_info) == ("WARNING", None)
+    assert "Redis is unavailable" in record.message
