@@ -123,7 +123,8 @@ def _component(struct: type[msgspec.Struct], *, in_request: bool) -> Schema:
         if in_request and name not in required:
             properties[name] = _nullable(schema)
 
-    description = inspect.cleandoc(struct.__doc__ or "")
+    docstring = inspect.cleandoc(struct.__doc__ or "")
+    description = docstring.partition("\n\n```python")[0]  # An example in Python is of no use over HTTP.
     return {"description": description, "type": "object", "properties": properties, "required": required}
 
 
