@@ -7,12 +7,13 @@ from collections.abc import Iterator
 from markdown_tables import row
 
 from openmessaging.connectors import plugins
+from openmessaging.connectors.pipeline import Kind
 
 MOST_REPEATED = 3
 """So few settings are quicker to read again than to look up under another connector."""
 
 
-def connector_sections(kind: plugins.Kind) -> Iterator[str]:
+def connector_sections(kind: Kind) -> Iterator[str]:
     """Yield a section for each built-in plugin of a kind. Settings that several share are explained once."""
     part = _rows(plugins.find("transform", "cast"))["part"]
     earlier: dict[str, dict[str, str]] = {}
