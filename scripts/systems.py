@@ -86,7 +86,7 @@ def works_on(features: list[str]) -> str:
     else:
         text = f"{_listed(having)} ([compare systems](../reference/systems.md))"
     if emulated := [name for name in having if EMULATED in marks[name]]:
-        text += f"; with [emulation](../how-to/emulate.md) on {_listed(emulated)}"
+        text += f". On {_listed(emulated)}, it needs an [emulation](../how-to/emulate.md)"
     return f"{text}."
 
 
