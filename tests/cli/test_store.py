@@ -241,7 +241,7 @@ def test_a_message_is_one_line() -> None:
 
 
 def test_what_cannot_be_read_says_why() -> None:
-    gap = DumpEntry("log/0.seg", 64, 3, 40, 0, b"", "40 bytes are no whole entry")
+    gap = DumpEntry("log/0.seg", 64, 3, 40, 0, b"", "40 bytes are not a complete entry")
     assert "DAMAGED: 40 bytes" in next(describe(gap, {}).lines())
     shown = describe(DumpEntry("log/0.seg", 64, 3, 40, 0, b"nonsense"), {})
     assert shown.problem is not None

@@ -108,7 +108,7 @@ class BackupRun(BrokerRun):
         except Killed:
             self.killed += 1
         except OMSRuntimeException as failure:
-            if "given up" not in failure.reason:
+            if "already deleted the entries" not in failure.reason:
                 raise
             self.targets.append(f"/backup-{len(self.targets)}")
         except OSError:

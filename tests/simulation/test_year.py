@@ -58,4 +58,6 @@ def test_a_year(seed):
 @pytest.mark.parametrize("mistake", MISTAKES)
 def test_a_mistake_is_found(monkeypatch, mistake):
     monkeypatch.setattr(*MISTAKES[mistake])
-    assert finds(YearRun, counts=lambda x: isinstance(x, AssertionError) or "given up" in str(x), within=30)
+    assert finds(
+        YearRun, counts=lambda x: isinstance(x, AssertionError) or "already deleted the entries" in str(x), within=30
+    )

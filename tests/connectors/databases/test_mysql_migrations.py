@@ -502,7 +502,7 @@ def test_a_hidden_column_that_postgresql_seems_to_have_renamed_is_logged(postgre
     records = task.snapshot()
     execute(postgres, "ALTER TABLE t RENAME name TO title", "INSERT INTO t VALUES (2, 'y')")
     capturing.pipe(mq, records + task.run(1), transforms=[mask("name")])
-    assert "has got 'title', whose values pass" in caplog.text
+    assert "has gained 'title', whose values pass" in caplog.text
 
 
 @pytest.mark.parametrize("statement", ["RENAME COLUMN a TO z, RENAME COLUMN id TO nr", f"{SWAP}; CHANGE b z int"])
