@@ -126,7 +126,7 @@ func fromJSON(field string, value any) (result any, err error) {
 		}
 	}
 	if result == nil || err != nil {
-		return nil, badMessage(field, "%s is no text, boolean, 64-bit number or tagged value", field)
+		return nil, badMessage(field, "%s must be a string, boolean, 64-bit number or tagged value", field)
 	}
 	return result, nil
 }
@@ -173,7 +173,7 @@ func (m *Message) readParts(parts object) (err error) {
 	for _, part := range []string{header, "extensionHeader"} {
 		fields, isObject := parts[part].(object)
 		if !isObject && (part == header || parts[part] != nil) {
-			return badMessage(part, "the message's %s is no object", part)
+			return badMessage(part, "the message's %s must be an object", part)
 		}
 		for _, name := range slices.Sorted(maps.Keys(fields)) {
 			if fields[name] == nil {
@@ -192,7 +192,7 @@ func (m *Message) readParts(parts object) (err error) {
 	}
 	properties, isObject := parts["properties"].(object)
 	if !isObject {
-		return badMessage("properties", "the message's properties are no object")
+		return badMessage("properties", "the message's properties must be an object")
 	}
 	for name, value := range properties {
 		if properties[name], err = fromJSON("properties."+name, value); err != nil {
@@ -224,7 +224,7 @@ func (m *Message) readField(field, name string, value any) error {
 		"transactionId": &own.transactionID,
 	}[name]; target != nil {
 		if *target, _ = value.(string); *target == "" {
-			return badMessage(field, "%s is no text, or is empty", field)
+			return badMessage(field, "%s must be a string that is not empty", field)
 		}
 		return checkText(name, *target)
 	}

@@ -59,7 +59,7 @@ func (c *consumer) FromReceipt(receipt string) (*Message, error) {
 	o := &origin{queue: r.Text(), partition: int(r.Int()), baseOffset: r.Int(), attempt: int(r.Int()), received: true}
 	leaseID := r.Int()
 	if err != nil || r.End() != nil || fields != 6 || o.baseOffset < 0 {
-		invalid := badReceipt("the text is no receipt")
+		invalid := badReceipt("the string is not a receipt")
 		invalid.Kind = ErrBadArgument
 		return nil, invalid
 	}
@@ -106,7 +106,7 @@ func (c *consumer) Reject(m *Message, reason string) error {
 // the lease.
 func (c *consumer) Extend(m *Message, d time.Duration) error {
 	if d <= 0 || d > maxSettleTime {
-		return badArgument("seconds", "the extension is %v, not over 0 and at most 366 days", d)
+		return badArgument("seconds", "the extension is %v, but must be above 0 and at most 366 days", d)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -70,7 +70,7 @@ func parseURL(text string) (l location, err error) {
 		return l, badURL("it has no valid region")
 	}
 	if hasNamespace && checkName("namespace", l.namespace) != nil {
-		return l, badURL("its namespace is no valid name")
+		return l, badURL("its namespace is not a valid name")
 	}
 	if account, hosts, found := strings.Cut(rest, "@"); found {
 		if l.account, rest = strings.TrimSpace(account), hosts; l.account == "" {

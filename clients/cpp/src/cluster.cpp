@@ -47,7 +47,7 @@ std::vector<Address> Judge::addresses() const {
 }
 
 std::string Judge::objection(const View& view) const {
-    if (!view) return saw_node_ ? "it is no node of a cluster, unlike another host" : "";
+    if (!view) return saw_node_ ? "it is not a node of a cluster, unlike another host" : "";
     if (!chosen_) return {};
     if (view->name != name_) return "it is a node of the cluster '" + view->name + "', not of '" + name_ + "'";
     if (view->id.empty() || id_.empty()) {

@@ -17,7 +17,7 @@ GroupOptions checked_group(const Client& client, GroupOptions group) {
     group.name = client.name_or_attribute(group.name, "CONSUMER_ID");
     check_name(group.name, "group");
     if (group.invisible_time <= Duration::zero()) {
-        fail(Code::bad_parameter, "the invisible time is not over 0", "Give the length of a lease.", "invisible_time");
+        fail(Code::bad_parameter, "invisible_time must be above 0", "Give the length of a lease.", "invisible_time");
     }
     return group;
 }

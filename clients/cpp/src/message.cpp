@@ -363,7 +363,7 @@ ParsedReceipt parse_receipt(std::string_view text) {
         in.expect_end();
         return receipt;
     } catch (const wire::Malformed&) {
-        fail(Code::bad_parameter, "\"" + storable(text, 80) + "\" is no receipt",
+        fail(Code::bad_parameter, "\"" + storable(text, 80) + "\" is not a receipt",
              "Pass the receipt() of a received message.", "receipt", Kind::bad_argument);
     }
 }

@@ -146,10 +146,10 @@ double Reader::real() {
 }
 
 std::string_view Reader::text() {
-    if (!at_text()) malformed("a text was expected");
+    if (!at_text()) malformed("a string was expected");
     const unsigned first = tag();
     const std::string_view result = chars_of(take(first < 0xc0 ? first & 0x1f : number(first - 0xd9)));
-    if (!detail::is_utf8(result)) malformed("a text is not UTF-8");
+    if (!detail::is_utf8(result)) malformed("a string is not UTF-8");
     return result;
 }
 

@@ -73,7 +73,7 @@ bool is_printable(std::string_view text) noexcept {
 
 void check_name(std::string_view name, std::string_view kind) {
     if (const char* rule = broken_rule(name, kind)) {
-        fail(Code::bad_parameter, "\"" + storable(name, 80) + "\" is no valid name of a " + std::string(kind), rule,
+        fail(Code::bad_parameter, "\"" + storable(name, 80) + "\" is not a valid name for a " + std::string(kind), rule,
              std::string(kind));
     }
 }

@@ -261,7 +261,7 @@ void PullConsumer::reject(Receipt receipt, std::string_view reason) {
 
 void PullConsumer::extend(Receipt receipt, Duration invisible_time) {
     if (invisible_time <= Duration::zero()) {
-        fail(Code::bad_parameter, "the invisible time is not over 0", "To give a message back, nack it.",
+        fail(Code::bad_parameter, "the invisible time must be above 0", "To give a message back, nack it.",
              "invisible_time");
     }
     consumer_state(state_)->settle(receipt, {wire::verb::extend, invisible_time});

@@ -62,9 +62,9 @@ Address parse_address(std::string_view text) {
         port = cut_tail(text, ':');
         valid = is_word(text, "._-");
     }
-    if (!valid) refuse_url("a host is no name, IPv4 address or IPv6 address in brackets");
+    if (!valid) refuse_url("a host must be a name, an IPv4 address or an IPv6 address in brackets");
     const auto number = port ? digits_in(*port, 10).value_or(0) : default_port;
-    if (number < 1 || number > 65535 || (port && port->size() > 5)) refuse_url("a port is no number from 1 to 65535");
+    if (number < 1 || number > 65535 || (port && port->size() > 5)) refuse_url("a port must be from 1 to 65535");
     return {std::string(text), static_cast<std::uint16_t>(number)};
 }
 

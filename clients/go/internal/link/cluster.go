@@ -54,7 +54,7 @@ func countIn(addresses, members []string) (n int) {
 func (j *judge) check(view *wire.ClusterView) error {
 	switch {
 	case view == nil && j.sawNode:
-		return fmt.Errorf("it is no node of a cluster, unlike another host")
+		return fmt.Errorf("it is not a node of a cluster, unlike another host")
 	case view == nil || !j.chosen:
 		return nil
 	case view.Name != j.name:

@@ -14,7 +14,7 @@ const (
 	maxElements = 1 << 20
 )
 
-var errNotUTF8 = errors.New("a text is not UTF-8")
+var errNotUTF8 = errors.New("a string is not UTF-8")
 
 // Reader reads MessagePack. After its first error it returns zero values, so one check at the end is enough.
 type Reader struct {
