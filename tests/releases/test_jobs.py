@@ -130,8 +130,15 @@ async def test_the_job_of_a_killed_worker_runs_again(release, shop):
 @on("directory", "redis+emulated", "redis-cluster+emulated", "postgresql")
 async def test_jobs_with_a_delay_or_a_priority_run_when_they_are_due(release, shop):
     async def before(shop):
+        from unittest import mock
+
+        from openmessaging.runtime import clock
+
         async with shop.app.sending():
-            await shop.echo.using(job_id="later", delay=HOUR, unique=True).aenqueue("later")
+            # 0.4.0 reads the clock once for a delayed job's note and once for its message. It gives the note's time as
+            # `enqueued_at`, whereas today's store gives the message's. On a stopped clock, both are the same.
+            with mock.patch.object(clock, "time_ns", return_value=clock.time_ns()):
+                await shop.echo.using(job_id="later", delay=HOUR, unique=True).aenqueue("later")
             await shop.echo.using(job_id="urgent", priority=9).aenqueue("urgent")
             await shop.echo.using(job_id="cancelled", delay=1).aenqueue("cancelled")
             await shop.app.cancel_job("cancelled")
