@@ -177,8 +177,11 @@ nav:
               - reference/python/connections.md
               - reference/python/messages.md
               - reference/python/producers.md
+              - reference/python/transactions.md
               - reference/python/consumers.md
+              - reference/python/tables.md
               - reference/python/administration.md
+              - reference/python/descriptions.md
               - reference/python/requests.md
               - reference/python/routing.md
               - reference/python/interceptors.md
@@ -189,6 +192,7 @@ nav:
               - reference/python/blocking-administration.md
           - Data:
               - reference/python/connectors.md
+              - reference/python/pipelines.md
               - reference/python/omci.md
               - reference/python/schemas.md
               - reference/python/streaming.md
@@ -348,6 +352,7 @@ plugins:
             merge_init_into_class: true
             separate_signature: true
             show_bases: false
+            show_overloads: false
             show_root_heading: true
             show_root_full_path: false
             show_signature_annotations: true
