@@ -10,21 +10,16 @@ import griffe
 
 
 class ShowOptions(griffe.Extension):
-    """Expands the options of each function, and of its overloads."""
+    """Expands the options of each function. The site does not show overloads."""
 
     def on_function(self, *, func: griffe.Function, **_: Any) -> None:
-        """Replace the function's `**` parameter by the options, in its signatures and in its docstring."""
+        """Replace the function's `**` parameter by the options, in its signature and in its docstring."""
         overloads = func.overloads or []
         # The implementation may have `**fields: Any`, where only an overload names the `TypedDict`.
         options = next(filter(None, map(options_of, [func, *overloads])), None)
         rest = rest_of(func)
         if options is None or rest is None:
             return
-
-        for overload in overloads:
-            if own := options_of(overload):
-                add_parameters(overload, own)
-                del overload.parameters[-1]
 
         # The docstring is parsed while the signature has both the options and the `**` parameter, since it names both.
         add_parameters(func, options)
