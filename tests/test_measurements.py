@@ -102,7 +102,7 @@ def test_without_stored_results_the_page_stays(output) -> None:
 
 
 def with_cell(row: str, column: int, text: str) -> str:
-    """The results with another text in one cell of the first row that begins so."""
+    """Return the results page with one cell replaced, in the first row that has the given label."""
     line = next(line for line in RESULTS.splitlines() if line.startswith(f"| {row} |"))
     cells = line.split(" | ")
     cells[column] = text

@@ -748,7 +748,10 @@ def _group_of(app: Declared, part: Listener | Service | TaskDefinition) -> str:
 
 
 def _make_room(app: Declared, made: Listener | Service | TaskDefinition) -> None:
-    """Remove a function's earlier version. Raises `ErrorKind.BAD_ARGUMENT` if another has its messages or state."""
+    """Remove the earlier declaration of a function that is being declared again.
+
+    Raises `ErrorKind.BAD_ARGUMENT` if a different function would receive the same messages or share its state.
+    """
     earlier = []
     group = _group_of(app, made)
     tasks = () if isinstance(made, TaskDefinition) else app.tasks.by_name.values()

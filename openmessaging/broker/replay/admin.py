@@ -34,7 +34,7 @@ class ReplayAdmin(Browser):
         return self.runner.read(lambda engine: [copy.info for _, copy in sorted(engine.copies.items())])
 
     def end_copy(self, name: str) -> None:
-        """Forget a copy. Raises `Code.DESTINATION_NOT_FOUND`."""
+        """Delete the record of a queue copy. Raises `Code.DESTINATION_NOT_FOUND` if there is none."""
 
         def decide(engine: Engine, now_ms: int) -> Entry:
             copies.copy_named(engine, name)

@@ -87,7 +87,10 @@ class Copies:
             self.source_tables.add(name)
 
     async def _begin_copy(self, name: str, truncate: Record) -> None:
-        """Mark a table's manifests as copying. Unless the snapshot resumes, forget where their messages started."""
+        """Record in a table's manifests that its snapshot is in progress.
+
+        A snapshot that starts over also clears the recorded start of the table's messages. One that resumes keeps it.
+        """
         snapshot = self._task.context.offsets.get(SNAPSHOT + name) or {}
         keeps_rows = "after" in snapshot
         for target, outline in (await self._targets(name, truncate)).items():
