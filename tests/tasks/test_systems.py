@@ -9,6 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 import openmessaging as oms
+from openmessaging.app.run.draining import ARRIVAL_SECONDS
 from openmessaging.jobs import current_job, group
 from openmessaging.model.arguments.url_options import with_options
 from openmessaging.model.jobs.records import STATES, report_of
@@ -138,6 +139,41 @@ async def test_a_job_waits_for_a_worker_that_knows_its_task(url, queue, caplog):
         assert (await old.app.job(handle.id)).state == "waiting"
     async with new.app:
         assert await handle.aresult(PATIENCE) == 1
+
+
+@on(WITH_RESULTS)
+async def test_running_once_leaves_a_job_whose_task_is_unknown(url, queue, caplog):
+    old, new = shop_on(url, queue), shop_on(url, queue)
+    added = new.app.task(name="added", run_in="thread")(lambda: None)
+    async with new.app.sending():
+        handle = await added.aenqueue()
+        await new.double.aenqueue(1)
+
+    await asyncio.wait_for(old.app.run(once=True), PATIENCE)
+    assert old.calls == [1]
+    assert "has no task added" in caplog.text
+    async with new.app.sending():
+        assert (await new.app.job(handle.id)).state == "waiting"
+
+
+@on([*WITH_RESULTS, *WITHOUT_RESULTS, ("sqs", {}), ("artemis", {})])
+async def test_running_once_leaves_later_retries_but_ends_long_calls(url, queue):
+    app = oms.App(url, group=queue, grace=0)
+    calls = []
+
+    @app.listener(queue, retry=oms.Backoff(600.0, maximum=600.0))
+    async def listen(text: str) -> None:
+        if text == "bad":
+            raise ValueError(text)
+        await asyncio.sleep(ARRIVAL_SECONDS + 1)  # It outlasts the wait for messages that are in flight elsewhere.
+        calls.append(text)
+
+    async with app.sending():
+        await app.send(queue, "bad")
+        await app.send(queue, "slow")
+
+    await asyncio.wait_for(app.run(once=True), PATIENCE)
+    assert calls == ["slow"]
 
 
 @on(WITH_DELAYS)

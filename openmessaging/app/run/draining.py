@@ -6,36 +6,57 @@ import logging
 from dataclasses import dataclass
 
 from openmessaging.model.spi import GroupInfo
+from openmessaging.runtime.aio.consuming.push import PushConsumer
 from openmessaging.tasks.worker.worker import Worker
 
 logger = logging.getLogger("openmessaging.app")
 
+ARRIVAL_SECONDS = 3.0
+"""How long an idle app waits for messages that are in flight, on a system that also counts later retries so."""
+
 
 @dataclass(frozen=True)
 class Backlog:
-    """What is left for one consumer group, and the worker that runs it if it has jobs."""
+    """What is left for one consumer group, and the consumer that handles it in this process."""
 
     group: GroupInfo
-    worker: Worker | None
+    consumer: PushConsumer | Worker
+    counts_retries_in_flight: bool
+    """The trait of the group's system."""
 
     def progress(self) -> object:
         """Return a value that changes when messages are handled. Offsets stand still behind a job that waits."""
-        return self.group.committed_offsets, self.worker.ended_attempts if self.worker else 0
+        ended_attempts = self.consumer.ended_attempts if isinstance(self.consumer, Worker) else 0
+        return self.group.committed_offsets, ended_attempts
+
+    def is_being_handled(self) -> bool:
+        """Return whether this process holds messages of the group, which run or are about to."""
+        return self.consumer._has_messages()
+
+    def has_messages_in_flight(self, quiet_seconds: float) -> bool:
+        """Return whether messages are in flight that are worth waiting for, given the time since the app was busy."""
+        if self.is_being_handled():
+            return True
+
+        may_be_later_retries = self.counts_retries_in_flight and quiet_seconds > ARRIVAL_SECONDS
+        return self.group.in_flight > 0 and not may_be_later_retries
 
     async def has_work(self, quiet_seconds: float) -> bool:
-        """Return whether a message that is not in flight can start, given the time since the app last made progress."""
-        group, worker = self.group, self.worker
+        """Return whether a message that is not in flight can start, given the time since the app was busy."""
+        group, consumer = self.group, self.consumer
         if group.paused or not group.lag:
             return False
-        if worker is not None and worker.is_busy():
+        if not isinstance(consumer, Worker):
+            return self._due() > 0
+        if consumer.is_busy():
             return True
-        if worker is None or not worker.may_have_blocked_jobs():
+        if not consumer.may_have_blocked_jobs():
             return self._due() > 0
 
         # The rate limit of a group is waited for, and leaves a claim empty just as the limit of a task does.
         if self._due() and group.rate_limit and quiet_seconds < 1 / group.rate_limit:
             return True
-        return await worker.may_find_job()
+        return await consumer.may_find_job()
 
     def log_waiting_jobs(self) -> None:
         """Say how many blocked jobs the run leaves, if any."""
@@ -44,12 +65,12 @@ class Backlog:
             logger.warning(text, self._due(), self.group.queue)
 
     def _due(self) -> int:
-        return max(self.group.lag - self.group.retrying, 0)
+        return max(self.group.lag - self.group.in_flight - self.group.retrying, 0)
 
 
 async def any_has_work(backlogs: list[Backlog], quiet_seconds: float) -> bool:
     """Return whether anything runs or can start. See `Backlog.has_work`."""
-    if any(each.group.in_flight for each in backlogs):
+    if any(each.has_messages_in_flight(quiet_seconds) for each in backlogs):
         return True
 
     for backlog in backlogs:

@@ -284,7 +284,7 @@ class AppResources(Connection):
         before: object = None
         for job in self.windows:
             job.counts_pause = True  # or no run would last long enough to see a partition fall silent
-        since = progressed_at = time.monotonic()
+        since = busy_at = time.monotonic()
         was_due = True
 
         while not stop.is_set():
@@ -292,10 +292,10 @@ class AppResources(Connection):
             results = [each.results for each in self.windows]
             backlogs = await self._backlogs()
             done = [each.progress() for each in backlogs], results
-            if done != before:
-                progressed_at = time.monotonic()
+            if done != before or any(each.is_being_handled() for each in backlogs):
+                busy_at = time.monotonic()
 
-            due = await any_has_work(backlogs, time.monotonic() - progressed_at)
+            due = await any_has_work(backlogs, time.monotonic() - busy_at)
             if done != before or due:
                 before, since = done, time.monotonic()
             elif are_idle and not was_due:
@@ -311,8 +311,11 @@ class AppResources(Connection):
                     await stop.wait()
 
     async def _backlogs(self) -> list[Backlog]:
-        workers = {listener: each for listener, each in self.consumers.items() if isinstance(each, Worker)}
-        return [Backlog(group, workers.get(listener)) for listener, group in await self._groups()]
+        traits = (await self.access_point.get_driver()).traits
+        return [
+            Backlog(group, self.consumers[listener], traits.counts_retries_in_flight)
+            for listener, group in await self._groups()
+        ]
 
     def _log_parts(self, chosen: Selection) -> None:
         if self._new_store is not None:

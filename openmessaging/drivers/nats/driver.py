@@ -50,6 +50,7 @@ class NatsDriver(Admin):
     """A driver on one NATS connection."""
 
     traits = Traits(
+        counts_retries_in_flight=True,
         offsets="shared",
         store_times="ascending",
         settings_key="nats",

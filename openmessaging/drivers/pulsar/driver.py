@@ -48,7 +48,13 @@ _FIELD_BYTES = 64 << 10
 class PulsarDriver(PartialDriver):
     """A driver for one Pulsar cluster."""
 
-    traits = Traits(offsets="sparse", max_first_offset=None, retention="groups", settings_key="pulsar")
+    traits = Traits(
+        counts_retries_in_flight=True,
+        offsets="sparse",
+        max_first_offset=None,
+        retention="groups",
+        settings_key="pulsar",
+    )
     compacts = True
     capabilities = frozenset(
         {

@@ -46,6 +46,7 @@ class SqsDriver(PartialDriver):
         has_replay=False,
         keeps_order=False,
         key_order_suffix=names.FIFO,
+        counts_retries_in_flight=True,
         retention="limited",
         max_delay=limits.MAX_DELAY,
         max_lease=limits.MAX_LEASE,

@@ -38,6 +38,8 @@ class Traits(msgspec.Struct, frozen=True, kw_only=True):
     - `independent`: by an offset for each partition, which a seek can move alone.
     - `assigned`: by an offset for each partition, which belongs to one connection at a time.
     """
+    counts_retries_in_flight: bool = False
+    """Whether `describe_group` counts a message that waits for a retry as in flight, and not as retrying."""
 
     # Limits
 

@@ -234,9 +234,13 @@ class Worker(Consumer):
 
     # ---- running once ------------------------------------------------------------------------------------------------
 
+    def _has_messages(self) -> bool:
+        """Return whether a job runs, or is claimed and waits for a slot."""
+        return bool(self._claimed or self._attempts)
+
     def is_busy(self) -> bool:
         """Return whether the worker has jobs, or expects a debounced job that has waited for one of them."""
-        return bool(self._claimed or self._attempts) or self._services.successors.are_awaited()
+        return self._has_messages() or self._services.successors.are_awaited()
 
     def may_have_blocked_jobs(self) -> bool:
         """Return whether the group's statistics may count jobs as due that wait for a limit or a predecessor."""

@@ -197,6 +197,10 @@ class PushConsumer(Consumer):
         found = [(queue, self._subscriptions[queue].obstacle()) for queue in list(self._dispatchers)]
         return [f"{queue}: {obstacle}" for queue, obstacle in found if obstacle is not None]
 
+    def _has_messages(self) -> bool:
+        """Return whether a listener runs, or a message waits for one."""
+        return any(dispatcher.has_messages() for dispatcher in list(self._dispatchers.values()))
+
     async def flush(self) -> None:
         """Wait until every acknowledgement made so far is durable."""
         for dispatcher in list(self._dispatchers.values()):

@@ -680,6 +680,10 @@ class Dispatcher:
     def _waiting(self) -> Unit:
         return [message for backlog in self._worker_queues.values() for unit, _ in backlog.units for message in unit]
 
+    def has_messages(self) -> bool:
+        """Return whether a listener runs, or a message waits for one."""
+        return bool(self._leases())
+
     def problems(self, *, outages: bool) -> list[str]:
         """Current problems; see `PushConsumer.problems`."""
         found = []
