@@ -286,34 +286,52 @@ class Writer:
         Raises RecordError if the records are refused. If the batch is `divisible`, that happens at the first refusal,
         so that the caller can split it. Otherwise it happens only if neither the sink nor a fallback is down.
         """
-        primary, *fallbacks = self._targets
+        sink, *fallbacks = self._targets
         retried = 0
-        while (failure := await self._attempt(primary, messages, unwritten)) is not None:
+        while True:
+            failure = await self._attempt(sink, messages, unwritten)
+            if failure is None:
+                self._falls_back = False
+                return
             if divisible and not is_outage(failure):
                 raise RecordError("put", failure)
 
             # Without a fallback, an outage uses up no retries: it is waited out below.
-            if (fallbacks or not is_outage(failure)) and self._errors.may_retry("put", retried):
+            uses_retry = bool(fallbacks) or not is_outage(failure)
+            if uses_retry and self._errors.may_retry("put", retried):
                 retried += 1
                 await self._errors.wait(failure)
                 continue
 
-            if fallbacks and not self._falls_back:
-                logger.warning("%s: %s. The fallback takes over", self._task.key, describe(failure).rstrip("."))
-                self._falls_back = True
-            for fallback in fallbacks:
-                fallback_failure = await self._attempt(
-                    fallback, messages, await self._for_fallback(fallback, unwritten)
-                )
-                if fallback_failure is None:
+            if fallbacks:
+                failure = await self._fall_back(fallbacks, messages, unwritten, failure)
+                if failure is None:
                     return
-                if not is_outage(failure):  # an outage takes precedence, since that target may accept the records later
-                    failure = fallback_failure
 
             if not is_outage(failure):
                 raise RecordError("put", failure)
             await self._errors.wait(failure)
-        self._falls_back = False
+
+    async def _fall_back(
+        self, fallbacks: list[Target], messages: list[Message], unwritten: list[list[Record]], failure: Exception
+    ) -> Exception | None:
+        """Offer the records to each fallback in turn, after the sink has failed. Returns None if one takes them.
+
+        Otherwise it returns the first outage, since that target may accept the records later, or else the last refusal.
+        """
+        if not self._falls_back:
+            logger.warning("%s: %s. The fallback takes over", self._task.key, describe(failure).rstrip("."))
+            self._falls_back = True
+
+        for fallback in fallbacks:
+            records = await self._for_fallback(fallback, unwritten)
+            fallback_failure = await self._attempt(fallback, messages, records)
+            if fallback_failure is None:
+                return None
+            if not is_outage(failure):
+                failure = fallback_failure
+
+        return failure
 
     async def _for_fallback(self, fallback: Target, unwritten: list[list[Record]]) -> list[list[Record]]:
         """Apply a fallback's transforms to copies of the sink's records, so that masked fields stay masked."""
