@@ -93,7 +93,12 @@ nav:
           - Inspect and repair: how-to/inspect-a-store.md
           - Offsets after a restore: explanation/stale-offsets.md
           - Signed proofs: how-to/prove-messages.md
-          - Upgrade: how-to/upgrade.md
+          - Upgrade:
+              - How to upgrade: how-to/upgrade.md
+              - To 0.5.0: how-to/upgrade-to-0.5.md
+              - To 0.4.0: how-to/upgrade-to-0.4.md
+              - To 0.3.0: how-to/upgrade-to-0.3.md
+              - To 0.2.0: how-to/upgrade-to-0.2.md
           - Troubleshooting: how-to/troubleshoot.md
       - Cluster:
           - Run a cluster: how-to/cluster.md
