@@ -135,10 +135,10 @@ class Reports(WorkerLink):
             if not self._is_over:
                 self._send(frame)
 
-    def progress(self, how: str, body: bytes) -> None:
+    def progress(self, encoding: str, body: bytes) -> None:
         """Report progress, now or soon."""
         with self._mutex:
-            is_due, self._progress = self._progress is not None, Progress(how, body)
+            is_due, self._progress = self._progress is not None, Progress(encoding, body)
             if is_due:
                 return
             if (wait := self._reported + PROGRESS_INTERVAL - monotonic()) > 0:
@@ -223,9 +223,9 @@ class ChildContext(ListenerContext):
 def returned(listener: Listener, result: Any) -> Returned:
     """In a child, encode a listener's result."""
     if isinstance(result, Message) or is_to_send(listener, result):
-        how, several = ("message", [result]) if isinstance(result, Message) else ("messages", result)
+        encoding, several = ("message", [result]) if isinstance(result, Message) else ("messages", result)
         parts = [(None if isinstance(each, ReceivedMessage) else each.destination, each.record) for each in several]
-        return Returned(False, how, messages=tuple(parts))
+        return Returned(False, encoding, messages=tuple(parts))
     if listener.keep_results is None:
         return Returned(False, *astuple(encode_value(listener.codec, result if listener.sends_to else None)))
     try:
@@ -236,12 +236,12 @@ def returned(listener: Listener, result: Any) -> Returned:
 
 def result_of(answer: Returned, received: ReceivedMessage) -> Any:
     """In the worker, the result for a listener that `with_encoded_results` has made."""
-    if answer.how in ("message", "messages"):
+    if answer.encoding in ("message", "messages"):
         made = [Message(it, queue) if queue else replace(received, record=it) for queue, it in answer.messages]
-        return made[0] if answer.how == "message" else made
-    if answer.how == "codec":
+        return made[0] if answer.encoding == "message" else made
+    if answer.encoding == "codec":
         return msgspec.Raw(answer.body)
-    return answer.body.decode() if answer.how == "text" else answer.body if answer.how else None
+    return answer.body.decode() if answer.encoding == "text" else answer.body if answer.encoding else None
 
 
 class _Encoded:

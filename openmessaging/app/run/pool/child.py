@@ -226,7 +226,7 @@ class Child(asyncio.Protocol):
 
 def _apply(frame: Progress | Settle | AtBreakpoint, call: Call) -> None:
     if isinstance(frame, Progress):
-        job_context(call)._report(frame.how, frame.body)
+        job_context(call)._report(frame.encoding, frame.body)
     elif isinstance(frame, AtBreakpoint):
         call.enter_debugger()
     elif frame.method == "cancel":

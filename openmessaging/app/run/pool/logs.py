@@ -20,9 +20,11 @@ Settings = dict[str, tuple[int, bool, bool]]
 
 
 class _ToWorker(QueueHandler):
-    def __init__(self, send: Callable[[Logged], object], logger: str, *, only_queues: bool) -> None:
+    def __init__(self, send: Callable[[Logged], object], logger: str, *, only_queue_handlers: bool) -> None:
         logging.Handler.__init__(self)
-        self._send, self._logger, self._only_queues = send, logger, only_queues
+        self._send = send
+        self._logger = logger
+        self._only_queue_handlers = only_queue_handlers
 
     def enqueue(self, record: logging.LogRecord) -> None:
         fields = {
@@ -30,7 +32,7 @@ class _ToWorker(QueueHandler):
             for name, value in vars(record).items()
         }
         with suppress(OSError):  # the worker is gone, or this is a job's own fork
-            self._send(Logged(self._logger, self._only_queues, fields))
+            self._send(Logged(self._logger, self._only_queue_handlers, fields))
 
 
 def settings() -> Settings:
@@ -43,7 +45,7 @@ def after_fork(send: Callable[[Logged], object]) -> None:
     for name, logger in _loggers().items():
         if any(map(_feeds_thread, logger.handlers)):
             kept = [each for each in logger.handlers if not _feeds_thread(each)]
-            logger.handlers = [*kept, _ToWorker(send, name, only_queues=True)]
+            logger.handlers = [*kept, _ToWorker(send, name, only_queue_handlers=True)]
 
 
 def after_import(send: Callable[[Logged], object], of_worker: Settings) -> None:
@@ -53,14 +55,14 @@ def after_import(send: Callable[[Logged], object], of_worker: Settings) -> None:
         logger.setLevel(level)
         logger.propagate = propagates
         if has_handlers and not logger.handlers:
-            logger.addHandler(_ToWorker(send, name, only_queues=False))
+            logger.addHandler(_ToWorker(send, name, only_queue_handlers=False))
 
 
 def write(logged: Logged) -> None:
     """In the worker, handle a child's record."""
     record = logging.makeLogRecord(logged.fields)
     for handler in logging.getLogger(logged.logger).handlers:
-        if record.levelno >= handler.level and (not logged.only_queues or _feeds_thread(handler)):
+        if record.levelno >= handler.level and (not logged.only_queue_handlers or _feeds_thread(handler)):
             handler.handle(record)
 
 

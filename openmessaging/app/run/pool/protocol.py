@@ -1,4 +1,17 @@
-"""What a worker and its child say to each other: MessagePack behind its length. Nothing is pickled."""
+"""The frames that a worker and one of its child processes exchange over their socket.
+
+A frame is a MessagePack array with a length prefix. The array holds the class name and then the fields in order.
+Nothing is pickled.
+
+1. The worker sends `Setup`. The child sends `Ready`, or `Raised` if it cannot start.
+2. The worker starts a call with `Request` or `JobRequest`. A child runs one call at a time.
+3. During the call, the child may send `Progress`, `Settle` and `AtBreakpoint`, which get no response. It may also send
+   a `Question`, to which the worker sends a `Reply`.
+4. The child ends the call with one `Answer`: `Returned`, `TaskReturned`, `TaskSuspended` or `Raised`. The next call
+   starts at step 2.
+
+The child may send `Logged` at any time after `Setup`. It exits when the worker closes the socket.
+"""
 
 from __future__ import annotations
 
@@ -14,31 +27,32 @@ from openmessaging.tasks.arguments.parameters import ArgumentMismatch, TaskResul
 from openmessaging.tasks.context import Operation
 
 LENGTH = Struct("<I")
+"""The prefix of a frame: the number of bytes that follow."""
 _encode = msgspec.msgpack.Encoder().encode
 
 
 class Frame(msgspec.Struct, array_like=True, tag=True, gc=False):
-    """Anything that is said."""
+    """The base class of all frames, in both directions."""
 
     def framed(self) -> bytes:
-        """Its bytes on the socket."""
+        """Return the encoded frame with its length prefix."""
         data = _encode(self)
         return LENGTH.pack(len(data)) + data
 
 
 class Setup(Frame):
-    """The worker's first word."""
+    """The first frame from the worker, which configures the child."""
 
     url: str
     max_memory: int | None
     recipe: bytes
-    """For a child that is no fork, see `importing.py`."""
+    """An encoded `importing.Recipe`, which tells a child how to import the app. A fork of the worker ignores it."""
     terminal: str | None
     """The path of the worker's terminal, for a debugger."""
 
 
 class Request(Frame):
-    """A call to make with a whole message."""
+    """The worker's request to call a listener or a task with a whole message."""
 
     function: str
     queue: str
@@ -48,7 +62,11 @@ class Request(Frame):
 
 
 class JobRequest(Frame):
-    """A job whose message no middleware or exception handler sees, so that it needs neither that nor an event loop."""
+    """The worker's request to run a job from its arguments alone.
+
+    It is used when no middleware or exception handler would see the job's message. The child then needs neither the
+    message nor an event loop.
+    """
 
     function: str
     call: bytes
@@ -58,32 +76,33 @@ class JobRequest(Frame):
 
 
 class Ready(Frame):
-    """The child has started."""
+    """The child has started and accepts calls."""
 
 
 class Progress(Frame):
-    """A call of `JobContext.progress`."""
+    """The job has called `JobContext.progress`."""
 
-    how: str
+    encoding: str
+    """The `EncodedValue.encoding` of `body`."""
     body: bytes
 
 
 class Settle(Frame):
-    """A call of a method of the message's lease."""
+    """The child asks the worker to call a method of the message's lease, such as `ack`, or to cancel the call."""
 
     method: str
     arguments: tuple[Any, ...]
 
 
 class Question(Frame):
-    """A call of `WorkerLink.call`. The child waits for the `Reply`."""
+    """The child asks the worker to run an operation (`WorkerLink.call`), and waits for the `Reply`."""
 
     operation: Operation
     arguments: tuple[Any, ...]
 
 
 class Reply(Frame):
-    """What the operation of a `Question` has returned or raised."""
+    """The worker's response to a `Question`: what the operation returned or raised."""
 
     value: Any = None
     failure: Raised | None = None
@@ -97,24 +116,26 @@ class Logged(Frame):
     """A log record for the handlers that work only in the worker."""
 
     logger: str
-    only_queues: bool
+    only_queue_handlers: bool
+    """Whether only the handlers that feed an in-process queue get the record, because the child has run the others."""
     fields: dict[str, Any]
 
 
 class Answer(Frame):
-    """The end of a call."""
+    """The child's response to a `Request` or `JobRequest`, which ends the call."""
 
     is_spent: bool
-    """Whether the child holds more than `max_memory`."""
+    """Whether the child uses more than `max_memory` and must be replaced. It is filled in just before sending."""
 
 
 class Returned(Answer):
-    """The result of a listener. `how` is an `EncodedValue.encoding`, or `message` or `messages`."""
+    """The result of a listener."""
 
-    how: str
+    encoding: str
+    """The `EncodedValue.encoding` of `body`, or "message" or "messages" if the result is in `messages`."""
     body: bytes = b""
     messages: tuple[tuple[str | None, Record], ...] = ()
-    """With their queues; None for the received one."""
+    """The queue and the record of each returned message. The queue is None for the message that was received."""
 
 
 class TaskReturned(Answer):
@@ -128,42 +149,61 @@ class TaskSuspended(Answer):
 
 
 class Raised(Answer):
-    """An exception, also of the start."""
+    """An exception from a call or from the child's start. A `Reply` also uses it, for an exception in the worker."""
 
     kind: str
+    """The name of the exception's class, with its module."""
     text: str
     traceback: str
     verdict: str = ""
-    """The name of the class in `_VERDICTS` that it is an instance of."""
+    """The exception's key in `_VERDICTS`, or empty if it is neither a `Reject` nor a `Retry`."""
     delay: float | None = None
     cause: Raised | None = None
 
     @classmethod
     def of(cls, failure: BaseException, *, is_cause: bool = False) -> Raised:
-        """Describe an exception."""
+        """Describe an exception. Only a `Reject` or a `Retry` keeps its cause, and only the direct one."""
         kind, traceback = class_and_traceback(failure)
         if is_cause or not isinstance(failure, Reject | Retry):
-            return cls(False, kind, storable(failure).partition(": ")[2], traceback)
-        verdict = next(name for name, each in _VERDICTS.items() if isinstance(failure, each))
-        cause = None if failure.__cause__ is None else cls.of(failure.__cause__, is_cause=True)
-        return cls(False, kind, storable(failure.reason), traceback, verdict, getattr(failure, "delay", None), cause)
+            _class_name, _, text = storable(failure).partition(": ")
+            return cls(is_spent=False, kind=kind, text=text, traceback=traceback)
+
+        verdict = next(name for name, base in _VERDICTS.items() if isinstance(failure, base))
+        cause = None
+        if failure.__cause__ is not None:
+            cause = cls.of(failure.__cause__, is_cause=True)
+
+        return cls(
+            is_spent=False,
+            kind=kind,
+            text=storable(failure.reason),
+            traceback=traceback,
+            verdict=verdict,
+            delay=getattr(failure, "delay", None),
+            cause=cause,
+        )
 
     def exception(self) -> Exception:
-        """An exception with the same name and text. Its real class is not looked up, which would run users' code."""
+        """Build an exception with the same class name and text."""
+        # The class is a stand-in, because importing the real one would run the user's code.
         base = _VERDICTS.get(self.verdict, Exception)
         module, _, name = self.kind.rpartition(".")
-        kind = type(name, (base,), {"__module__": module})
-        made: Exception = kind(self.delay, self.text) if issubclass(base, Retry) else kind(self.text)
-        made.__cause__ = None if self.cause is None else self.cause.exception()
-        return raised_in_child(made, self.traceback)
+        stand_in = type(name, (base,), {"__module__": module})
+
+        failure: Exception = stand_in(self.delay, self.text) if issubclass(base, Retry) else stand_in(self.text)
+        failure.__cause__ = None if self.cause is None else self.cause.exception()
+        return raised_in_child(failure, self.traceback)
 
 
+# The exceptions that decide what happens to a message. `Raised.of` takes the first match, so a subclass must come
+# before its base: `ArgumentMismatch` is a `Retry`, and `Refusal` is a `Reject`.
 _VERDICTS: dict[str, type[Exception]] = {
     "ArgumentMismatch": ArgumentMismatch,
     "Refusal": Refusal,
     "Reject": Reject,
     "Retry": Retry,
 }
+
 read_setup = msgspec.msgpack.Decoder(Setup).decode
 read_request = msgspec.msgpack.Decoder(Request | JobRequest).decode
 read_reply = msgspec.msgpack.Decoder(Reply).decode
