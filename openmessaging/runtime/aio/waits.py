@@ -21,7 +21,10 @@ YIELD_EVERY = 16
 
 
 class Slot(Generic[T]):
-    """A lightweight future for one waiter. A second value, or one that comes after the wait, is refused."""
+    """A lightweight future for one waiter. A second value, or one that comes after the wait, is refused.
+
+    `take` and `fail` implement `openmessaging.runtime.rpc.Call`, through which a pending call is handed its outcome.
+    """
 
     __slots__ = ("_future", "_is_taken", "_slots", "_value", "deadline")
 
@@ -43,10 +46,10 @@ class Slot(Generic[T]):
         return True
 
     fail = take
-    """An error is set like any other value."""
+    """Set an error as the value. `wait` returns it, and the waiter decides whether to raise it."""
 
     async def wait(self, timeout: float) -> T | None:
-        """The value; None after `timeout` seconds."""
+        """Return the value, or None after `timeout` seconds."""
         slots = self._slots
         if self._is_taken:
             slots.immediate += 1
@@ -103,74 +106,93 @@ class Worker:
     which Python documents for task implementers but may remove; without it jobs start in the task.
 
     Args:
-        work: the main loop: calls `rest`, then `job`, until that returns False.
-        do: runs one job.
-        rested: called when a job finished inside `give`, so the worker is idle again.
+        main_loop: The body of the task. It calls `become_idle` and then `run_next_job`, until that returns False.
+        run_job: Runs one job.
+        on_idle: Called when a job has ended inside `give`. The main loop never wakes for such a job, so it cannot
+            report that the worker is idle again.
     """
 
     def __init__(
         self,
-        work: Callable[[Worker], Coroutine[Any, Any, None]],
-        do: Callable[[Any, Worker], Coroutine[Any, Any, None]],
-        rested: Callable[[Worker], object],
+        main_loop: Callable[[Worker], Coroutine[Any, Any, None]],
+        run_job: Callable[[Any, Worker], Coroutine[Any, Any, None]],
+        on_idle: Callable[[Worker], object],
     ) -> None:
-        self._do = do
-        self._rested = rested
+        self._run_job = run_job
+        self._on_idle = on_idle
         self._loop = asyncio.get_running_loop()
         self._context = contextvars.copy_context()
-        self._given: asyncio.Future[Any] = self._loop.create_future()
-        self._task = detach("client-work", work(self), context=self._context)
+        self._next_job: asyncio.Future[Any] = self._loop.create_future()
+        """Resolves to a job that has not started, to a `_Suspended` one, or to None if the worker should exit."""
+        self._task = detach("client-work", main_loop(self), context=self._context)
         self.waits = Interruptible(self._task)
 
-    def rest(self) -> None:
-        """Become idle; `give` may now be called once."""
-        self._given = self._loop.create_future()
+    def become_idle(self) -> None:
+        """Get ready for the next job; `give` may now be called once."""
+        self._next_job = self._loop.create_future()
 
-    async def job(self) -> bool:
+    async def run_next_job(self) -> bool:
         """Wait for a job and run it. Returns False when the worker should exit."""
-        given = self._given
-        thrown: BaseException | None = None
+        next_job = self._next_job
+        cancellation: BaseException | None = None
         try:
-            job = await given
+            job = await next_job
         except asyncio.CancelledError as cancelled:
-            job = None if given.cancelled() or not given.done() else given.result()
+            # `give` may have started a job just before this task was cancelled. That job is half done, so the
+            # cancellation is thrown into it below, which lets it clean up.
+            if next_job.cancelled() or not next_job.done():
+                raise
+            job = next_job.result()
             if not isinstance(job, _Suspended):
                 raise
-            thrown = cancelled
+            cancellation = cancelled
+
         if job is None:
             return False
-        await (_resume(job, thrown) if isinstance(job, _Suspended) else self._do(job, self))
+
+        if isinstance(job, _Suspended):
+            await _resume(job, cancellation)
+        else:
+            await self._run_job(job, self)
         return True
 
     def give(self, job: Any) -> None:
         """Submit a job from any thread; None makes the worker exit."""
         loop = self._loop
-        if job is None or _enter is None or _leave is None or asyncio._get_running_loop() is not loop:
+        is_job_from_own_loop = job is not None and asyncio._get_running_loop() is loop
+        if not is_job_from_own_loop or _enter is None or _leave is None:
             with contextlib.suppress(RuntimeError):  # the loop is closed
                 loop.call_soon_threadsafe(self._put, job)
             return
-        coroutine = self._do(job, self)
-        giver = asyncio.current_task(loop)
-        if giver is not None:
-            _leave(loop, giver)
+
+        coroutine = self._run_job(job, self)
+
+        # Make the worker's task the current one, or a timeout in the job would cancel the caller's task.
+        # The swap is written out because a context manager would add calls to every request.
+        caller = asyncio.current_task(loop)
+        if caller is not None:
+            _leave(loop, caller)
         _enter(loop, self._task)
+
+        # Run the job until it ends or first suspends.
         try:
             awaited = self._context.run(coroutine.send, None)
         except (StopIteration, asyncio.CancelledError):
-            self._rested(self)
-        except Exception as failure:  # The giver has reserved this worker, and would never free it.
+            self._on_idle(self)
+        except Exception as failure:  # The caller has reserved this worker, and would never free it.
             report_failure("client-work", failure)
-            self._rested(self)
+            self._on_idle(self)
         else:
             self._put(_Suspended(coroutine, awaited))
         finally:
+            # Swap the tasks back.
             _leave(loop, self._task)
-            if giver is not None:
-                _enter(loop, giver)
+            if caller is not None:
+                _enter(loop, caller)
 
     def _put(self, job: Any) -> None:
-        if not self._given.done():
-            self._given.set_result(job)
+        if not self._next_job.done():
+            self._next_job.set_result(job)
 
     def is_done(self) -> bool:
         """Whether the task has ended."""
@@ -194,12 +216,15 @@ class _Suspended(NamedTuple):
 
 
 @types.coroutine
-def _resume(begun: _Suspended, thrown: BaseException | None) -> Generator[Any, Any, None]:
-    """Run a suspended job to completion."""
-    coroutine, awaited = begun
+def _resume(job: _Suspended, cancellation: BaseException | None) -> Generator[Any, Any, None]:
+    """Run a suspended job to completion. A `cancellation` is thrown into it first."""
+    # This is `await coroutine` written out. A real `await` cannot take over here: the job has already yielded
+    # `awaited` to `Worker.give`, and the task must get that future before the job may continue.
+    coroutine, awaited = job
     try:
-        if thrown is not None:
-            awaited = coroutine.throw(thrown)
+        if cancellation is not None:
+            awaited = coroutine.throw(cancellation)
+
         while True:
             try:
                 sent = yield awaited
@@ -215,7 +240,10 @@ def _resume(begun: _Suspended, thrown: BaseException | None) -> Generator[Any, A
 
 
 def in_scope(function: Callable[[T], object]) -> Callable[[T], object]:
-    """Wrap a function so that any thread can call it and it runs in this event loop."""
+    """Wrap a function so that it runs in the current event loop, whichever thread calls it.
+
+    The name does not mention the loop because the blocking runtime, which has none, uses the same name.
+    """
     loop = asyncio.get_running_loop()
 
     def run(argument: T) -> None:
@@ -230,8 +258,9 @@ def in_scope(function: Callable[[T], object]) -> Callable[[T], object]:
 
 def as_stream(result: Any) -> AsyncIterator[Any] | None:
     """Return a handler's result as an async iterator if it is a generator of either kind, otherwise None."""
-    if type(result) is bytes:
+    if type(result) is bytes:  # This spares a common result the slower checks below.
         return None
+
     if inspect.isasyncgen(result):
         return result
     return _walk(result) if isinstance(result, Generator) else None

@@ -33,10 +33,10 @@ class Slot(Generic[T]):
         return True
 
     fail = take
-    """An error is set like any other value."""
+    """Set an error as the value. `wait` returns it, and the waiter decides whether to raise it."""
 
     def wait(self, timeout: float) -> T | None:
-        """The value; None after `timeout` seconds."""
+        """Return the value, or None after `timeout` seconds."""
         if not self._come.acquire(timeout=min(timeout, threading.TIMEOUT_MAX)) and not self._open.acquire(
             blocking=False
         ):
@@ -52,30 +52,33 @@ class Worker:
     """A thread that runs jobs one at a time.
 
     Args:
-        work: the main loop: calls `rest`, then `job`, until that returns False.
-        do: runs one job.
+        main_loop: The body of the thread. It calls `become_idle` and then `run_next_job`, until that returns False.
+        run_job: Runs one job.
     """
 
     def __init__(
-        self, work: Callable[[Worker], None], do: Callable[[Any, Worker], None], _rested: Callable[[Worker], object]
+        self,
+        main_loop: Callable[[Worker], None],
+        run_job: Callable[[Any, Worker], None],
+        _on_idle: Callable[[Worker], object],
     ) -> None:
-        self._do = do
+        self._run_job = run_job
         self._come = threading.Lock()
         self._come.acquire()
         self._job: Any = None
         self.waits = Interruptible()
-        self._life = Task(work, self)
+        self._life = Task(main_loop, self)
         self.is_done, self.join, self.cancel = self._life.is_done, self._life.join, self._life.cancel
 
-    def rest(self) -> None:
-        """Become idle; `give` may now be called once."""
+    def become_idle(self) -> None:
+        """Get ready for the next job; `give` may now be called once."""
 
-    def job(self) -> bool:
+    def run_next_job(self) -> bool:
         """Wait for a job and run it. Returns False when the worker should exit."""
         self._come.acquire()
         if self._job is None:
             return False
-        self._do(self._job, self)
+        self._run_job(self._job, self)
         return True
 
     def give(self, job: Any) -> None:

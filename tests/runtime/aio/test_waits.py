@@ -51,9 +51,9 @@ class RecordingWorker:
         self.worker = Worker(self.work, self.do, self.note)
 
     async def work(self, worker: Worker) -> None:
-        worker.rest()
-        while await worker.job():
-            worker.rest()
+        worker.become_idle()
+        while await worker.run_next_job():
+            worker.become_idle()
 
     async def do(self, job: str, worker: Worker) -> None:
         self.steps.append(f"{job} begun")

@@ -27,9 +27,9 @@ def test_a_worker_does_what_it_is_given_one_after_the_other() -> None:
     def work(worker: Worker) -> None:
         running = True
         while running:
-            worker.rest()
+            worker.become_idle()
             ready.release()
-            running = worker.job()
+            running = worker.run_next_job()
 
     worker = Worker(work, lambda job, _: done.append((job, threading.current_thread())), lambda _: None)
     for job in ("a", "b", None):

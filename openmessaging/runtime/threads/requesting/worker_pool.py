@@ -155,12 +155,12 @@ class WorkerPool:
                     return
                 job = self.ready.popleft() if self.ready else None
                 if job is None:
-                    worker.rest()
+                    worker.become_idle()
                     self._idle.append(worker)
             if self._parked:
                 self._room.set()
             if job is None:
-                running = worker.job()
+                running = worker.run_next_job()
                 continue
             self._run_job(job, worker)
             self._jobs_run += 1
