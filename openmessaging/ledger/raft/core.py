@@ -4,8 +4,26 @@
 is Ongaro, *Consensus: Bridging Theory and Practice*. docs/design/raft.md argues what goes beyond them.
 `policy.py` chooses when to campaign, to whom to hand over, and which damaged follower to refill.
 
-Two terms go beyond the paper. A node is *recovering*, or *doubted*, if it may have lost entries or a vote, for example
-because its disk was replaced. It counts for no majority until the leader has *refilled* it with entries or files.
+A node starts as a follower, and changes its role like this:
+
+- Follower or candidate to pre-candidate: its election timer expires. It asks for pre-votes, which change no term.
+- Pre-candidate to candidate: it has enough pre-votes, and starts a new term. A node to which the leader hands over
+  (`TimeoutNow`) becomes a candidate without a pre-vote.
+- Candidate to leader: it has enough votes.
+- Any role to follower: it learns of a later term or another leader, or its disk fails. A pre-candidate also gives way
+  to a better one. A leader also steps down when it hears no majority, cannot commit, or has been removed.
+
+From the thesis come pre-votes, leadership transfer, reads by read index, learners, and membership changes of one voter
+at a time. These extensions are in neither text:
+
+- A node is *recovering*, or *doubted*, if it may have lost entries or a vote, for example because its disk was
+  replaced. It counts for no majority until the leader has *refilled* it with entries or a snapshot.
+- A cluster's first election needs the vote of every voter. So does an election that relies on a node whose files may
+  be an old copy.
+- A leader steps down if its followers answer heartbeats but acknowledge no entries.
+- A closed connection to the leader starts an election early.
+
+A snapshot is a copy of the leader's files, so "sending files" means sending a snapshot.
 
 The owner makes one call at a time:
 
@@ -48,6 +66,7 @@ from openmessaging.ledger.raft.state import HEARTBEATS_PER_TIMEOUT, Doubt, Dutie
 
 # In election timeouts:
 START_DELAY = 2 / HEARTBEATS_PER_TIMEOUT  # before a node's first campaign, so that a running leader is heard first
+PRE_VOTE_GRACE = 3 * TURN  # after granting a pre-vote, so that the candidate can win before this node campaigns
 
 # In seconds, because a longer election timeout must not slow commits down:
 BUSY = 0.002  # a leader that gets new entries within this time of its last sync is busy
@@ -55,6 +74,7 @@ DEFER_LIMIT = 0.01  # between its batches to a follower that it does not need fo
 
 REPLAY_ENTRIES = 5_000  # committed and not applied: more than a follower that keeps up has
 MAX_HELD_MESSAGES = 256
+MAX_MISSED_HEARTBEATS = 2  # of a follower that keeps up: the one that is about to be sent, and one late reply
 DEFAULTS = Settings()
 
 
@@ -96,8 +116,11 @@ class Core:
         vote = vote or Vote(recovering=True)
         self.term = vote.term
         self.voted_for = vote.voted_for
-        self._recovery = self._nonce() if vote.recovering else 0
-        """A random number that identifies this node's current recovery, or 0 if it is not recovering."""
+        self._recovery_id = self._nonce() if vote.recovering else 0
+        """A random number that identifies this node's current recovery, or 0 if it is not recovering.
+
+        Messages carry it as `recovery`, so that a message about an earlier recovery is not applied to this one.
+        """
         self._doubt = vote.doubt
         self._unsaved: Vote | None = None
         """The vote that is not on disk yet. No message is released until it is."""
@@ -132,9 +155,9 @@ class Core:
 
         # As a candidate
         self._campaign = 0  # a random number that identifies the current pre-vote
-        self._pre_votes: dict[str, int] = {}  # who granted, with its `recovery`
+        self._pre_votes: dict[str, int] = {}  # the recovery id of each node that granted one
         self._votes: set[str] = set()  # empty unless this node can still win this term
-        self._doubted: dict[str, int] = {}  # the recovering ones among the voters of this node's last election
+        self._doubted: dict[str, int] = {}  # the recovery id of each recovering voter in this node's last election
         self._hurry_until = -inf  # until then, a failed campaign is repeated quickly
         self._vouches_for: tuple[int, int] | None = None  # term and index, in place of the last entry's
 
@@ -163,12 +186,12 @@ class Core:
     @property
     def recovering(self) -> bool:
         """Whether this node may have lost some of its state, and counts for no majority yet."""
-        return self._recovery != 0
+        return self._recovery_id != 0
 
     @property
     def doubt(self) -> Doubt | None:
         """Why this node is `recovering`."""
-        return self._doubt if self._recovery else None
+        return self._doubt if self._recovery_id else None
 
     @property
     def replaying(self) -> bool:
@@ -218,9 +241,9 @@ class Core:
                 self._on_request_vote(sender, message)
             case VoteReply(granted=True) if self._votes:  # also after the timeout: the voter's disk may be slow
                 self._count_vote(sender)
-            case TimeoutNow() if self._may_campaign() and self._health.ok and not self._recovery:
+            case TimeoutNow() if self._may_campaign() and self._health.ok and not self.recovering:
                 self._become_candidate(transfer=True)
-            case Recovered() if message.recovery == self._recovery:
+            case Recovered() if message.recovery == self._recovery_id:
                 self._on_recovered(sender)
 
     def tick(self, now: float) -> None:
@@ -345,21 +368,30 @@ class Core:
         return (last_term, last_index) >= (self._vouches_for or self._last_entry())
 
     def _may_vote(self, last_term: int) -> bool:
-        """A node that has lost state takes part only in a cluster's first election. For a copy, see `_elects`."""
-        return not self._recovery or last_term == 0 or self._doubt is Doubt.COPIED
+        """A node that has lost state votes only in a cluster's first election. For a copy, see `_wins_election`."""
+        return not self.recovering or last_term == 0 or self._doubt is Doubt.COPIED
 
-    def _wins(self, votes: Container[str]) -> bool:
+    def _has_enough_votes(self, votes: Container[str]) -> bool:
         """An election needs a majority. The first needs every voter, as one alone may hold the entries of term 0."""
-        if self._last_entry()[0] == 0:
+        last_term, _ = self._last_entry()
+        if last_term == 0:
             return self.membership.has_all(votes)
         return self.membership.has_majority(votes)
 
-    def _elects(self, votes: Collection[str], doubted: Container[str]) -> bool:
-        """A node that may be an old copy counts only in a unanimous vote, which includes those that forgot nothing."""
-        if self._last_entry()[0] == 0:
-            return self._wins(votes)
-        sure = [voter for voter in votes if voter not in doubted]
-        return (self.node not in doubted and self._wins(sure)) or self.membership.has_all(votes)
+    def _wins_election(self, votes: Collection[str], doubted: Container[str]) -> bool:
+        """After the first election, a doubted node counts as a voter or a candidate only if the vote is unanimous.
+
+        Such a node may be an old copy that has forgotten entries or a vote. A unanimous vote is safe all the same,
+        because every node that has forgotten nothing has then checked the candidate's log and given its one vote.
+        """
+        last_term, _ = self._last_entry()
+        if last_term == 0:
+            return self._has_enough_votes(votes)
+
+        trusted_votes = [voter for voter in votes if voter not in doubted]
+        if self.node not in doubted and self._has_enough_votes(trusted_votes):
+            return True
+        return self.membership.has_all(votes)
 
     def _hears_leader(self) -> bool:
         """A node that hears from a leader helps nobody to depose it (thesis 4.2.3)."""
@@ -461,7 +493,12 @@ class Core:
 
         Recovering nodes that voted for this leader are not counted as forgetful, because they knew of no later leader.
         """
-        forgetful = [peer for peer, each in self.progress.items() if each.recovery not in (0, self._doubted.get(peer))]
+        forgetful = []
+        for peer, progress in self.progress.items():
+            voted_during_this_recovery = progress.recovery == self._doubted.get(peer)
+            if progress.recovery and not voted_during_this_recovery:
+                forgetful.append(peer)
+
         return self.membership.has_majority(forgetful)
 
     # Terms (paper 5.1)
@@ -541,7 +578,7 @@ class Core:
     def _become_pre_candidate(self) -> None:
         if self.role is not Role.PRE_CANDIDATE or self._now >= self._hurry_until:  # quick repeats may outrun replies
             self._campaign = self._nonce()
-            self._pre_votes = {self.node: self._recovery}
+            self._pre_votes = {self.node: self._recovery_id}
 
         self.role = Role.PRE_CANDIDATE
         self.leader = None
@@ -565,9 +602,12 @@ class Core:
 
     def _on_pre_vote(self, sender: str, request: PreVote) -> None:
         granted = request.term >= self.term and not self._hears_leader() and self._supports(request)
-        if self.doubt is Doubt.COPIED and request.last_term and not request.counts_copies:
+
+        # A candidate of release 0.2.0 does not set `counts_copies`, and would count a copy's vote like any other.
+        is_first_election = request.last_term == 0
+        if self.doubt is Doubt.COPIED and not is_first_election and not request.counts_copies:
             granted = False
-        self._send(sender, PreVoteReply(self.term, granted, request.campaign, self._recovery))
+        self._send(sender, PreVoteReply(self.term, granted, request.campaign, self._recovery_id))
 
         their_last_entry = (request.last_term, request.last_index)
         own_last_entry = self._last_entry()
@@ -577,7 +617,7 @@ class Core:
             has_better_log = their_last_entry > own_last_entry
             if self.role is Role.PRE_CANDIDATE and (has_better_log or rank(sender) < rank(self.node)):
                 self._become_follower()
-            self._deadline = max(self._deadline, self._now + 3 * TURN * self._timeout)
+            self._deadline = max(self._deadline, self._now + PRE_VOTE_GRACE * self._timeout)
         elif self.role is Role.PRE_CANDIDATE and their_last_entry < own_last_entry and sender not in self._pre_votes:
             self._request_pre_vote(sender)  # it may have been down when this campaign began
 
@@ -588,7 +628,7 @@ class Core:
 
     def _count_pre_votes(self) -> None:
         doubted = {voter: recovery for voter, recovery in self._pre_votes.items() if recovery}
-        if self._elects(self._pre_votes, doubted):
+        if self._wins_election(self._pre_votes, doubted):
             self._become_candidate(doubted)
 
     def _become_candidate(self, doubted: dict[str, int] | None = None, *, transfer: bool = False) -> None:
@@ -597,7 +637,7 @@ class Core:
         self._doubted = doubted or {}
         last_term, last_index = self._last_entry()
         if last_term == 0:  # every voter has said that the cluster is new
-            self._recovery = 0
+            self._recovery_id = 0
 
         self._enter_term(self.term + 1)
         self._save_vote(self.node)
@@ -609,18 +649,18 @@ class Core:
 
     def _on_request_vote(self, sender: str, request: RequestVote) -> None:
         # A recovering node must not take a request from before it was wiped for proof that the cluster is new.
-        is_fresh = self._recovery in (0, request.recovery)
+        is_fresh = not self.recovering or request.recovery == self._recovery_id
         granted = is_fresh and self._vote_is_free(sender) and self._supports(request)
         if granted and self.voted_for != sender:
             if request.last_term == 0:
-                self._recovery = 0
+                self._recovery_id = 0
             self._save_vote(sender)
             self._become_follower()
         self._send(sender, VoteReply(self.term, granted))
 
     def _count_vote(self, voter: str) -> None:
         self._votes.add(voter)
-        if self._elects(self._votes, self._doubted):
+        if self._wins_election(self._votes, self._doubted):
             self._become_leader()
 
     def _become_leader(self) -> None:
@@ -630,8 +670,8 @@ class Core:
 
         if not self.membership.has_all(self._votes):
             self._doubted = {}
-        if self._recovery:  # no voter has a better log
-            self._recovery = 0
+        if self.recovering:  # no voter has a better log
+            self._recovery_id = 0
             self._save_vote(self.node)
 
         self._votes.clear()
@@ -666,7 +706,7 @@ class Core:
     def _on_heartbeat(self, sender: str, heartbeat: Heartbeat) -> None:
         self._follow(sender, heartbeat.round, heartbeat.commit_index)
         self._health.check(self._now)
-        if not self._recovery and self._has_forgotten(heartbeat.acknowledged):
+        if not self._recovery_id and self._has_forgotten(heartbeat.acknowledged):
             self._start_own_recovery(sender, heartbeat.acknowledged)
         self.commit_index = max(self.commit_index, self._follower_commit(heartbeat.commit_index))
         self._reply(sender, self._round)
@@ -731,29 +771,37 @@ class Core:
         is_syncing = log.durable_index() < log.max_index() or health.call_seconds > 0
 
         reply = AppendReply(
-            self.term,
-            answered_round,
-            self._matched,
-            synced,
-            conflict,
-            health.ok,
-            health.stable and not self._policy.hesitates(self._now),
-            self._recovery,
-            self.arriving,
-            is_syncing,
-            health.state is DiskState.DAMAGED,
-            REVISION,
+            term=self.term,
+            round=answered_round,
+            matched=self._matched,
+            synced=synced,
+            conflict=conflict,
+            disk_ok=health.ok,
+            ready=health.stable and not self._policy.hesitates(self._now),
+            recovery=self._recovery_id,
+            arriving=self.arriving,
+            syncing=is_syncing,
+            damaged=health.state is DiskState.DAMAGED,
+            revision=REVISION,
         )
         self._send(leader, reply)
 
     # Replication: the leader (paper 5.3, thesis 10.2.2)
+    #
+    # The leader tracks these indexes of each follower:
+    #
+    #   progress.next      The first entry that has not been sent: the paper's nextIndex.
+    #   progress.received  The last matching entry, on disk or not. The follower reports it as `reply.matched`.
+    #   progress.match     The last matching entry on disk: the paper's matchIndex. It is reported as `reply.synced`.
+    #   progress.promised  The highest `match` so far. A follower that has less than this has lost entries.
 
     def _on_heartbeat_timeout(self) -> None:
         """Do the leader's periodic work: check that it can still lead, then send heartbeats and probes."""
         self._deadline = self._now + self._timeout / self.settings.heartbeats
         for progress in self.progress.values():
             progress.count_heartbeat(self.log.max_index())
-            progress.keeps_up = progress.missed <= 2 and progress.match >= self._commit_at_heartbeat
+            is_responsive = progress.missed <= MAX_MISSED_HEARTBEATS
+            progress.keeps_up = is_responsive and progress.match >= self._commit_at_heartbeat
 
         self._commit_at_heartbeat = max(self.commit_index, self.term_start)
         if not self._has_quorum():
@@ -790,7 +838,18 @@ class Core:
         """Send an append without entries, to find out where a follower's log matches."""
         index = max(progress.next, self.log.min_index()) - 1
         term = self.log.term_at(index)
-        self._send(peer, Append(self.term, self._round, self.commit_index, index, term, index, term))
+
+        # The range of entries is empty, so it ends at the entry that precedes it.
+        probe = Append(
+            self.term,
+            self._round,
+            self.commit_index,
+            prev_index=index,
+            prev_term=term,
+            last_index=index,
+            last_term=term,
+        )
+        self._send(peer, probe)
 
     def _beyond_majority(self) -> list[str]:
         """Return the in-sync followers that a commit does not need: the leader and those further ahead are a quorum."""
@@ -893,12 +952,15 @@ class Core:
     def _resume(self, peer: str, progress: Progress) -> None:
         """End probing, with entries or with a snapshot."""
         entries_are_gone = progress.next < self.log.min_index()
-        if entries_are_gone:  # Files also cure a full or damaged disk. Only a stalled one could not take them.
-            needs_files = progress.disk_ok or not progress.syncing
+        if entries_are_gone:
+            # A snapshot also cures a full or damaged disk. Only a stalled disk could not take it.
+            disk_is_stalled = not progress.disk_ok and progress.syncing
+            needs_snapshot = not disk_is_stalled
         else:
-            needs_files = progress.disk_ok and not progress.after_snapshot and self.log.prefers_snapshot(progress.next)
+            may_take_snapshot = progress.disk_ok and not progress.after_snapshot
+            needs_snapshot = may_take_snapshot and self.log.prefers_snapshot(progress.next)
 
-        if needs_files:
+        if needs_snapshot:
             progress.state = Flow.SNAPSHOT
             self._duties.snapshots.append(peer)
         elif not entries_are_gone:
@@ -1135,7 +1197,8 @@ class Core:
             f"has lost entries: it had acknowledged {acknowledged} to node {leader}, but its log ends at "
             f"{self.log.max_index()}. It does not vote until it is refilled"
         )
-        self._recovery, self._doubt = self._nonce(), Doubt.OLDER
+        self._recovery_id = self._nonce()
+        self._doubt = Doubt.OLDER
         self._save_vote(self.voted_for)
 
     def _start_peer_recovery(self, peer: str, progress: Progress) -> None:
@@ -1146,17 +1209,17 @@ class Core:
                 "damaged or put back from a copy. It votes again once it is refilled"
             )
 
-        sending_files = progress.state is Flow.SNAPSHOT
+        sending_snapshot = progress.state is Flow.SNAPSHOT
         self._rewind(progress, self.log.max_index() + 1)
         progress.forget()
         progress.recovery_index = self.log.max_index()
         progress.recovery_round = self._round
-        if sending_files:  # the owner has yet to report the end of that transfer
+        if sending_snapshot:  # the owner has yet to report the end of that transfer
             progress.state = Flow.SNAPSHOT
         else:
             self._send_probe(peer, progress)
 
     def _on_recovered(self, leader: str) -> None:
-        self._recovery = 0
+        self._recovery_id = 0
         self._save_vote(leader)  # it may have voted in this term before
         self._reply(leader, self._round)

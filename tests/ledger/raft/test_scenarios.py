@@ -106,7 +106,7 @@ def test_scenario(name):
         ("wiped_node_does_not_vote", "_nonce", lambda core: 0),
         ("wiped_node_and_stale_leader", "_counts", lambda core, progress: True),
         ("wiped_node_waits_for_all", "_has_recovered", lambda core, peer, progress: True),
-        ("first_election", "_wins", lambda core, votes: core.membership.has_majority(votes)),
+        ("first_election", "_has_enough_votes", lambda core, votes: core.membership.has_majority(votes)),
     ],
 )
 def test_scenario_fails_without_its_rule(name, rule, mistake, monkeypatch):

@@ -123,7 +123,7 @@ def _reloads_only_forward(right: Function, core: Core) -> None:
 
 
 def _trusts_empty_disk(core: Core) -> None:
-    core._recovery = 0
+    core._recovery_id = 0
 
 
 def _never_steps_down(right: Function, core: Core) -> None:
@@ -168,13 +168,13 @@ MISTAKES = {
         "_last_entry", lambda right, core: (core.term if right(core)[0] else 0, right(core)[1])
     ),
     "elected by a minority": _core(
-        "_wins", lambda right, core, votes: right(core, votes) or (core.term > 1 and len(votes) > 1)
+        "_has_enough_votes", lambda right, core, votes: right(core, votes) or (core.term > 1 and len(votes) > 1)
     ),
-    "existing store outvoted": _core("_wins", lambda _, core, votes: core.membership.has_majority(votes)),
+    "existing store outvoted": _core("_has_enough_votes", lambda _, core, votes: core.membership.has_majority(votes)),
     "message of an old term accepted": _core("_is_stale", _returns(False)),
     "preferred candidate never follows (DLedger issue 85)": _core("receive", _candidate_ignores_leader),
     "wiped node votes": _core("__init__", _followed_by(_trusts_empty_disk)),
-    "copy votes like any node": _core("_elects", lambda _, core, votes, _doubted: core._wins(votes)),
+    "copy votes like any node": _core("_wins_election", lambda _, core, votes, _doubted: core._has_enough_votes(votes)),
     "copies never elect": _core("_may_vote", lambda _, core, term: not core.recovering or term == 0),
     "copies never recover": _core(
         "_majority_forgot",
