@@ -1,4 +1,9 @@
-"""The API for cases: private queues, and producers and consumers of the implementation under test."""
+"""The API for cases: private queues, and producers and consumers of the implementation under test.
+
+In guest mode (`--guest`), the implementation uses an account with the least rights: it may send and receive, but may
+create nothing. The kit then has the system's own client create the queues and groups that an operation uses, and skips
+a case that needs more rights.
+"""
 
 from __future__ import annotations
 
@@ -24,18 +29,26 @@ QUIET = 0.4
 
 
 def message(
-    queue: str, body: bytes | str = b"", key: str | None = None, properties: dict[str, Any] | None = None, **header: Any
+    queue: str, body: bytes | str = b"", key: str | None = None, properties: dict[str, Any] | None = None, **fields: Any
 ) -> dict[str, Any]:
-    """A message as the standard's JSON form; `header`: fields of both headers, by their names in Python."""
-    own = {camel(name): value for name, value in header.items()}
-    base = {name: own.pop(name) for name in ("qos", "compression", "messageId", "bornTimestamp") if name in own}
+    """Build a message in the standard's JSON form.
+
+    Further keywords are header fields in snake case, such as `correlation_id`. The standard divides these between
+    `header` and `extensionHeader`, and each is put where it belongs.
+    """
+    extension_header = {camel(name): value for name, value in fields.items()}
+    header = {"destination": queue}
+    for name in ("qos", "compression", "messageId", "bornTimestamp"):
+        if name in extension_header:
+            header[name] = extension_header.pop(name)
     if key is not None:
-        own["messageKey"] = key
+        extension_header["messageKey"] = key
+
     data = body.encode() if isinstance(body, str) else body
     parts: dict[str, Any] = {
         "version": "1.0.0",
-        "header": {"destination": queue, **base},
-        "extensionHeader": own,
+        "header": header,
+        "extensionHeader": extension_header,
         "properties": properties or {},
     }
     if data:
@@ -44,7 +57,7 @@ def message(
 
 
 class Got:
-    """A received message."""
+    """A message that a consumer got: its `document` in the standard's JSON form, and the `receipt` that settles it."""
 
     def __init__(self, document: dict[str, Any], receipt: str = "") -> None:
         self.document = document
@@ -68,7 +81,7 @@ class Got:
         return found
 
     def header(self, name: str) -> Any:
-        """A field of either header by its standard name; None when unset."""
+        """Return a field of `header` or `extensionHeader` by its standard name, or None if it is not set."""
         found = self._parts.get("header", {}).get(name)
         return from_value(name, self._parts.get("extensionHeader", {}).get(name) if found is None else found)
 
@@ -79,7 +92,7 @@ class Got:
 
     @property
     def count(self) -> int:
-        """The delivery count."""
+        """How often the message has been delivered, counting this time; 0 if `deliveryCount` is not set."""
         return int(self.header("deliveryCount") or 0)
 
 
@@ -103,7 +116,7 @@ class Producer:
         return results
 
     async def do(self, operation: str, **arguments: Any) -> Any:
-        """An operation of producers."""
+        """Perform an operation on this producer; see `Kit.call`."""
         return await self._kit.call(operation, producer=self.handle, **arguments)
 
 
@@ -146,7 +159,7 @@ class Pull:
         return taken
 
     async def nothing(self, seconds: float = QUIET) -> None:
-        """Fail the case if a message arrives."""
+        """Expect nothing: wait for `seconds`, and fail the case if a message arrives."""
         found = await self.receive(seconds)
         if found is not None:
             raise Broken(f"{found.text!r} (delivery {found.count}) came, and nothing should")
@@ -163,7 +176,7 @@ class Pull:
         )
 
     async def do(self, operation: str, **arguments: Any) -> Any:
-        """An operation of consumers."""
+        """Perform an operation on this consumer; see `Kit.call`."""
         return await self._kit.call(operation, consumer=self.handle, **arguments)
 
     async def close(self) -> None:
@@ -200,16 +213,40 @@ class Push:
         return got
 
     async def most(self) -> int:
-        """The peak number of concurrent calls."""
+        """Return the most calls of the listener that have run at the same time."""
         return int((await self._kit.call("deliveries", listener=self.listener, count=0, timeout=0))["most"])
 
     async def do(self, operation: str, **arguments: Any) -> Any:
-        """An operation of consumers."""
+        """Perform an operation on this consumer; see `Kit.call`."""
         return await self._kit.call(operation, consumer=self.handle, **arguments)
 
 
 def _messages_in(arguments: dict[str, Any]) -> list[dict[str, Any]]:
     return [*(arguments.get("messages") or ()), *([arguments["message"]] if arguments.get("message") else ())]
+
+
+def _queues_in(operation: str, arguments: dict[str, Any]) -> list[str]:
+    """Return the queues that an operation sends to, consumes from or creates."""
+    queues = [each["message"]["header"]["destination"] for each in _messages_in(arguments)]
+    queues += arguments.get("queues") or ()
+    if operation == "createQueue":
+        queues.append(arguments["queue"])
+    return queues
+
+
+def _group_in(arguments: dict[str, Any]) -> Any:
+    """Return the consumer group that an operation names, if any. A broadcast consumer joins none."""
+    if arguments.get("broadcast"):
+        return None
+    return arguments.get("group")
+
+
+def _is_guest_queue(name: object) -> bool:
+    return isinstance(name, str) and re.fullmatch(rf"{PREFIX}[\w.-]+", name, re.ASCII) is not None
+
+
+def _is_valid_group(name: object) -> bool:
+    return isinstance(name, str) and re.fullmatch(r"[\w.-]{1,100}", name, re.ASCII) is not None
 
 
 def _is_ordinary(operation: str, arguments: dict[str, Any]) -> bool:
@@ -220,13 +257,24 @@ def _is_ordinary(operation: str, arguments: dict[str, Any]) -> bool:
 
 
 class Kit:
-    """The context of one case. `system` controls the system under test; `point` is an open access point."""
+    """The context of one case.
 
-    def __init__(self, implementation: Implementation, system: System, point: dict[str, Any], prefix: str) -> None:
+    Every operation of a case goes through `call`. `do` is `call` on the case's access point, and `handle` is `call` for
+    an operation that opens something which must be released.
+
+    Args:
+        implementation: The implementation under test.
+        system: Controls the messaging system that the implementation is connected to.
+        facts: The result of the operation `connect`: the handle of an access point, its capabilities and its limits.
+        prefix: The start of the names of this case's queues and groups.
+    """
+
+    def __init__(self, implementation: Implementation, system: System, facts: dict[str, Any], prefix: str) -> None:
         self.implementation = implementation
         self.system = system
-        self.facts = point
-        self.point: str = point["point"]
+        self.facts = facts
+        self.point: str = facts["point"]
+        """The handle of the open access point."""
         self.time_limit: asyncio.Timeout | None = None
         self._time_left = 0.0
         self._pauses = 0
@@ -261,14 +309,29 @@ class Kit:
         return f"{self._prefix}-{label}"
 
     async def call(self, operation: str, **arguments: Any) -> Any:
-        """Perform an operation; arguments named in Python's way, None left out. Raises Refusal."""
-        given = {camel(name): value for name, value in arguments.items() if value is not None}
-        if not self.system.is_guest:
-            return await self.implementation.perform(operation, given)
-        if await self._provide(operation, arguments):
-            return None
+        """Perform any operation and return its result. Raises Refusal, and in guest mode also Skip.
+
+        The arguments are named in snake case. Those that are None are left out.
+        """
+        wire_arguments = {camel(name): value for name, value in arguments.items() if value is not None}
+        if self.system.is_guest:
+            return await self._call_as_guest(operation, arguments, wire_arguments)
+        return await self.implementation.perform(operation, wire_arguments)
+
+    async def _call_as_guest(self, operation: str, arguments: dict[str, Any], wire_arguments: dict[str, Any]) -> Any:
+        """Provide what an operation uses, and then perform it. Raises Skip if it needs more than a guest's rights."""
+        queues = _queues_in(operation, arguments)
+        self._skip_unless_providable(operation, arguments, queues)
+
+        # A group with an invalid name cannot be created. The implementation gets that name, and must refuse it.
+        group = _group_in(arguments)
+        if group is None or _is_valid_group(group):
+            await self._provide(queues, arguments)
+            if operation == "createQueue":  # The system's own client has just done all of it.
+                return None
+
         try:
-            return await self.implementation.perform(operation, given)
+            return await self.implementation.perform(operation, wire_arguments)
         except Refusal as refusal:
             if refusal.code == Code.FORBIDDEN and not _is_ordinary(operation, arguments):
                 raise Skip(f"{operation} needs more than the least rights") from None
@@ -276,30 +339,33 @@ class Kit:
                 raise Skip("the queue was made without delayed messages") from None
             raise
 
-    async def _provide(self, operation: str, arguments: dict[str, Any]) -> bool:
-        """Have the system's own client make what an operation uses. Returns whether that was all of the operation."""
-        queues = [each["message"]["header"]["destination"] for each in _messages_in(arguments)]
-        queues += arguments.get("queues") or ()
-        if operation == "createQueue":
-            if arguments["queue"] in self._created or arguments.get("partitions", 1) < 1:
+    def _skip_unless_providable(self, operation: str, arguments: dict[str, Any], queues: list[str]) -> None:
+        """Raise Skip if `_provide` cannot prepare an operation. Records each new queue, to notice a second creation."""
+        creates_queue = operation == "createQueue"
+        if creates_queue:
+            expects_refusal = arguments["queue"] in self._created or arguments.get("partitions", 1) < 1
+            if expects_refusal:
                 raise Skip("it tests the creation of queues, which needs more than the least rights")
             self._created.add(arguments["queue"])
-            queues.append(arguments["queue"])
-        if not all(isinstance(each, str) and re.fullmatch(rf"{PREFIX}[\w.-]+", each, re.ASCII) for each in queues):
+
+        if not all(_is_guest_queue(queue) for queue in queues):
             raise Skip("it uses a queue that was not made for the account")
-        if operation == "createQueue" and arguments.get("config"):
+        if creates_queue and arguments.get("config"):
             raise Skip("a queue's settings need more than the least rights")
         if arguments.get("start") not in (None, "earliest"):
             raise Skip("the start of a group is chosen by whoever makes it")
-        group = None if arguments.get("broadcast") else arguments.get("group")
-        if group is not None and not (isinstance(group, str) and re.fullmatch(r"[\w.-]{1,100}", group, re.ASCII)):
-            return False  # nobody makes such a group, and the implementation must refuse its name
-        consumer = arguments if group else self._consumers.get(arguments.get("consumer", ""), {})
+
+    async def _provide(self, queues: list[str], arguments: dict[str, Any]) -> None:
+        """Have the system's own client create an operation's queues, and its consumer's group on each of them."""
+        consumer = arguments
+        if not _group_in(arguments):  # An operation such as `bindListener` has only the handle of its consumer.
+            consumer = self._consumers.get(arguments.get("consumer", ""), {})
+
+        partitions = arguments.get("partitions", 1)
+        ordered = consumer.get("order") == "key"
         for queue in dict.fromkeys(queues):
-            ordered = consumer.get("order") == "key"
             with self._time_limit_paused():  # the kit's own set-up does not count
-                await self.system.provide(queue, arguments.get("partitions", 1), consumer.get("group"), ordered=ordered)
-        return operation == "createQueue"
+                await self.system.provide(queue, partitions, consumer.get("group"), ordered=ordered)
 
     @contextmanager
     def _time_limit_paused(self) -> Iterator[None]:
@@ -316,7 +382,7 @@ class Kit:
                 limit.reschedule(now() + self._time_left)
 
     async def handle(self, operation: str, **arguments: Any) -> str:
-        """Perform an operation that returns a handle, which is released when the case ends."""
+        """Perform an operation that opens something, and return its handle. It is released when the case ends."""
         made = await self.call(operation, **arguments)
         handle: str = made["point"] if isinstance(made, dict) else made
         self._handles.append(handle)
@@ -325,7 +391,7 @@ class Kit:
         return handle
 
     async def do(self, operation: str, **arguments: Any) -> Any:
-        """An operation of the access point."""
+        """Perform an operation on the case's access point; see `call`."""
         return await self.call(operation, point=self.point, **arguments)
 
     async def connect(self, **arguments: Any) -> str:
@@ -387,8 +453,10 @@ class Kit:
         try:
             yield
         except Refusal as refusal:
+            # A missing feature is not the refusal that the case expects. The runner decides whether it may be missing.
             if refusal.unsupported and kind != refusal.kind:
                 raise
+
             if code is not None:
                 equal(refusal.code, code, f"code of the error ({refusal.reason})")
             if kind is not None:
