@@ -27,7 +27,7 @@ OF_THE_READER = ("secrets/",)
 
 def calls(text: str) -> Iterator[list[str]]:
     """The calls of `oms` in a line of a shell, without variables before them and what follows a pipe."""
-    for part in re.split(r"\||&&|;|\$\(|\d?>", " ".join(text.split())):
+    for part in re.split(r"\||&&|;|\$\(|(?<![->])\d?>", " ".join(text.split())):
         try:
             words = shlex.split(part.strip().rstrip(")"), comments=True)
         except ValueError:
