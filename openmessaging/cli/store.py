@@ -14,7 +14,7 @@ import msgspec
 from openmessaging.broker import entry as log_entry
 from openmessaging.broker.entry import damaged_batches
 from openmessaging.broker.maintenance.live import Holder
-from openmessaging.broker.maintenance.usage import holders_in
+from openmessaging.broker.maintenance.usage import holders_in, partitions_in_snapshot
 from openmessaging.broker.maintenance.verify import verify as verify_store
 from openmessaging.cli.failure import FAILED
 from openmessaging.cli.line import body_of
@@ -117,7 +117,7 @@ def verify(ctx: click.Context, directory: str, as_json: bool) -> None:
             print(finding_line(finding))
         entries = counted(report.entries, "entry", "entries")
         counts = f"{entries} in {counted(report.segments, 'segment')}, {counted(report.snapshots, 'snapshot')}"
-        print(f"{'whole' if report.whole else 'damaged'}: {counts}, {report.index_files} index files")
+        print(f"{'whole' if report.whole else 'damaged'}: {counts}, {counted(report.index_files, 'index file')}")
     if not report.whole:
         ctx.exit(FAILED)
 
@@ -132,7 +132,7 @@ def dump(ctx: click.Context, directory: str, as_json: bool) -> None:
     An entry holds operations (queues, groups, leases, acknowledgements) and batches of messages. Bodies are shown as
     text, or as hex if they are not text.
     """
-    names: dict[int, tuple[str, int]] = {}
+    names = partitions_in_snapshot(directory, SystemDisk())  # The log may no longer reach back to their creation.
     unreadable = False
     for item in inspect.dump(directory):
         entry = describe(item, names)
@@ -159,15 +159,15 @@ def repair(ctx: click.Context, directory: str, as_json: bool) -> None:
     The exit code is 1 when there is other damage, which is left as it is.
     """
     check_repairable(directory, SystemDisk())
-    names: dict[int, tuple[str, int]] = {}
-    for item in inspect.dump(directory):
-        describe(item, names)
+
     lock = StoreLock.acquire(directory)
     try:
         repaired, left = repair_entries(directory, SystemDisk(), damaged_batches)
         left = left or [finding for finding in verify_store(directory).findings if finding.acknowledged]
+        names = _partition_names(directory)  # Only now, since a damaged entry may have created the queue.
     finally:
         lock.release()
+
     lost = [
         {
             "queue": names.get(placed.partition_id, (f"partition id {placed.partition_id}", 0))[0],
@@ -190,9 +190,17 @@ def repair(ctx: click.Context, directory: str, as_json: bool) -> None:
         total = sum(placed.count for _, batches in repaired for placed in batches)
         print(f"{counted(total, 'message')} left out")
         if left:
-            print(f"{len(left)} place{'' if len(left) == 1 else 's'} stay damaged: restore a backup")
+            print(f"Damage remains in {counted(len(left), 'place')}. Restore a backup")
     if left:
         ctx.exit(FAILED)
+
+
+def _partition_names(directory: str) -> dict[int, tuple[str, int]]:
+    """Return the queue and the number of each partition by its id, from the newest snapshot and the log."""
+    names = partitions_in_snapshot(directory, SystemDisk())
+    for item in inspect.dump(directory):
+        describe(item, names)
+    return names
 
 
 command.add_command(

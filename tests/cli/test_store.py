@@ -13,6 +13,7 @@ from openmessaging.storage.log import Log
 from openmessaging.storage.segment.format import ENTRY_HEADER_BYTES, KAFKA_FORMAT
 from openmessaging.system import SystemDisk
 from tests.cli.conftest import Oms
+from tests.waiting import until
 
 
 def segment(oms_cli: Oms) -> Path:
@@ -173,6 +174,31 @@ def test_a_store_goes_on_without_what_is_damaged(damaged: Oms) -> None:
     assert [each["body"] for each in damaged.lines("receive", "orders", "--peek", "--max", "3")] == ["first", "third"]
     damaged("backup", str(damaged.directory.parent / "backup"))
     assert damaged.json("store", "repair", str(damaged.directory)) == {"left_out": [], "damaged": []}
+
+
+def test_repair_names_a_queue_that_the_damaged_entry_created(whole: Oms) -> None:
+    shutil.rmtree(whole.directory / "snapshots")
+    path = segment(whole)
+    path.write_bytes(path.read_bytes().replace(b"first", b"fXrst"))
+    [lost] = whole.json("store", "repair", str(whole.directory))["left_out"]
+    assert (lost["queue"], lost["partition"], lost["offset"]) == ("default://orders", 0, 0)
+
+
+def test_dump_and_repair_name_a_queue_whose_creation_has_left_the_log(oms_cli: Oms) -> None:
+    with blocking.connect(oms_cli.directory, {"segment_bytes": 1 << 16}) as mq:
+        mq.resource_manager().create_queue("orders", partitions=3)
+        for _ in range(10):
+            mq.send("orders", bytes(30_000))
+        mq.resource_manager().purge_queue("orders")
+        until(lambda: int(segment(oms_cli).stem) > 0)
+        partition = mq.send("orders", b"damaged").partition
+        mq.send("orders", b"last")
+
+    assert f"default://orders/{partition} offset=" in oms_cli("store", "dump", str(oms_cli.directory)).stdout
+    for path in (oms_cli.directory / "log").glob("*.seg"):
+        path.write_bytes(path.read_bytes().replace(b"damaged", b"dXmaged"))
+    [lost] = oms_cli.json("store", "repair", str(oms_cli.directory))["left_out"]
+    assert (lost["queue"], lost["partition"]) == ("default://orders", partition)
 
 
 def test_what_is_damaged_elsewhere_stays_as_it_is(whole: Oms) -> None:

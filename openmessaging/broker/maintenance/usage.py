@@ -1,4 +1,4 @@
-"""What holds a store's space, read from its files without opening it."""
+"""A store's partitions and what holds its space, read from its files without opening it."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from openmessaging.broker import snapshot
 from openmessaging.broker.entry import decode
 from openmessaging.broker.maintenance.live import Holder, LiveBytes
 from openmessaging.broker.maintenance.verify import replay_engine
-from openmessaging.model.errors import Code, error
+from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.storage import inspect
 from openmessaging.storage.cache import OpenFiles
 from openmessaging.storage.files import failed
@@ -17,6 +17,22 @@ from openmessaging.storage.index import PartitionIndexes
 from openmessaging.storage.interface import EntryKind
 from openmessaging.storage.snapshot import SnapshotStore
 from openmessaging.system import Clock, Disk
+
+
+def partitions_in_snapshot(directory: str, disk: Disk) -> dict[int, tuple[str, int]]:
+    """Return the queue and the number of each partition in the newest snapshot, by the partition's id.
+
+    The result is empty if there is no snapshot, or if it cannot be read.
+    """
+    engine = replay_engine()
+    try:
+        found = SnapshotStore(disk, os.path.join(directory, "snapshots")).newest()
+        if found is not None:
+            snapshot.load(engine, found[1])
+    except (OMSRuntimeException, OSError):
+        return {}
+
+    return {each.id: (queue.name, each.number) for queue in engine.queues.values() for each in queue.partitions}
 
 
 def holders_in(directory: str, disk: Disk, clock: Clock) -> list[Holder]:
