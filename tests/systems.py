@@ -16,12 +16,21 @@ def system_of(item: pytest.Item) -> str:
     return mark.args[0] if mark else ""
 
 
+def other_systems_of(item: pytest.Item) -> list[str]:
+    marked = {mark.args[0] for mark in item.iter_markers("system")}
+    return sorted(marked.union(_systems_of_fixtures(item)) - {system_of(item)})
+
+
+def _systems_of_fixtures(item: pytest.Item) -> list[str]:
+    fixtures = getattr(item, "fixturenames", ())
+    return [name for name in (*SYSTEMS, SqsMoto.name) if f"{name.replace('-', '_')}_server" in fixtures]
+
+
 def pytest_itemcollected(item: pytest.Item) -> None:
     """A test needs the system whose fixture it uses, directly or through another."""
-    fixtures = getattr(item, "fixturenames", ())
-    for name in (*SYSTEMS, SqsMoto.name):
-        if f"{name.replace('-', '_')}_server" in fixtures and not system_of(item):
-            item.add_marker(pytest.mark.system(name))
+    systems = _systems_of_fixtures(item)
+    if systems and not system_of(item):
+        item.add_marker(pytest.mark.system(systems[0]))
 
 
 @pytest.hookimpl(wrapper=True)

@@ -14,7 +14,7 @@ from hypothesis.internal.conjecture import providers
 from xdist.scheduler import LoadScopeScheduling
 
 from scripts.ci.suites import SUITES, Case, suite_of
-from tests.systems import system_of
+from tests.systems import other_systems_of, system_of
 
 _UNITS = pytest.StashKey[Path]()
 
@@ -49,9 +49,9 @@ def pytest_make_collect_report(collector: pytest.Collector) -> Generator[None]:
 def _case_of(item: pytest.Item) -> Case:
     system = system_of(item)
     if item.get_closest_marker("soak"):
-        return Case(item.nodeid, "soak", system)
+        return Case(item.nodeid, "soak", system, other_systems_of(item))
     if system or item.get_closest_marker("slow"):
-        return Case(item.nodeid, "slow", system)
+        return Case(item.nodeid, "slow", system, other_systems_of(item))
     return Case(item.nodeid, "quick", system)
 
 

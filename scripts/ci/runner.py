@@ -41,7 +41,7 @@ def run(suite: Suite, cases: Sequence[Case]) -> Outcome:
     """Install what a suite needs, and run each of its commands once, also after one has failed."""
     log = _new_log(suite.name)
 
-    systems = {case.system for case in cases if case.system}
+    systems = {system for case in cases for system in (case.system, *case.other_systems) if system}
     needs = sorted(systems.union(suite.needs))
     if needs and execute(shlex.join(["scripts/install.sh", *needs]), log) is not Outcome.PASSED:
         return Outcome.NOT_STARTED

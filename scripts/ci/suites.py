@@ -50,6 +50,8 @@ class Case(NamedTuple):
     """How costly the test is. A test that needs a system is never quick."""
     system: str
     """The server or program that the test needs, or `NO_SYSTEM`."""
+    other_systems: Sequence[str] = ()
+    """Those that it needs as well. They are installed for it, but do not decide its suite."""
 
 
 Selector = Callable[[Case], bool]

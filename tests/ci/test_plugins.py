@@ -1,5 +1,6 @@
 """What pytest reports with `tests/systems.py` and `tests/tiers.py`."""
 
+import json
 import os
 import re
 import subprocess
@@ -38,6 +39,9 @@ def test_wrong():
 def test_ours():
     OmsServer(arguments=["--no-such-option"]).start()
 
+@pytest.mark.system("nats")
+def test_two(): ...
+
 @pytest.mark.system("cassandra")
 def test_stray(): ...
 """
@@ -75,6 +79,12 @@ def test_a_test_that_no_suite_would_run_is_refused(run):
     done = run("--write-suites=suites.json")
     assert done.returncode == pytest.ExitCode.USAGE_ERROR
     assert "test_stray (slow, on cassandra) is in no suite" in done.stderr
+
+
+def test_every_system_of_a_test_is_listed_for_its_suite_to_install(run, tmp_path):
+    run("--write-suites=suites.json", "-k", "two")
+    listed = json.loads((tmp_path / "suites.json").read_text())
+    assert listed == {"nats": [["tests/test_some.py::test_two", "slow", "nats", ["redis"]]]}
 
 
 def test_a_file_that_cannot_be_imported_fails_the_listing(run, tmp_path):
