@@ -70,7 +70,8 @@ async def test_waiters_share_a_connection_and_are_woken(server, client, queue):
 
 
 @pytest.mark.soak
-async def test_an_idle_queue_costs_a_command_every_few_seconds(server, client, queue):
+async def test_an_idle_worker_costs_what_the_manual_says(server, client, queue):
+    """It sends 30 commands a minute, and the script that lists it among the queue's workers runs 10 more."""
     shop = shop_on(server.url, queue)
     async with shop.app:
         await shop.double.using(delay=ENDLESS).aenqueue(0)
@@ -78,8 +79,8 @@ async def test_an_idle_queue_costs_a_command_every_few_seconds(server, client, q
         await asyncio.sleep(25)  # The worker looks once more when that job's lease would have ended.
 
         client.config_resetstat()
-        await asyncio.sleep(40)  # The idle time is what is measured.
-        assert commands_since_reset(client) <= 0.35 * 40
+        await asyncio.sleep(58)  # The idle time is what is measured. A whole minute could hold one round more.
+        assert commands_since_reset(client) <= 30 + 10
 
 
 @pytest.mark.parametrize("options", ["", "?emulate=all"])
