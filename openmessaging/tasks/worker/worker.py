@@ -258,8 +258,7 @@ class Worker(Consumer):
     async def _answer_probe(self, probe: asyncio.Future[bool]) -> None:
         """Make the claim that `may_find_job` has asked for, and start the jobs that it returns."""
         self._probe = None
-        has_jobs = self._claimed or self._attempts
-        limit = 0 if has_jobs else self._claim_limit()
+        limit = 0 if self._has_messages() else self._claim_limit()
         messages = await self._subscription.claim_now(limit) if limit > 0 else None
 
         # None means that the store was not asked or cannot tell, so there may be a job.
