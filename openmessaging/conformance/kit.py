@@ -1,4 +1,4 @@
-"""The API for cases: private queues, and producers and consumers of the implementation under test.
+"""Gives each conformance test its own queues, and producers and consumers of the implementation under test.
 
 In guest mode (`--guest`), the implementation uses an account with the least rights: it may send and receive, but may
 create nothing. The kit then has the system's own client create the queues and groups that an operation uses, and skips

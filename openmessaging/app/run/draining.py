@@ -12,7 +12,7 @@ from openmessaging.tasks.worker.worker import Worker
 logger = logging.getLogger("openmessaging.app")
 
 ARRIVAL_SECONDS = 3.0
-"""How long an idle app waits for messages that are in flight, on a system that also counts later retries so."""
+"""How long an idle app waits for messages in flight, if its system cannot tell them from those that await a retry."""
 
 
 @dataclass(frozen=True)
@@ -22,7 +22,7 @@ class Backlog:
     group: GroupInfo
     consumer: PushConsumer | Worker
     counts_retries_in_flight: bool
-    """The trait of the group's system."""
+    """Whether the system reports a message that waits for a retry as in flight, as SQS does."""
 
     def progress(self) -> object:
         """Return a value that changes when messages are handled. Offsets stand still behind a job that waits."""

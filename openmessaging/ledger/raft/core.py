@@ -379,10 +379,11 @@ class Core:
         return self.membership.has_majority(votes)
 
     def _wins_election(self, votes: Collection[str], doubted: Container[str]) -> bool:
-        """After the first election, a doubted node counts as a voter or a candidate only if the vote is unanimous.
+        """Return whether these votes make this node the leader.
 
-        Such a node may be an old copy that has forgotten entries or a vote. A unanimous vote is safe all the same,
-        because every node that has forgotten nothing has then checked the candidate's log and given its one vote.
+        The nodes in `doubted` may have been restored from an old copy, and have forgotten entries or a vote. After the
+        first election, such a node counts as a voter or a candidate only if the vote is unanimous. A unanimous vote
+        is safe, because every node that has forgotten nothing has then checked the candidate's log and voted for it.
         """
         last_term, _ = self._last_entry()
         if last_term == 0:

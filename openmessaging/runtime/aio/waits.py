@@ -49,7 +49,7 @@ class Slot(Generic[T]):
     """Set an error as the value. `wait` returns it, and the waiter decides whether to raise it."""
 
     async def wait(self, timeout: float) -> T | None:
-        """Return the value, or None after `timeout` seconds."""
+        """Wait until a value is set, and return it. Returns None if none is set within `timeout` seconds."""
         slots = self._slots
         if self._is_taken:
             slots.immediate += 1
@@ -217,7 +217,7 @@ class _Suspended(NamedTuple):
 
 @types.coroutine
 def _resume(job: _Suspended, cancellation: BaseException | None) -> Generator[Any, Any, None]:
-    """Run a suspended job to completion. A `cancellation` is thrown into it first."""
+    """Continue a coroutine that `Worker.give` has started. A `cancellation` is raised at the `await` where it waits."""
     # This is `await coroutine` written out. A real `await` cannot take over here: the job has already yielded
     # `awaited` to `Worker.give`, and the task must get that future before the job may continue.
     coroutine, awaited = job

@@ -36,7 +36,7 @@ class Slot(Generic[T]):
     """Set an error as the value. `wait` returns it, and the waiter decides whether to raise it."""
 
     def wait(self, timeout: float) -> T | None:
-        """Return the value, or None after `timeout` seconds."""
+        """Wait until a value is set, and return it. Returns None if none is set within `timeout` seconds."""
         if not self._come.acquire(timeout=min(timeout, threading.TIMEOUT_MAX)) and not self._open.acquire(
             blocking=False
         ):

@@ -52,7 +52,7 @@ class Setup(Frame):
 
 
 class Request(Frame):
-    """The worker's request to call a listener or a task with a whole message."""
+    """Asks the child to call a listener or a task. It carries the message with its headers and properties."""
 
     function: str
     queue: str
@@ -125,7 +125,7 @@ class Answer(Frame):
     """The child's response to a `Request` or `JobRequest`, which ends the call."""
 
     is_spent: bool
-    """Whether the child uses more than `max_memory` and must be replaced. It is filled in just before sending."""
+    """Whether the child uses more than `max_memory` and must be replaced. The child checks this as it answers."""
 
 
 class Returned(Answer):
@@ -135,7 +135,7 @@ class Returned(Answer):
     """The `EncodedValue.encoding` of `body`, or "message" or "messages" if the result is in `messages`."""
     body: bytes = b""
     messages: tuple[tuple[str | None, Record], ...] = ()
-    """The queue and the record of each returned message. The queue is None for the message that was received."""
+    """The messages that the listener returned, each with its queue. The queue is None if it returned its input."""
 
 
 class TaskReturned(Answer):

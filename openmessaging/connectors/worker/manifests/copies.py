@@ -87,7 +87,7 @@ class Copies:
             self.source_tables.add(name)
 
     async def _begin_copy(self, name: str, truncate: Record) -> None:
-        """Record in a table's manifests that its snapshot is in progress.
+        """Record that a table is being copied, so that its readers know that rows are still missing.
 
         A snapshot that starts over also clears the recorded start of the table's messages. One that resumes keeps it.
         """
