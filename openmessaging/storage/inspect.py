@@ -18,7 +18,7 @@ from openmessaging.storage.index import ENTRY_BYTES, HEADER_BYTES, check_header,
 from openmessaging.storage.interface import SegmentInfo
 from openmessaging.storage.lock import holder
 from openmessaging.storage.recovery import Scan, SegmentRead, check_clean, judge, read_clean, segment_read
-from openmessaging.storage.segment.format import DATA, ENTRY_HEADER_BYTES, FORMAT, segment_base
+from openmessaging.storage.segment.format import DATA, ENTRY_HEADER_BYTES, FORMAT, damage_prefix, segment_base
 from openmessaging.storage.segment.reader import find_entries, walk
 from openmessaging.storage.segment.writer import Segment, load_segment
 from openmessaging.storage.snapshot import SnapshotStore, check_snapshot, snapshot_name
@@ -219,7 +219,8 @@ def segments_of(disk: Disk, log_directory: str) -> tuple[list[tuple[Segment, Seg
         except OSError as failure:
             findings.append(Finding(path, f"cannot be read: {failure.strerror or failure}", True, base))
         except OMSRuntimeException as failure:
-            findings.append(Finding(path, _damage(failure), True, base))
+            what = _damage(failure).removeprefix(damage_prefix(path))
+            findings.append(Finding(path, what, True, base))
         else:
             if segment.base_position != base:
                 findings.append(Finding(path, f"its header names position {segment.base_position}", True, base))
@@ -277,7 +278,10 @@ def _judged(segment: Segment, read: SegmentRead, gap: Gap) -> Finding | None:
     try:
         cut = judge(read, segment, Scan(gap.index, gap.position, gap.position, -1, 0))
     except OMSRuntimeException as failure:
-        return Finding(segment.path, _damage(failure), True, gap.position, gap.index)
+        # The finding has the place in fields of its own, so its text need not repeat it.
+        what = _damage(failure).removeprefix(damage_prefix(segment.path, gap.position, gap.index))
+        return Finding(segment.path, what, True, gap.position, gap.index)
+
     if cut is None:
         return None
     what = f"a torn tail of {cut.size_bytes} bytes, never synced: it is cut when the store is opened"

@@ -97,6 +97,7 @@ def test_damage_is_found_with_its_position(damaged: Oms) -> None:
     assert ENTRY_HEADER_BYTES < finding["position"] < at
     text = damaged("store", "verify", directory, code=1).stdout
     assert f"DAMAGE: {segment(damaged)}, position {finding['position']}" in text
+    assert finding["path"] not in finding["what"]
     assert text.splitlines()[-1].startswith("damaged: ")
 
 

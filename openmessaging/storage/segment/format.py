@@ -177,15 +177,20 @@ def segment_base(name: str) -> int | None:
     return int(stem) if stem != name and len(stem) == 20 and stem.isdigit() else None
 
 
-def damaged(path: str, what: str, *, position: int | None = None, index: int | None = None) -> OMSRuntimeException:
-    """Return the error for damage at a place in a file."""
+def damage_prefix(path: str, position: int | None = None, index: int | None = None) -> str:
+    """Return the start of a damage error's text, which names the place."""
     place = "" if position is None else f" at position {position}"
     if index is not None:
         place += f", index {index}"
 
+    return f"the store is damaged: {path}{place}: "
+
+
+def damaged(path: str, what: str, *, position: int | None = None, index: int | None = None) -> OMSRuntimeException:
+    """Return the error for damage at a place in a file."""
     return error(
         Code.STORAGE_SERVICE_ERROR,
-        f"the store is damaged: {path}{place}: {what}",
+        damage_prefix(path, position, index) + what,
         next_step="Run `oms store verify`; restore a backup, or go on without what is damaged: oms store repair",
         kind=ErrorKind.DAMAGED,
     )
