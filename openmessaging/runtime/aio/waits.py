@@ -165,6 +165,10 @@ class Worker:
                 loop.call_soon_threadsafe(self._put, job)
             return
 
+        # A cancelled task would never continue the job, which would stop at its first `await` without cleaning up.
+        if self._next_job.cancelled():
+            return
+
         coroutine = self._run_job(job, self)
 
         # Make the worker's task the current one, or a timeout in the job would cancel the caller's task.

@@ -127,6 +127,15 @@ async def test_a_job_is_cancelled_with_it_also_before_it_has_noticed_it(turns: i
     assert recorder.steps == ["waits begun", "ended"]
 
 
+async def test_a_cancelled_worker_begins_no_job() -> None:
+    recorder = RecordingWorker()
+    await asyncio.sleep(0)
+    recorder.worker.cancel()
+    recorder.worker.give("waits")
+    assert await recorder.worker.join(PATIENCE)
+    assert recorder.steps == []
+
+
 async def test_a_job_from_another_thread_is_done_in_its_loop() -> None:
     recorder = RecordingWorker()
     await asyncio.sleep(0)
