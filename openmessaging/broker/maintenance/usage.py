@@ -6,6 +6,7 @@ import os.path
 from contextlib import nullcontext
 
 from openmessaging.broker import snapshot
+from openmessaging.broker.engine import Engine
 from openmessaging.broker.entry import decode
 from openmessaging.broker.maintenance.live import Holder, LiveBytes
 from openmessaging.broker.maintenance.verify import replay_engine
@@ -19,6 +20,17 @@ from openmessaging.storage.snapshot import SnapshotStore
 from openmessaging.system import Clock, Disk
 
 
+def _load_newest_snapshot(engine: Engine, directory: str, disk: Disk) -> int:
+    """Load a store's newest snapshot, and return the index of the last entry in it, or -1 if there is no snapshot."""
+    found = SnapshotStore(disk, os.path.join(directory, "snapshots")).newest()
+    if found is None:
+        return -1
+
+    index, state = found
+    snapshot.load(engine, state)
+    return index
+
+
 def partitions_in_snapshot(directory: str, disk: Disk) -> dict[int, tuple[str, int]]:
     """Return the queue and the number of each partition in the newest snapshot, by the partition's id.
 
@@ -26,9 +38,7 @@ def partitions_in_snapshot(directory: str, disk: Disk) -> dict[int, tuple[str, i
     """
     engine = replay_engine()
     try:
-        found = SnapshotStore(disk, os.path.join(directory, "snapshots")).newest()
-        if found is not None:
-            snapshot.load(engine, found[1])
+        _load_newest_snapshot(engine, directory, disk)
     except (OMSRuntimeException, OSError):
         return {}
 
@@ -43,12 +53,9 @@ def holders_in(directory: str, disk: Disk, clock: Clock) -> list[Holder]:
     """
     engine = replay_engine()
     indexes, files = PartitionIndexes(None, os.path.join(directory, "index")), OpenFiles(disk)
-    applied = -1
     added: list[tuple[int, ...]] = []
     try:
-        if found := SnapshotStore(disk, os.path.join(directory, "snapshots")).newest():
-            applied = found[0]
-            snapshot.load(engine, found[1])
+        applied = _load_newest_snapshot(engine, directory, disk)
         ends = {number: each.end for number, each in engine.partitions.items()}
         for item in inspect.dump(directory, disk, from_index=applied + 1):
             if item.problem is not None or item.index <= applied:  # the last entry may be half written
