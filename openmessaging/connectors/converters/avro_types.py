@@ -10,6 +10,7 @@ from collections.abc import Callable
 from decimal import Context, Decimal
 from functools import partial
 from typing import Any, NamedTuple
+from uuid import UUID
 
 from openmessaging.records.digits import Number, as_float
 from openmessaging.records.inference import PLAIN, UNKNOWN, mismatch, nullable
@@ -189,7 +190,14 @@ def _scalar(avro: dict[str, Any], path: str) -> Mapped:
             _refuse(f"{logical} would lose a part of {path}")
         return value
 
+    if (stored, logical) == ("fixed", "uuid"):
+        return Mapped(schema, _uuid_bytes, write)
     return Mapped(schema, Decimal if kind == "decimal" and not parameters else _same, write)
+
+
+def _uuid_bytes(value: UUID | bytes) -> bytes:
+    """A UUID of the type `fixed` as bytes, which is its type in a record. Newer versions of fastavro convert it."""
+    return value.bytes if isinstance(value, UUID) else value
 
 
 def _decimal(value: Decimal, parameters: dict[str, str], path: str) -> Decimal:

@@ -65,7 +65,8 @@ def test_defaults(kind, default, value):
         ("int", 1 << 40, "not int"),
         (["null", "boolean"], "false", "not null or boolean"),
         (array("string"), "abc", "R.f is 'abc'"),
-        (logical("string", "uuid"), "x", "UUID"),
+        (logical("string", "uuid"), "x", "(?i)uuid"),  # the wording depends on the version of fastavro
+        (logical("int", "date"), 1.5, "R.f is 1.5, not date"),
         (record(A, B, name="S"), {"a": 1}, "b is null or missing"),
         (["null", record(A, name="S")], {"a": 1, "typo": 2}, "typo"),
     ],

@@ -116,7 +116,8 @@ class _BoundedDecoder(BinaryDecoder):
         super().__init__(stream)  # type: ignore[no-untyped-call]
         self._stream, self._left = stream, items
 
-    def iter_array(self) -> Iterator[None]:
+    def iter_array(self, _no_bytes: bool = False) -> Iterator[None]:
+        # Newer versions of fastavro pass the argument for a limit of their own, which is higher than ours.
         for _ in super().iter_array():  # type: ignore[no-untyped-call]
             start = self._stream.tell()
             yield
@@ -208,12 +209,19 @@ def _adapted(node: Type, *, reading: bool) -> Type:
     return node
 
 
+def _type_name(node: Any) -> str:
+    """A type as an error message names it: by its logical type if it has one, or else in full."""
+    if isinstance(node, dict) and "logicalType" in node:
+        return shortened(node["logicalType"])
+    return shortened(node)
+
+
 def _reason(cause: Exception) -> str:
     match cause:
         case ValidationError() if cause.errors:
             # Each branch of a union has an error, and the longest path is that of the branch that came closest.
             closest = max(cause.errors, key=lambda each: len(each.field or ""))
-            wanted = " or ".join(shortened(each.schema) for each in cause.errors if each.field == closest.field)
+            wanted = " or ".join(_type_name(each.schema) for each in cause.errors if each.field == closest.field)
             found = "null or missing" if closest.datum is None else shortened(repr(closest.datum))
             return f"{closest.field or 'it'} is {found}, not {wanted}"
         case RecursionError():

@@ -133,6 +133,14 @@ def test_avro_in_several_blocks_and_gzipped_as_a_whole(tmp_path, codec):
     assert read(tmp_path) == rows
 
 
+def test_a_uuid_of_16_bytes_has_the_type_that_its_record_declares(tmp_path):
+    schema = '{"type": "fixed", "name": "Id", "size": 16, "logicalType": "uuid"}'
+    (tmp_path / "a.avro").write_bytes(container(schema, "null", bytes(range(16))))
+
+    record = first(tmp_path)
+    assert (record.schema.field_type, record.data) == ("bytes", bytes(range(16)))
+
+
 @pytest.mark.parametrize(
     ("content", "message"),
     [
