@@ -22,7 +22,10 @@ OUTCOMES = {"retrying": replace(RETRYING, delay=10 * KEEP), "done": DONE, "faile
 def assert_bounded_steps(open_jobs, tmp_path, monkeypatch):
     for module in (attempts, index, indexer):
         monkeypatch.setattr(module, "STEP", STEP)
-    monkeypatch.setattr(log, "BLOCK_BYTES", 1024)  # or the small pile would not fill one block of the read cache
+
+    # Reads take whole blocks of the log and of its index. With the real sizes, the small pile would not fill one.
+    monkeypatch.setattr(log, "BLOCK_BYTES", 1024)
+    monkeypatch.setattr("openmessaging.storage.index.BLOCK_ENTRIES", 8)
 
     def measure(scenario, count, *arguments):
         jobs = asyncio.run(open_jobs(tmp_path / str(count), flush="never").create())
