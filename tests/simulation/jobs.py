@@ -109,7 +109,7 @@ class JobsRun:
         actions += [self._send_steps, self._cancel, self._retry_or_delete, self._check_all] * 2
         actions += [self._pass_time, self._crash, self._restart, self._purge]
         if self.has_limits:
-            actions += [self._declare_limit, self._check_usage, self._skip] * 2
+            actions += [self._declare_limit, self._check_usage, self._skip] * 2 + [self._wait_for_starts]
         for _ in range(250):
             action = self.random.choice(actions)
             self.disk.note(action.__name__)
@@ -248,6 +248,16 @@ class JobsRun:
         """Give a job back without a call of its task, which must leave its customer's starts as they were."""
         for claim in await self.jobs.claim(keep=None):
             assert await self.jobs.finish(claim, JobOutcome(JobState.WAITING, skipped=True)) == "held"
+
+    async def _wait_for_starts(self) -> None:
+        """Use up the starts, and let them lapse. Time alone must then open the keys that were blocked."""
+        for _ in range(self.limit.starts):
+            await self._start()
+            await self._finish()
+
+        await self._pass_time()
+        await self._pass_time()
+        await self._start()
 
     def _running(self, customer: str) -> int:
         return sum(job.customer == customer and job.state == "running" for job in self.model.values())
