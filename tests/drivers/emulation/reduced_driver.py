@@ -2,8 +2,11 @@
 
 from typing import Any
 
+from msgspec.structs import replace
+
 from openmessaging.drivers.embedded import driver as embedded
 from openmessaging.model.access_point import AccessPoint
+from openmessaging.model.destination import full_name
 from openmessaging.model.spi import Capability
 
 TAKEN = frozenset((Capability.FILTER, Capability.DELAY, Capability.DEAD_LETTER))
@@ -44,3 +47,32 @@ class Straight(Factory):
 
 
 straight = Straight()
+
+
+class Logs:
+    """The queues in which emulations share their state. They are named without a namespace."""
+
+    def __init__(self, inner: Any) -> None:
+        self._inner = inner
+
+    async def create_queue(self, name: str, *settings: Any) -> None:
+        await self._inner.create_queue(full_name(name), *settings)
+
+    async def describe_queue(self, name: str) -> Any:
+        return await self._inner.describe_queue(full_name(name))
+
+    async def send(self, batches: Any) -> Any:
+        return await self._inner.send([replace(batch, destination=full_name(batch.destination)) for batch in batches])
+
+    async def read(self, name: str, *where: Any) -> Any:
+        return await self._inner.read(full_name(name), *where)
+
+
+class WithSharedState(Factory):
+    async def open(self, access_point: AccessPoint, attributes: dict[str, Any]) -> Any:
+        lesser = await super().open(access_point, attributes)
+        lesser.logs = Logs(lesser)
+        return lesser
+
+
+without_order = WithSharedState(frozenset([Capability.KEY_ORDER]))

@@ -1,4 +1,4 @@
-"""Order per key over real systems that lack it."""
+"""Order per key over real systems that lack it, and over a store from which it was taken away."""
 
 import asyncio
 import signal
@@ -6,6 +6,7 @@ import subprocess
 import sys
 import uuid
 from collections import defaultdict
+from functools import partial
 
 import pytest
 
@@ -15,11 +16,25 @@ from openmessaging.system.processes import SIGKILL, SIGSTOP
 from tests.waiting import until
 
 AT_ONCE = oms.Backoff(initial=0.01, jitter=0.0, max_delivery=3)
+WITHOUT_ORDER = {"DRIVER_IMPL": "tests.drivers.emulation.reduced_driver:without_order"}
+SYSTEMS = [pytest.param(name, marks=pytest.mark.system(name)) for name in ("nats", "redis")]
 
 
-@pytest.fixture(params=[pytest.param(name, marks=pytest.mark.system(name)) for name in ("nats", "redis")])
+@pytest.fixture(params=SYSTEMS)
 def url(request):
     return request.getfixturevalue(f"{request.param}_server").url + "?emulate=all"
+
+
+@pytest.fixture(params=["store", *SYSTEMS])
+def connect(request, tmp_path):
+    """A function that connects to one of the systems, or to the store.
+
+    The store cannot stand in for them in every test. It keeps the leases of a subscription that has closed, and
+    delivers released messages before a retry that is due.
+    """
+    if request.param == "store":
+        return partial(oms.connect, str(tmp_path / "store"), WITHOUT_ORDER, emulate="all")
+    return partial(oms.connect, request.getfixturevalue(f"{request.param}_server").url, emulate="all")
 
 
 @pytest.fixture
@@ -34,13 +49,13 @@ async def fill(mq, queue, keys, each):
         )
 
 
-def test_three_consumers_keep_the_order_through_retries(url, queue):
+def test_three_consumers_keep_the_order_through_retries(connect, queue):
     handled = defaultdict(list)
     busy = set()
 
     async def work(done):
         async with (
-            oms.connect(url) as mq,
+            connect() as mq,
             mq.create_pull_consumer(queue, group="g", order="key", prefetch=4, backoff=AT_ONCE) as consumer,
         ):
             while not done():
@@ -56,7 +71,7 @@ def test_three_consumers_keep_the_order_through_retries(url, queue):
                         await message.ack()
 
     async def main():
-        async with oms.connect(url) as mq:
+        async with connect() as mq:
             await mq.resource_manager().create_queue(queue, 2)
             await fill(mq, queue, "abcdef", 12)
             async with asyncio.timeout(100):
@@ -69,10 +84,10 @@ def test_three_consumers_keep_the_order_through_retries(url, queue):
     assert handled == {key: list(range(12)) for key in "abcdef"}
 
 
-def test_three_consumers_work_at_the_same_time_on_one_partition(url, queue):
+def test_three_consumers_work_at_the_same_time_on_one_partition(connect, queue):
     async def hold_one(all_hold_one):
         async with (
-            oms.connect(url) as mq,
+            connect() as mq,
             mq.create_pull_consumer(queue, group="g", order="key", prefetch=1) as consumer,
         ):
             message = await consumer.receive(timeout=60)
@@ -81,7 +96,7 @@ def test_three_consumers_work_at_the_same_time_on_one_partition(url, queue):
             return message.key, message.text
 
     async def main():
-        async with oms.connect(url) as mq, asyncio.timeout(100):
+        async with connect() as mq, asyncio.timeout(100):
             await mq.resource_manager().create_queue(queue, 1)
             await fill(mq, queue, [f"key-{n}" for n in range(30)], 2)
             all_hold_one = asyncio.Barrier(3)
