@@ -19,7 +19,8 @@ def django_project(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
             name: {"ENGINE": engine, "NAME": f"{folder}/{name}.db", "OPTIONS": {"timeout": 30}}
             for name in ("default", "other")
         }
-        settings.configure(INSTALLED_APPS=["openmessaging.app.outbox.django"], DATABASES=databases)
+        # Django 5.0 reads the secret key when it reports an error.
+        settings.configure(INSTALLED_APPS=["openmessaging.app.outbox.django"], DATABASES=databases, SECRET_KEY="test")
         django.setup()
         for name in databases:
             call_command("migrate", database=name, verbosity=0)
