@@ -183,7 +183,6 @@ def test_json_is_text(mq):
 
 def test_zoned_times_are_not_compared_as_text(mq):
     publish_column(mq, ZONED_TIME, "10:00:00+05", "09:00:00+00")
-    # Not `max`, which ignores the zone in DuckDB 1.5.0, also in its own tables.
     assert streaming.sql(mq, "select v from q order by v")[0].to_pylist() == ["10:00:00+05", "09:00:00+00"]
 
 

@@ -1,3 +1,6 @@
+import subprocess
+import sys
+
 import duckdb
 import pytest
 
@@ -25,3 +28,10 @@ def test_a_query_installs_an_extension_only_when_it_says_so(mq, tmp_path, monkey
     assert streaming.sql(mq, "select current_setting('autoinstall_known_extensions')")[0].to_pylist() == [False]
     with pytest.raises(OMSRuntimeException, match=r"repository/.*excel\.duckdb_extension"):
         streaming.sql(mq, f"install excel from '{tmp_path}/repository'")
+
+
+def test_errors_keep_their_kinds_beside_the_client_of_pulsar():
+    # In a new process, because the library that is imported last would translate the errors of both.
+    program = "import duckdb, pulsar; duckdb.sql('selec 1')"
+    ended = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
+    assert "ParserException" in ended.stderr
