@@ -65,6 +65,7 @@ def first_column(mq, query, *parameters):
         ("select id from q where regexp_matches(name, 'nn', 'l') or regexp_matches(name, 'J', 'c')", [2, 3]),
         ("select regexp_replace(name, 'A', 'cl') from q where id = 3", ["clnn"]),
         ("select id, size, unnest(string_split(name, ',')) from q order by 2", [2, 3, 1]),
+        ("select id * 1e-1, 1e3 from q where name = 'ANN'", [3 * 1e-1]),
         ("select id from changes(q) where name = 'ANN'", [3]),
         ("select id from q at (timestamp => now()) where name = 'ANN'", [3]),
         ("select id from q where name::text = 'joe'", [1]),

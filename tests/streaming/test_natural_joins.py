@@ -26,6 +26,7 @@ def _queues(mq):
     "query",
     [
         "select count(*), sum(t * 1.50), max(1e-3), max(interval 1 day + date '2026-01-01') from a natural join b",
+        "select 1e-3, -1e2 as n, t * 1e0 from a natural join b where t > 1e-400 and t < 1e400 order by all",
         "select id, t, y from a NATURAL full outer join b order by all; -- natural",
         "select id from a natural anti join b",
         "select t, z from a natural join b natural join c",

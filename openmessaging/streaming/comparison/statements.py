@@ -18,7 +18,15 @@ from openmessaging.streaming.comparison.selects import Selects
 from openmessaging.streaming.comparison.trees import Builder, Unsupported, bare
 from openmessaging.streaming.queries.database import describe
 from openmessaging.streaming.queries.statement import inner_query
-from openmessaging.streaming.queries.syntax import Node, function_of, parsed, qualifiers_of, to_sql, tokens_of
+from openmessaging.streaming.queries.syntax import (
+    Node,
+    changed_sql,
+    function_of,
+    parsed,
+    qualifiers_of,
+    to_sql,
+    tokens_of,
+)
 
 logger = logging.getLogger("openmessaging.streaming")
 
@@ -83,8 +91,8 @@ class SourceComparisons:
         if columns is None and not is_explicit:
             return sql, []
 
-        _restore_names(tree, [name for name, _ in columns or ()])
-        rewritten = to_sql(self._database, bare(tree))
+        names = [name for name, _ in columns or ()]
+        rewritten = changed_sql(self._database, bare(tree), names)
         if columns and columns != self._describe(rewritten, parameters):
             return sql, warnings + [rule.warning(_SIMPLIFY) for rule in applied]
         return sql.replace(query, f" {rewritten} ", 1), warnings
@@ -113,17 +121,6 @@ class SourceComparisons:
             return describe(self._database, query, parameters)
         except _NOT_BOUND:
             return None
-
-
-def _restore_names(tree: Node, names: list[str]) -> None:
-    """Name the results as in the original. DuckDB 1.5 spells a cast in a name otherwise than in a statement."""
-    results = tree.get("select_list", ())
-    if len(results) != len(names):
-        return
-
-    for result, name in zip(results, names, strict=True):
-        if "(" in name:
-            result["alias"] = name
 
 
 def _rules_of(schemas: Mapping[View, Any]) -> Rules:

@@ -61,7 +61,17 @@ def joining_on_fields(database: Any, sql: str, parameters: Mapping[str, Any]) ->
 
     if not is_changed:
         return sql
-    return sql.replace(query, f" {syntax.to_sql(database, tree)} ")
+
+    rewritten = syntax.changed_sql(database, tree, _result_names(database, query, parameters))
+    return sql.replace(query, f" {rewritten} ")
+
+
+def _result_names(database: Any, query: str, parameters: Mapping[str, Any]) -> list[str]:
+    """Return the names of a query's results, or none if it is faulty. Running it will then report the fault."""
+    try:
+        return [name for name, _ in describe(database, query, parameters)]
+    except (duckdb.BinderException, duckdb.CatalogException):
+        return []
 
 
 def _natural_joins(node: Node, ctes: dict[str, Node]) -> Iterator[tuple[Node, dict[str, Node]]]:

@@ -95,6 +95,43 @@ def to_sql(database: Any, tree: Node) -> str:
     return sql
 
 
+def changed_sql(database: Any, tree: Node, names: Sequence[str]) -> str:
+    """Return the text of a SELECT whose tree was changed, so that it differs from the original by the change alone.
+
+    `names` are those of the original's results, if they are known. The tree is used up.
+    """
+    _restore_names(tree, names)
+    for node in list(walk(tree)):
+        _keep_double(database, node)
+
+    return to_sql(database, tree)
+
+
+def _restore_names(tree: Node, names: Sequence[str]) -> None:
+    """Name the results as in the original. DuckDB 1.5 spells a cast in a name otherwise than in a statement."""
+    results = tree.get("select_list", ())
+    if len(results) != len(names):
+        return
+
+    for result, name in zip(results, names, strict=True):
+        if "(" in name or kind_of(result) == "CONSTANT":
+            result["alias"] = name
+
+
+def _keep_double(database: Any, node: Node) -> None:
+    """Replace a constant double with a cast. DuckDB 1.5 would write `1e-3` as `0.001`, which is a decimal."""
+    constant = node.get("value") if kind_of(node) == "CONSTANT" else None
+    if constant is None or constant["type"]["id"] != "DOUBLE":
+        return
+
+    query = parsed(database, f"select '{constant['value']}'::double")
+    assert query
+
+    cast = query["select_list"][0] | {"alias": node["alias"]}
+    node.clear()
+    node.update(cast)
+
+
 def _without_position(node: Node) -> Node:
     return {key: value for key, value in node.items() if not key.startswith("query_location")}
 
