@@ -258,6 +258,7 @@ class YearRun(DiskFaults):
         target = open_memory(StoreOptions(), clock=self.clock, chance=random.Random(0), background=False)
         self.target, self.mirrored_root = BlockingEmbeddedDriver(target, lambda: None), self.root
         self.mirrored_from = self.driver.describe_queue(FEED).offsets[0][0]
+        self.has_copies = False
         self._mirror()
 
     def _mirror(self) -> None:
@@ -269,6 +270,10 @@ class YearRun(DiskFaults):
             mirror = Mirror(*ends, name="m", state=Path(__file__, "cannot be written"))  # the target has the positions
             await mirror.run(await mirror.plan([FEED]), lambda *_: None)
 
+        # A mirror without copies has no position. It begins at the first message, which a restore can bring back.
+        if not self.has_copies:
+            self.mirrored_from = min(self.mirrored_from, self.driver.describe_queue(FEED).offsets[0][0])
+
         try:
             asyncio.run(copy())
         except OMSRuntimeException as failure:
@@ -278,6 +283,7 @@ class YearRun(DiskFaults):
             return
         copied = [record.data for _, _, record in _messages(self.target.read(FEED, 0, 0, 10_000))]
         assert copied == list(self.model.events)[self.mirrored_from :], "the mirror differs"
+        self.has_copies = bool(copied)
         self.model.mirrored = len(self.model.events)
         for number in range(4):
             self.target.open_producer(f"pod-{self.number}-{number}")
@@ -360,9 +366,13 @@ class YearRun(DiskFaults):
         self.disk.capacity_bytes += 40 * SMALL - self.disk.free_bytes(self.root)
 
         self._fill_the_disk()
-        for _ in range(3):
-            self._fail_every_job()
-        self.client.runner.flush()
+        try:
+            for _ in range(3):
+                self._fail_every_job()
+            self.client.runner.flush()
+        except OMSRuntimeException as refusal:
+            assert refusal.kind != ErrorKind.DISK_FULL, "the sends have left no room for the workers"
+            raise
         self._kill()
 
         self._work(failures=0)
