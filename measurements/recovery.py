@@ -59,8 +59,10 @@ def recovery_table(caption: str, report: Report) -> Table:
 def measure(scale: float) -> list[Table]:
     leader_kills = run_chaos(f"--rounds={scaled(30, scale)}", "--interval=0", "--rate=1000")
 
-    faults = [f"--fault={name}" for name in FAULTS]
-    all_faults = run_chaos(f"--rounds={scaled(20, scale)}", "--interval=5s", "--nodes=5", *faults)
+    # Each fault needs a round, so a short run has only the first of them.
+    rounds = scaled(20, scale)
+    faults = [f"--fault={name}" for name in FAULTS[:rounds]]
+    all_faults = run_chaos(f"--rounds={rounds}", "--interval=5s", "--nodes=5", *faults)
 
     return [
         recovery_table("Three nodes at up to 1,000 sends a second.", leader_kills),
