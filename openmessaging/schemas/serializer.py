@@ -150,8 +150,14 @@ class Deserializer:
                     schema, data = schema.split_indexes(data)
                 else:
                     schema, _ = schema.split_indexes(indexes)
-                return schema, schema.decode(data) if self._reader is None else self._reader.decode(data, schema)
+                return schema, self._value(schema, data)
         raise SchemaNotCached
+
+    def _value(self, written: Schema, data: bytes) -> Any:
+        if self._reader is None:
+            return written.decode(data)
+
+        return self._reader.decode(data, written)
 
     async def fetch(self, body: bytes, properties: Mapping[str, Any] | None = None) -> None:
         """Fetch the schema of a message from the registry, so that `decode_cached` can use it.

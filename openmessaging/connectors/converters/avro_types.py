@@ -125,6 +125,19 @@ def from_avro(avro: Any, named: dict[str, Mapped] | None = None, path: str = "da
     return mapped
 
 
+def without_durations(avro: Any) -> Any:
+    """Return an Avro schema in which each `duration` is a plain `fixed`, so that it is read as its 12 bytes.
+
+    Newer versions of fastavro would return a timedelta, in which a month cannot be told from 30 days.
+    """
+    if isinstance(avro, list):
+        return [without_durations(each) for each in avro]
+    if not isinstance(avro, dict):
+        return avro
+
+    return {key: without_durations(part) for key, part in avro.items() if (key, part) != ("logicalType", "duration")}
+
+
 def _unless_null(convert: Callable[[Any], Any]) -> Callable[[Any], Any]:
     return convert if convert is _same else lambda value: None if value is None else convert(value)
 

@@ -9,7 +9,7 @@ from functools import lru_cache, partial
 from typing import Any, ClassVar, Literal
 
 from openmessaging import schemas
-from openmessaging.connectors.converters.avro_types import Mapped, from_avro, to_avro
+from openmessaging.connectors.converters.avro_types import Mapped, from_avro, to_avro, without_durations
 from openmessaging.connectors.converters.base import ABSENT, SCHEMA, TYPES, Converter, SchemaNeeded
 from openmessaging.connectors.converters.json_types import from_json_schema, to_json_schema
 from openmessaging.connectors.interface import ConnectException, RetriableException
@@ -36,6 +36,13 @@ _ARGS = """
         message: For Protobuf, the name of the message type, if it is not the first one in the definition.
         attributes: The attributes of the connection to the registry, such as `ACCOUNT_KEY`.
     """
+
+
+class _RecordDeserializer(schemas.Deserializer):
+    """A deserializer that leaves Avro's durations as bytes, which is their type in a record."""
+
+    def _value(self, written: formats.Schema, data: bytes) -> Any:
+        return _keeping_durations(written).decode(data)
 
 
 class _Registered(Converter):
@@ -70,7 +77,7 @@ class _Registered(Converter):
         self._open = partial(
             schemas.Serializer.open, self._registry, framing=framing, register=register, message=message
         )
-        self._deserializer = schemas.Deserializer(self._registry)
+        self._deserializer = _RecordDeserializer(self._registry)
         self._serializers: dict[tuple[str, str], schemas.Serializer] = {}
         self._inferred: dict[str, Schema] = {}
         derive = to_avro if self.format == "AVRO" else to_json_schema
@@ -210,6 +217,15 @@ def _may_lack_fields(record: Record) -> bool:
 @lru_cache(256)
 def _mapped(schema: formats.Schema) -> Mapped:
     return from_avro(json.loads(schema.normal_form))
+
+
+@lru_cache(256)
+def _keeping_durations(schema: formats.Schema) -> formats.Schema:
+    if schema.format != "AVRO" or '"logicalType":"duration"' not in schema.normal_form:
+        return schema
+
+    definition = without_durations(json.loads(schema.resolved))
+    return formats.parse("AVRO", json.dumps(definition), strict=False)
 
 
 @per_schema

@@ -1,4 +1,5 @@
 import json
+import struct
 from contextlib import asynccontextmanager
 from datetime import UTC, datetime
 from decimal import Decimal
@@ -109,6 +110,20 @@ async def test_given_avro_schema_drops_and_rounds_nothing(tmp_path):
                 await through(converter, Record(row))
         with pytest.raises(ValueError, match="no schema with the id 99"):
             await call(converter.decode, b"\0\0\0\0\x63", None, None)
+
+
+@pytest.mark.parametrize("framing", ["property", "confluent"])
+async def test_an_avro_duration_keeps_its_months_and_days_apart(tmp_path, framing):
+    duration = {"type": "fixed", "name": "D", "size": 12, "logicalType": "duration"}
+    fields = [{"name": "month", "type": duration}, {"name": "days", "type": ["null", "D"]}]
+    schema = {"type": "record", "name": "R", "fields": fields}
+    row = {"month": struct.pack("<III", 1, 0, 0), "days": struct.pack("<III", 0, 30, 0)}
+
+    async with opened(AvroConverter, tmp_path, schema=schema, framing=framing) as converter:
+        arrived = await through(converter, Record(row))
+
+    assert arrived.data == row
+    assert mismatch(arrived.schema, row) is None
 
 
 async def test_registry_down_is_retriable(unused_port):

@@ -16,7 +16,7 @@ from typing import IO, Any
 import fastavro
 
 from openmessaging.connectors.builtin.files.formats import Entry, Unreadable, decompressed, require
-from openmessaging.connectors.converters.avro_types import from_avro
+from openmessaging.connectors.converters.avro_types import from_avro, without_durations
 from openmessaging.connectors.interface import ConnectException
 from openmessaging.records.record import Record
 from openmessaging.records.typed_json import dumps
@@ -95,7 +95,8 @@ def _header(file: IO[bytes]) -> tuple[Any, str, bytes]:
         raise Unreadable(f"has the codec {codec[:40]!r}. Write it with one of {', '.join(_CODECS)}")
     try:
         # Defaults play no part in reading, and many writers let wrong ones pass.
-        return fastavro.parse_schema(_without_defaults(json.loads(metadata[b"avro.schema"]))), codec, sync
+        schema = _without_defaults(json.loads(metadata[b"avro.schema"]))
+        return fastavro.parse_schema(without_durations(schema)), codec, sync
     except Exception as error:
         raise Unreadable(f"has no valid schema ({type(error).__name__}: {error!s:.200}). Write it again") from None
 

@@ -133,12 +133,13 @@ def test_avro_in_several_blocks_and_gzipped_as_a_whole(tmp_path, codec):
     assert read(tmp_path) == rows
 
 
-def test_a_uuid_of_16_bytes_has_the_type_that_its_record_declares(tmp_path):
-    schema = '{"type": "fixed", "name": "Id", "size": 16, "logicalType": "uuid"}'
-    (tmp_path / "a.avro").write_bytes(container(schema, "null", bytes(range(16))))
+@pytest.mark.parametrize(("logical", "value"), [("uuid", bytes(range(16))), ("duration", b"\1\0\0\0" * 3)])
+def test_a_fixed_value_has_the_type_that_its_record_declares(tmp_path, logical, value):
+    schema = f'{{"type": "fixed", "name": "F", "size": {len(value)}, "logicalType": "{logical}"}}'
+    (tmp_path / "a.avro").write_bytes(container(schema, "null", value))
 
     record = first(tmp_path)
-    assert (record.schema.field_type, record.data) == ("bytes", bytes(range(16)))
+    assert (record.schema.field_type, record.data) == ("bytes", value)
 
 
 @pytest.mark.parametrize(
