@@ -16,6 +16,7 @@ from tests.broker.jobs.client import GROUP, QUEUE
 from tests.broker.jobs.test_remote import connected
 from tests.broker.stores import killed
 from tests.servers import memory, serving
+from tests.waiting import until
 
 ONE = {"add": TaskLimit(concurrency=1)}
 
@@ -93,6 +94,9 @@ async def test_a_cluster_takes_limits_once_its_last_node_is_upgraded(tmp_path):
         old.start()
         cluster.wait_until_whole()
 
+    def lag_of_old_node():
+        return next(member.lag for member in cluster.leader().status().members if member.node == old.id)
+
     with cluster:
         cluster.wait_until_whole()
         while cluster.leader() is old:
@@ -101,6 +105,11 @@ async def test_a_cluster_takes_limits_once_its_last_node_is_upgraded(tmp_path):
 
         old.environment = {}
         restart_old_node()
+
+        # The leader learns of the upgrade from the node's first answer, which may come after the node has caught up.
+        cluster.create_queue("after-the-upgrade")
+        until(lag_of_old_node, lambda lag: lag == 0)
+
         async with worker(cluster.url) as subscription:
             await subscription.declare_limits(ONE)
 
