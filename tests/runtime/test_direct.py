@@ -357,8 +357,15 @@ def test_waiting_and_idle_sockets_outlive_the_heartbeats(threads):
         assert client.send(queue="other")
         connections = set(server.server.state.connections)
 
+        # Once the read has ended, two sockets are idle, and the next heartbeat rightly closes one.
+        def read_has_ended():
+            still_open = set(server.server.state.connections)
+            is_waiting = waiting_calls(server)
+            assert still_open == connections or not is_waiting
+            return not is_waiting
+
+        until(read_has_ended)
         assert waiting.result(PATIENCE) == []
-        assert server.server.state.connections == connections
 
 
 @pytest.mark.parametrize("ending", ["client", "server"])
