@@ -10,7 +10,6 @@ from collections.abc import Callable
 from decimal import Context, Decimal
 from functools import partial
 from typing import Any, NamedTuple
-from uuid import UUID
 
 from openmessaging.records.digits import Number, as_float
 from openmessaging.records.inference import PLAIN, UNKNOWN, mismatch, nullable
@@ -125,17 +124,20 @@ def from_avro(avro: Any, named: dict[str, Mapped] | None = None, path: str = "da
     return mapped
 
 
-def without_durations(avro: Any) -> Any:
-    """Return an Avro schema in which each `duration` is a plain `fixed`, so that it is read as its 12 bytes.
+def with_plain_fixed(avro: Any) -> Any:
+    """Return a copy of an Avro schema that makes fastavro read durations and 16-byte UUIDs as bytes.
 
-    Newer versions of fastavro would return a timedelta, in which a month cannot be told from 30 days.
+    Records declare both as bytes. Newer versions of fastavro would convert them, and would count a month as 30 days.
     """
     if isinstance(avro, list):
-        return [without_durations(each) for each in avro]
+        return [with_plain_fixed(each) for each in avro]
     if not isinstance(avro, dict):
         return avro
 
-    return {key: without_durations(part) for key, part in avro.items() if (key, part) != ("logicalType", "duration")}
+    copy = {key: with_plain_fixed(part) for key, part in avro.items()}
+    if copy.get("type") == "fixed" and copy.get("logicalType") in ("duration", "uuid"):
+        del copy["logicalType"]
+    return copy
 
 
 def _unless_null(convert: Callable[[Any], Any]) -> Callable[[Any], Any]:
@@ -203,14 +205,7 @@ def _scalar(avro: dict[str, Any], path: str) -> Mapped:
             _refuse(f"{logical} would lose a part of {path}")
         return value
 
-    if (stored, logical) == ("fixed", "uuid"):
-        return Mapped(schema, _uuid_bytes, write)
     return Mapped(schema, Decimal if kind == "decimal" and not parameters else _same, write)
-
-
-def _uuid_bytes(value: UUID | bytes) -> bytes:
-    """A UUID of the type `fixed` as bytes, which is its type in a record. Newer versions of fastavro convert it."""
-    return value.bytes if isinstance(value, UUID) else value
 
 
 def _decimal(value: Decimal, parameters: dict[str, str], path: str) -> Decimal:

@@ -9,7 +9,7 @@ from functools import lru_cache, partial
 from typing import Any, ClassVar, Literal
 
 from openmessaging import schemas
-from openmessaging.connectors.converters.avro_types import Mapped, from_avro, to_avro, without_durations
+from openmessaging.connectors.converters.avro_types import Mapped, from_avro, to_avro, with_plain_fixed
 from openmessaging.connectors.converters.base import ABSENT, SCHEMA, TYPES, Converter, SchemaNeeded
 from openmessaging.connectors.converters.json_types import from_json_schema, to_json_schema
 from openmessaging.connectors.interface import ConnectException, RetriableException
@@ -39,10 +39,10 @@ _ARGS = """
 
 
 class _RecordDeserializer(schemas.Deserializer):
-    """A deserializer that leaves Avro's durations as bytes, which is their type in a record."""
+    """A deserializer for connectors. It returns Avro's durations and 16-byte UUIDs as bytes, without conversion."""
 
     def _value(self, written: formats.Schema, data: bytes) -> Any:
-        return _keeping_durations(written).decode(data)
+        return _for_reading(written).decode(data)
 
 
 class _Registered(Converter):
@@ -220,12 +220,16 @@ def _mapped(schema: formats.Schema) -> Mapped:
 
 
 @lru_cache(256)
-def _keeping_durations(schema: formats.Schema) -> formats.Schema:
-    if schema.format != "AVRO" or '"logicalType":"duration"' not in schema.normal_form:
+def _for_reading(schema: formats.Schema) -> formats.Schema:
+    if schema.format != "AVRO":
         return schema
 
-    definition = without_durations(json.loads(schema.resolved))
-    return formats.parse("AVRO", json.dumps(definition), strict=False)
+    written = json.loads(schema.resolved)
+    plain = with_plain_fixed(written)
+    if plain == written:
+        return schema
+
+    return formats.parse("AVRO", json.dumps(plain), strict=False)
 
 
 @per_schema

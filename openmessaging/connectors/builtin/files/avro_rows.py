@@ -16,7 +16,7 @@ from typing import IO, Any
 import fastavro
 
 from openmessaging.connectors.builtin.files.formats import Entry, Unreadable, decompressed, require
-from openmessaging.connectors.converters.avro_types import from_avro, without_durations
+from openmessaging.connectors.converters.avro_types import from_avro, with_plain_fixed
 from openmessaging.connectors.interface import ConnectException
 from openmessaging.records.record import Record
 from openmessaging.records.typed_json import dumps
@@ -96,7 +96,7 @@ def _header(file: IO[bytes]) -> tuple[Any, str, bytes]:
     try:
         # Defaults play no part in reading, and many writers let wrong ones pass.
         schema = _without_defaults(json.loads(metadata[b"avro.schema"]))
-        return fastavro.parse_schema(without_durations(schema)), codec, sync
+        return fastavro.parse_schema(with_plain_fixed(schema)), codec, sync
     except Exception as error:
         raise Unreadable(f"has no valid schema ({type(error).__name__}: {error!s:.200}). Write it again") from None
 
