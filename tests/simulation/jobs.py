@@ -250,7 +250,7 @@ class JobsRun:
             assert await self.jobs.finish(claim, JobOutcome(JobState.WAITING, skipped=True)) == "held"
 
     async def _wait_for_starts(self) -> None:
-        """Use up the starts, and let them lapse. Time alone must then open the keys that were blocked."""
+        """Start jobs up to the rate limit, and let time pass. Jobs that were held back must then start."""
         for _ in range(self.limit.starts):
             await self._start()
             await self._finish()

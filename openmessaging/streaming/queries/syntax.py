@@ -96,9 +96,9 @@ def to_sql(database: Any, tree: Node) -> str:
 
 
 def changed_sql(database: Any, tree: Node, names: Sequence[str]) -> str:
-    """Return the text of a SELECT whose tree was changed, so that it differs from the original by the change alone.
+    """Turn an edited SELECT back into SQL, and keep the names of its result columns and the types of its numbers.
 
-    `names` are those of the original's results, if they are known. The tree is used up.
+    `names` are the column names of the original query, or empty if they are unknown. This function changes the tree.
     """
     _restore_names(tree, names)
     for node in list(walk(tree)):
@@ -108,7 +108,7 @@ def changed_sql(database: Any, tree: Node, names: Sequence[str]) -> str:
 
 
 def _restore_names(tree: Node, names: Sequence[str]) -> None:
-    """Name the results as in the original. DuckDB 1.5 spells a cast in a name otherwise than in a statement."""
+    """Give the result columns their original names, which DuckDB 1.5 could spell differently after an edit."""
     results = tree.get("select_list", ())
     if len(results) != len(names):
         return
@@ -119,7 +119,7 @@ def _restore_names(tree: Node, names: Sequence[str]) -> None:
 
 
 def _keep_double(database: Any, node: Node) -> None:
-    """Replace a constant double with a cast. DuckDB 1.5 would write `1e-3` as `0.001`, which is a decimal."""
+    """Cast a number such as `1e-3` to DOUBLE. DuckDB 1.5 would write it as `0.001`, and read that as a DECIMAL."""
     constant = node.get("value") if kind_of(node) == "CONSTANT" else None
     if constant is None or constant["type"]["id"] != "DOUBLE":
         return

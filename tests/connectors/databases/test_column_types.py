@@ -1,4 +1,7 @@
-"""Which values a column's declared type takes, and why it refuses others. `test_sink_fit.py` asks real servers."""
+"""A database sink accepts the values that fit a column's type, and says why it refuses the others.
+
+These tests need no server. Those in `test_sink_fit.py` use real ones.
+"""
 
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal

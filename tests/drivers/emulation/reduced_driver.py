@@ -50,7 +50,7 @@ straight = Straight()
 
 
 class Logs:
-    """The queues in which emulations share their state. They are named without a namespace."""
+    """Gives emulations the queues in which they keep shared state, and adds the default namespace to their names."""
 
     def __init__(self, inner: Any) -> None:
         self._inner = inner

@@ -1,4 +1,4 @@
-"""Order per key over real systems that lack it, and over a store from which it was taken away."""
+"""Emulation keeps the messages of each key in order on NATS, on Redis, and on a store without its own ordering."""
 
 import asyncio
 import signal
@@ -27,7 +27,7 @@ def url(request):
 
 @pytest.fixture(params=["store", *SYSTEMS])
 def connect(request, tmp_path):
-    """A function that connects to one of the systems, or to the store.
+    """Return a function that connects to NATS, Redis or a local store, with every emulation turned on.
 
     The store cannot stand in for them in every test. It keeps the leases of a subscription that has closed, and
     delivers released messages before a retry that is due.

@@ -210,7 +210,7 @@ def _adapted(node: Type, *, reading: bool) -> Type:
 
 
 def _type_name(node: Any) -> str:
-    """A type as an error message names it: by its logical type if it has one, or else in full."""
+    """Return the name of an Avro type for an error message. A logical type such as `date` is shown by that name."""
     if isinstance(node, dict) and "logicalType" in node:
         return shortened(node["logicalType"])
     return shortened(node)
