@@ -7,17 +7,9 @@ from functools import cache
 from openmessaging.streaming.comparison.expressions import Expressions
 from openmessaging.streaming.comparison.rules import SAME, Operation
 from openmessaging.streaming.comparison.scopes import Scope, named
-from openmessaging.streaming.comparison.trees import (
-    RULE,
-    Builder,
-    Unsupported,
-    arguments_of,
-    constant_of,
-    overwrite,
-    signature,
-)
+from openmessaging.streaming.comparison.trees import RULE, Builder, Unsupported, constant_of, signature
 from openmessaging.streaming.queries.database import open_database
-from openmessaging.streaming.queries.syntax import Node, function_of, kind_of, parts, walk
+from openmessaging.streaming.queries.syntax import Node, arguments_of, function_of, kind_of, overwrite, parts, walk
 
 _AGGREGATES = "select distinct function_name from duckdb_functions() where function_type = 'aggregate'"
 

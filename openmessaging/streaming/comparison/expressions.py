@@ -15,12 +15,19 @@ from openmessaging.streaming.comparison.trees import (
     RULE,
     Builder,
     Unsupported,
-    arguments_of,
     constant_of,
-    overwrite,
     reference,
 )
-from openmessaging.streaming.queries.syntax import Node, function_of, kind_of, parts, qualifiers_of, walk
+from openmessaging.streaming.queries.syntax import (
+    Node,
+    arguments_of,
+    function_of,
+    kind_of,
+    overwrite,
+    parts,
+    qualifiers_of,
+    walk,
+)
 
 _EQUALITY = re.compile(r"COMPARE_(NOT_?)?(EQUAL|IN|DISTINCT_FROM)")
 _TO_TEXT = re.compile(r"'(text|varchar|string|char|bpchar)'", re.IGNORECASE)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from openmessaging.streaming.queries.syntax import Node, kind_of, parsed, to_sql, walk
+from openmessaging.streaming.queries.syntax import Node, copy_of, kind_of, overwrite, parsed, to_sql, walk
 
 RULE = "_rule"
 """The annotation with an expression's `Rule`, or None."""
@@ -52,22 +52,6 @@ def reference(*path: str) -> Node:
     return {"class": "COLUMN_REF", "type": "COLUMN_REF", "alias": "", "column_names": list(filter(None, path))}
 
 
-def overwrite(node: Node, new: Node) -> None:
-    """Make a node a copy of another expression. It keeps its alias."""
-    content = copy_of(new) | {"alias": node["alias"]}
-    node.clear()
-    node.update(content)
-
-
-def copy_of(value: Any, without: tuple[str, ...] = ()) -> Any:
-    """Return a copy of a tree without some keys. The annotations are shared."""
-    if isinstance(value, dict):
-        return {key: copy_of(each, without) for key, each in value.items() if key not in without}
-    if isinstance(value, list):
-        return [copy_of(each, without) for each in value]
-    return value
-
-
 def bare(node: Node) -> Node:
     """Return a copy of a tree without annotations."""
     copy: Node = copy_of(node, (RULE, IS_EXACT, COLUMN))
@@ -83,11 +67,6 @@ def signature(value: Any) -> object:
     if COLUMN in value:
         return value[COLUMN]
     return {key: signature(each) for key, each in value.items() if key not in (RULE, IS_EXACT, "alias")}
-
-
-def arguments_of(node: Node) -> list[Node]:
-    """Return the arguments of a function or operator."""
-    return list(node.get("children") or (each["expression"] for each in node.get("arguments", ())))
 
 
 def constant_of(node: Node) -> str | float | None:

@@ -64,7 +64,7 @@ def _summed_column(item: Node) -> Node | None:
     if kind_of(item) != "FUNCTION" or syntax.function_of(item) != "sum":
         return None
 
-    arguments = item.get("children") or [each["expression"] for each in item.get("arguments", ())]
+    arguments = syntax.arguments_of(item)
     return arguments[0] if len(arguments) == 1 and _path(arguments[0]) else None
 
 
@@ -74,8 +74,7 @@ def _cast(database: Any, column: Node, places: int) -> None:
     query = syntax.parsed(database, f"select {name}::decimal(18, {places})")
     assert query
 
-    column.clear()
-    column.update(query["select_list"][0])
+    syntax.overwrite(column, query["select_list"][0])
 
 
 def _path(node: Node) -> _Path:

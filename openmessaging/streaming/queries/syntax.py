@@ -127,9 +127,7 @@ def _keep_double(database: Any, node: Node) -> None:
     query = parsed(database, f"select '{constant['value']}'::double")
     assert query
 
-    cast = query["select_list"][0] | {"alias": node["alias"]}
-    node.clear()
-    node.update(cast)
+    overwrite(node, query["select_list"][0])
 
 
 def _without_position(node: Node) -> Node:
@@ -157,6 +155,22 @@ def walk(top: Node, skips: Callable[[Node], bool] = lambda _: False) -> Iterator
         waiting += [each for each in parts(node) if not skips(each)]
 
 
+def overwrite(node: Node, new: Node) -> None:
+    """Make a node a copy of another expression. It keeps its alias."""
+    content = copy_of(new) | {"alias": node["alias"]}
+    node.clear()
+    node.update(content)
+
+
+def copy_of(value: Any, without: tuple[str, ...] = ()) -> Any:
+    """Return a copy of a tree without some keys. Values other than dicts and lists are shared."""
+    if isinstance(value, dict):
+        return {key: copy_of(each, without) for key, each in value.items() if key not in without}
+    if isinstance(value, list):
+        return [copy_of(each, without) for each in value]
+    return value
+
+
 def kind_of(node: Node) -> str:
     """The class of an expression, the type of another node, or nothing for one that only holds others."""
     kind = node.get("class") or node.get("type")
@@ -166,6 +180,11 @@ def kind_of(node: Node) -> str:
 def function_of(node: Node) -> str:
     """The name of the function that a node calls, in lower case; empty if it calls none."""
     return str(node.get("function_name", "")).lower()
+
+
+def arguments_of(node: Node) -> list[Node]:
+    """Return the arguments of a function or operator."""
+    return list(node.get("children") or (each["expression"] for each in node.get("arguments", ())))
 
 
 def qualifiers_of(node: Node) -> list[str]:
