@@ -142,6 +142,14 @@ def test_a_fixed_value_has_the_type_that_its_record_declares(tmp_path, logical, 
     assert (record.schema.field_type, record.data) == ("bytes", value)
 
 
+def test_a_fixed_uuid_stays_bytes_in_a_union_of_several_types(tmp_path):
+    schema = '["string", {"type": "fixed", "name": "Id", "size": 16, "logicalType": "uuid"}]'
+    second_branch, uuid = long(1), bytes(range(16))
+    (tmp_path / "a.avro").write_bytes(container(schema, "null", second_branch + uuid))
+
+    assert first(tmp_path).data == uuid
+
+
 @pytest.mark.parametrize(
     ("content", "message"),
     [
