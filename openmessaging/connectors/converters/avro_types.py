@@ -15,6 +15,7 @@ from openmessaging.records.digits import Number, as_float
 from openmessaging.records.inference import PLAIN, UNKNOWN, mismatch, nullable
 from openmessaging.records.record import Field, FieldType, Schema
 from openmessaging.records.typed_json import dumps, loads
+from openmessaging.schemas.formats.avro.definition import Type, rewritten
 
 _PRIMITIVES = {
     "int32": "int",
@@ -125,19 +126,18 @@ def from_avro(avro: Any, named: dict[str, Mapped] | None = None, path: str = "da
 
 
 def with_plain_fixed(avro: Any) -> Any:
-    """Return a copy of an Avro schema that makes fastavro read durations and 16-byte UUIDs as bytes.
+    """Return a copy of an Avro schema without the logical types `duration` and `uuid` on its `fixed` types.
 
-    Records declare both as bytes. Newer versions of fastavro would convert them, and would count a month as 30 days.
+    fastavro then reads these values as bytes, which is their type in a connector's records. Newer versions would
+    otherwise convert them, and would count a month as 30 days.
     """
-    if isinstance(avro, list):
-        return [with_plain_fixed(each) for each in avro]
-    if not isinstance(avro, dict):
-        return avro
 
-    copy = {key: with_plain_fixed(part) for key, part in avro.items()}
-    if copy.get("type") == "fixed" and copy.get("logicalType") in ("duration", "uuid"):
-        del copy["logicalType"]
-    return copy
+    def plain(node: Type) -> Type:
+        if node.get("type") == "fixed" and node.get("logicalType") in ("duration", "uuid"):
+            del node["logicalType"]
+        return node
+
+    return rewritten(avro, plain)
 
 
 def _unless_null(convert: Callable[[Any], Any]) -> Callable[[Any], Any]:

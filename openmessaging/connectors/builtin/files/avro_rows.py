@@ -20,6 +20,7 @@ from openmessaging.connectors.converters.avro_types import from_avro, with_plain
 from openmessaging.connectors.interface import ConnectException
 from openmessaging.records.record import Record
 from openmessaging.records.typed_json import dumps
+from openmessaging.schemas.formats.avro.definition import Type, rewritten
 
 _MAGIC = b"Obj\x01"
 _BLOCK_BYTES = 64 << 20
@@ -95,16 +96,14 @@ def _header(file: IO[bytes]) -> tuple[Any, str, bytes]:
         raise Unreadable(f"has the codec {codec[:40]!r}. Write it with one of {', '.join(_CODECS)}")
     try:
         # Defaults play no part in reading, and many writers let wrong ones pass.
-        schema = _without_defaults(json.loads(metadata[b"avro.schema"]))
+        schema = rewritten(json.loads(metadata[b"avro.schema"]), _without_default)
         return fastavro.parse_schema(with_plain_fixed(schema)), codec, sync
     except Exception as error:
         raise Unreadable(f"has no valid schema ({type(error).__name__}: {error!s:.200}). Write it again") from None
 
 
-def _without_defaults(schema: Any) -> Any:
-    if isinstance(schema, dict):
-        return {key: _without_defaults(part) for key, part in schema.items() if key != "default"}
-    return list(map(_without_defaults, schema)) if isinstance(schema, list) else schema
+def _without_default(node: Type) -> Type:
+    return {key: part for key, part in node.items() if key != "default"}
 
 
 def _long(file: IO[bytes], first: bytes = b"") -> int:
