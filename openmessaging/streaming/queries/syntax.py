@@ -96,8 +96,9 @@ def to_sql(database: Any, tree: Node) -> str:
 
 
 def changed_sql(database: Any, tree: Node, names: Sequence[str]) -> str:
-    """Turn an edited SELECT back into SQL, and keep the names of its result columns and the types of its numbers.
+    """Return the SQL text for the edited syntax tree of a SELECT.
 
+    The result columns keep their original names, and numbers such as `1e-3` keep their types.
     `names` are the column names of the original query, or empty if they are unknown. This function changes the tree.
     """
     _restore_names(tree, names)
@@ -156,14 +157,14 @@ def walk(top: Node, skips: Callable[[Node], bool] = lambda _: False) -> Iterator
 
 
 def overwrite(node: Node, new: Node) -> None:
-    """Make a node a copy of another expression. It keeps its alias."""
+    """Replace an expression in a syntax tree with a copy of `new`. The name given to it with `AS` stays."""
     content = copy_of(new) | {"alias": node["alias"]}
     node.clear()
     node.update(content)
 
 
 def copy_of(value: Any, without: tuple[str, ...] = ()) -> Any:
-    """Return a copy of a tree without some keys. Values other than dicts and lists are shared."""
+    """Return a copy of a syntax tree that leaves out the keys in `without`. Only dicts and lists are copied."""
     if isinstance(value, dict):
         return {key: copy_of(each, without) for key, each in value.items() if key not in without}
     if isinstance(value, list):

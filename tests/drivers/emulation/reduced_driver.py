@@ -50,7 +50,10 @@ straight = Straight()
 
 
 class Logs:
-    """Gives emulations the queues in which they keep shared state, and adds the default namespace to their names."""
+    """Creates, writes and reads the internal queues that clients share when they emulate a feature.
+
+    It adds the default namespace to each queue's name.
+    """
 
     def __init__(self, inner: Any) -> None:
         self._inner = inner

@@ -1,4 +1,7 @@
-"""Emulation keeps the messages of each key in order on NATS, on Redis, and on a store without its own ordering."""
+"""Messages with the same key are delivered in order, even if the broker does not guarantee it.
+
+The client library emulates the ordering. These tests run on NATS, on Redis, and on a local store with ordering off.
+"""
 
 import asyncio
 import signal
@@ -27,10 +30,10 @@ def url(request):
 
 @pytest.fixture(params=["store", *SYSTEMS])
 def connect(request, tmp_path):
-    """Return a function that connects to NATS, Redis or a local store, with every emulation turned on.
+    """Return a function that connects to NATS, Redis or a local store.
 
-    The store cannot stand in for them in every test. It keeps the leases of a subscription that has closed, and
-    delivers released messages before a retry that is due.
+    The client emulates every feature that the broker lacks. The local store does not suit every test: it keeps the
+    leases of a subscription that has closed, and delivers released messages before a retry that is due.
     """
     if request.param == "store":
         return partial(oms.connect, str(tmp_path / "store"), WITHOUT_ORDER, emulate="all")

@@ -210,7 +210,7 @@ def _adapted(node: Type, *, reading: bool) -> Type:
 
 
 def _type_name(node: Any) -> str:
-    """Return the name of an Avro type for an error message. A logical type such as `date` is shown by that name."""
+    """Describe an Avro type for an error message. An `int` with the logical type `date` is shown as `date`."""
     if isinstance(node, dict) and "logicalType" in node:
         return shortened(node["logicalType"])
     return shortened(node)
