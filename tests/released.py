@@ -16,9 +16,9 @@ import pytest
 from openmessaging.testing.servers import OmsServer
 
 ROOT = Path(__file__).parent.parent
-VERSIONS = {"eed657d": "0.1.0", "8a04210c": "0.2.0", "39473fe9": "0.3.0", "39b7d1a2": "0.4.0"}
+VERSIONS = {"eed657d": "0.1.0", "8a04210c": "0.2.0", "39473fe9": "0.3.0", "39b7d1a2": "0.4.0", "2da09826": "0.5.0"}
 """The commits whose programs and stores keep working, and their versions."""
-FIRST, SECOND, THIRD, FOURTH = RELEASES = tuple(VERSIONS)
+FIRST, SECOND, THIRD, FOURTH, FIFTH = RELEASES = tuple(VERSIONS)
 UP_TO_SECOND = (FIRST, SECOND)
 """For tests of what only 0.1.0 and 0.2.0 do."""
 NEWEST = RELEASES[-1]
