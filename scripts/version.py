@@ -1,6 +1,6 @@
 """The version of these sources, another one for each commit. `pyproject.toml` names it, so packages are built with it.
 
-`0.5.0.dev20270102091110+g1a2b3c4` is commit 1a2b3c4 of that second (UTC), on the way to 0.5.0. It is the time and not a
+`0.6.0.dev20270105091110+g1a2b3c4` is commit 1a2b3c4 of that second (UTC), on the way to 0.6.0. It is the time and not a
 count of commits, because a shallow clone knows it too. Tags play no part, since not every copy of a commit has them.
 """
 
@@ -11,7 +11,7 @@ import subprocess
 from datetime import UTC, datetime
 from pathlib import Path
 
-VERSION = "0.5.0.dev"
+VERSION = "0.6.0.dev"
 """The next release with `.dev`, which only the commit of that release leaves out."""
 ROOT = Path(__file__).parent.parent
 ARCHIVED = "$Format:%ct %h$"

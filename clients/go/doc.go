@@ -12,7 +12,7 @@ package oms
 
 const (
 	// Version is the version of this client.
-	Version = "0.5.0-dev"
+	Version = "0.6.0-dev"
 	// SpecVersion is the version of the standard that it implements.
 	SpecVersion = "1.0.0"
 )

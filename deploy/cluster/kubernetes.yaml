@@ -114,7 +114,7 @@ spec:
         seccompProfile: { type: RuntimeDefault }
       containers:
         - name: broker
-          image: registry.example.org/openmessaging:0.5.0  # built from deploy/Containerfile
+          image: registry.example.org/openmessaging:0.6.0  # built from deploy/Containerfile
           args: [--node, $(POD_NAME)]
           env:
             - name: POD_NAME

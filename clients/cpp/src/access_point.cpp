@@ -66,6 +66,6 @@ std::set<std::string> AccessPoint::capabilities() const {
 
 std::size_t AccessPoint::max_body_bytes() const { return detail::Client::of(*this)->max_body_bytes(); }
 
-std::string_view AccessPoint::version() noexcept { return "0.5.0-dev"; }
+std::string_view AccessPoint::version() noexcept { return "0.6.0-dev"; }
 
 }  // namespace oms
