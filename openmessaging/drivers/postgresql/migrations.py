@@ -8,7 +8,7 @@ from importlib.resources import files
 
 from openmessaging.model.errors import bad_argument
 
-VERSION = 2
+VERSION = 3
 DEFAULT_SCHEMA = "openmessaging"
 COMMAND = "python -m openmessaging.drivers.postgresql"
 
