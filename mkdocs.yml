@@ -1,6 +1,6 @@
 # The documentation site: `make site` builds it into build/site. Titles are those of the pages.
 site_name: OpenMessaging for Python
-site_description: Durable messaging for Python, embedded, by a server of its own, or over Kafka, RocketMQ, Pulsar, RabbitMQ, NATS, Redis, PostgreSQL, MQTT and AMQP
+site_description: The OpenMessaging standard for Python, with durable queues and background jobs, embedded, by a server of its own, or over Kafka, RocketMQ, Pulsar, RabbitMQ, NATS, Redis, PostgreSQL, MQTT and AMQP
 docs_dir: build/pages # docs/ and what it links to, brought together by scripts/build_site.py
 site_dir: build/site
 use_directory_urls: false # pages also open from the file system; search needs a web server
@@ -18,6 +18,13 @@ nav:
           - tutorial/orders/02-order-and-time.md
           - tutorial/orders/03-tables-and-requests.md
           - tutorial/orders/04-the-whole-system.md
+  - The standard:
+      - Its parts and names: explanation/standard.md
+      - reference/conformance.md
+      - reference/storage.md
+      - Replicated log (DLedger): how-to/replicated-log.md
+      - Chaos tests (OpenChaos): how-to/chaos.md
+      - Write a client: how-to/write-a-client.md
   - Jobs and apps:
       - how-to/background-jobs.md
       - Write tasks:
@@ -95,6 +102,7 @@ nav:
           - Signed proofs: how-to/prove-messages.md
           - Upgrade:
               - How to upgrade: how-to/upgrade.md
+              - To 0.6.0: how-to/upgrade-to-0.6.md
               - To 0.5.0: how-to/upgrade-to-0.5.md
               - To 0.4.0: how-to/upgrade-to-0.4.md
               - To 0.3.0: how-to/upgrade-to-0.3.md
@@ -241,9 +249,7 @@ nav:
       - reference/database-types.md
       - reference/collations.md
       - reference/schema-compatibility.md
-      - reference/storage.md
       - reference/broker-limits.md
-      - reference/conformance.md
       - Benchmarks:
           - how-to/benchmark.md
           - reference/benchmark.md
@@ -254,9 +260,6 @@ nav:
       - CONTRIBUTING.md
       - SECURITY.md
       - how-to/write-a-driver.md
-      - Test a cluster under faults: how-to/chaos.md
-      - The replicated log as a library: how-to/replicated-log.md
-      - Write a client: how-to/write-a-client.md
       - measurements/README.md
       - Design:
           - design/index.md

@@ -29,6 +29,7 @@ _KIT_IN_CI = (
     "conformance/test_cases.py::test_others_pass_what_they_declare[redis]",
     "conformance/test_cases.py::test_others_pass_what_they_declare[postgresql]",
     "tasks/test_job_table.py",
+    "test_docs.py::test_blocks_run_as_pasted[docs/explanation/standard.md]",
 )
 
 # These test code that has no bar for coverage, or that runs in other processes.
@@ -112,7 +113,7 @@ CI = (
     ),
     Suite(
         "kit",
-        "the conformance kit on oms serve, Redis and PostgreSQL, and their job tables",
+        "the conformance kit on oms serve, Redis and PostgreSQL, their job tables, and the page on the standard",
         tests=[_tests(*_KIT_IN_CI, on=[NO_SYSTEM, "redis", "postgresql"])],
         workers=0,
     ),
@@ -125,7 +126,7 @@ CI = (
     Suite(
         "sqs-moto",
         "the driver for SQS on moto, which needs no Java",
-        tests=[_tests("drivers/sqs/", "tasks/", "testing/servers/", tiers=["slow"], on=["sqs-moto"])],
+        tests=[_tests("drivers/sqs/", "releases/", "tasks/", "testing/servers/", tiers=["slow"], on=["sqs-moto"])],
     ),
     Suite(
         "languages",
