@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
 from enum import StrEnum
 from hashlib import sha256
@@ -11,6 +11,7 @@ from typing import Literal, TypeVar
 import msgspec
 
 from openmessaging.connectors.interface import Checkpoint
+from openmessaging.model.formats.stored import MANIFEST
 from openmessaging.model.spi import Delivery
 from openmessaging.runtime.positions import messages_of
 
@@ -117,6 +118,12 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
         return self.is_purged or (bool(are_passed) and all(are_passed))
 
 
+class _Versioned(msgspec.Struct):
+    """What a manifest of any version has."""
+
+    version: int
+
+
 class NoticeKind(StrEnum):
     """What a notice says of its pipeline."""
 
@@ -169,8 +176,14 @@ def manifest_queue(queue: str) -> str:
     return f"{namespace}://{MANIFESTS}"
 
 
-def read_manifests(bodies: Iterable[bytes]) -> list[Manifest]:
-    """Decode manifests, and leave out those that are deleted, damaged or of a later version."""
+def read_manifests(bodies: Collection[bytes]) -> list[Manifest]:
+    """Decode manifests, and leave out those that are deleted or damaged.
+
+    Raises `ErrorKind.UNSUPPORTED` for one of a later version. Without it, a part of a table could pass for all of it.
+    """
+    for each in _decoded(bodies, _Versioned):
+        MANIFEST.check(each.version, MANIFESTS)
+
     return _decoded(bodies, Manifest)
 
 

@@ -17,6 +17,7 @@ import msgspec
 from openmessaging.mirror.reader import Taken, begin_at, taken
 from openmessaging.model.batch import encode_own
 from openmessaging.model.errors import OMSRuntimeException, OMSUnsupportException, bad_argument
+from openmessaging.model.formats.stored import MIRROR_POSITIONS
 from openmessaging.model.headers import DEFAULT_PRIORITY
 from openmessaging.model.message import Record, body_too_large, partition_of_key
 from openmessaging.model.spi import Capability, Driver, OutgoingBatch, ProducerEpoch, Unique
@@ -45,8 +46,10 @@ class State:
         self.path = path
         self._queues: dict[str, dict[int, Mark]] = {}
         if path.exists():
+            stored = path.read_bytes()
+            MIRROR_POSITIONS.check_json(stored, str(path))
             try:
-                self._queues = msgspec.json.decode(path.read_bytes(), type=dict[str, dict[int, Mark]])
+                self._queues = msgspec.json.decode(stored, type=dict[str, dict[int, Mark]])
             except msgspec.DecodeError as cause:
                 step = "Delete it to start again, or give another --state"
                 raise bad_argument(f"{path} is not a mirror's state file: {cause}", next_step=step) from cause

@@ -19,6 +19,7 @@ from typing import Any, TypeVar
 import msgspec
 
 from openmessaging.model.errors import Code, OMSDestinationException, OMSRuntimeException, error
+from openmessaging.model.formats.stored import SCHEMA_CHANGES
 from openmessaging.model.message import Message, Record
 from openmessaging.runtime.aio.access_point import AccessPoint
 from openmessaging.runtime.aio.admin.replay import between
@@ -146,6 +147,7 @@ def _replay(state: State, messages: list[Message]) -> tuple[State, list[str]]:
     """The state after some messages, and the tokens of the proposals that were accepted."""
     accepted: list[_Proposal] = []
     for message in messages:
+        SCHEMA_CHANGES.check_message(message.record, QUEUE)
         try:
             proposal = msgspec.json.decode(message.data, type=_Proposal)
         except (msgspec.DecodeError, UnicodeError, RecursionError):

@@ -10,6 +10,7 @@ import google_crc32c
 import msgspec
 
 from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, error
+from openmessaging.model.formats.stored import STORE_FILE
 from openmessaging.storage.readable import Format
 from openmessaging.system.disk import Disk
 
@@ -69,6 +70,8 @@ def read_record(disk: Disk, path: str, kind: type[Record]) -> Record | None:
     if len(data) <= 4 or google_crc32c.value(data[4:]) != int.from_bytes(data[:4], "big"):
         step = "Move this node's directory aside so that its cluster refills it, or restore a backup"
         raise damage_error(f"the store is damaged: {path}: its CRC does not match", next_step=step)
+
+    STORE_FILE.check_msgpack(data[4:], path)
     try:
         return Format(kind).decode(data[4:])
     except msgspec.DecodeError as failure:

@@ -17,6 +17,7 @@ from openmessaging.model.errors import (
     bad_argument,
     unless_exists,
 )
+from openmessaging.model.formats.stored import TASK_QUEUES
 from openmessaging.model.jobs.call import DEFAULT_QUEUE, stored_ms
 from openmessaging.model.message import Message
 from openmessaging.model.spi import Driver
@@ -132,6 +133,7 @@ def _queues_of(tasks: TaskRegistry, access_point: AccessPoint) -> AppQueues | No
 
 
 def _add_row(rows: dict[str, _Row], message: Message) -> None:
+    TASK_QUEUES.check_message(message.record, TABLE)
     title = message.key or ""
     rows.pop(title, None)
 

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from openmessaging.app.sender import Connection
 from openmessaging.model.arguments.conversion import shown
 from openmessaging.model.errors import Code, bad_argument, error
+from openmessaging.model.formats.stored import OUTBOX
 from openmessaging.model.jobs.call import JOB_ID, TASK, GroupStep, Steps, TaskStep
 from openmessaging.model.message import Message
 from openmessaging.runtime.clock import now_ms
@@ -61,8 +62,9 @@ async def messages_of(
 
     `cleanups` collects what is to be called once the row is deleted.
 
-    Raises ValueError for a damaged row, and as `JobClient.enqueue`.
+    Raises ValueError for a damaged row, `ErrorKind.UNSUPPORTED` for one of a later format, and as `JobClient.enqueue`.
     """
+    OUTBOX.check_json(body, "the outbox")
     row = msgspec.json.decode(body, type=_Body)
     if not tasks.by_name:
         raise bad_argument("the relay's app has no tasks", next_step="Call relay() on the app that declares them")

@@ -24,6 +24,7 @@ import msgspec
 from openmessaging.app.outbox import orders
 from openmessaging.model.driver.replay import contents
 from openmessaging.model.errors import Code, OMSDestinationException, OMSRuntimeException, bad_argument
+from openmessaging.model.formats.stored import OUTBOX
 from openmessaging.model.message import Message
 from openmessaging.model.spi import Traits
 from openmessaging.runtime.failures import LogLimiter
@@ -275,4 +276,6 @@ class Relay:
             driver = await access_point.get_driver()
             [delivery] = await driver.read(access_point.full(self.queue), 0, after - 1, 1)
             _, _, records = contents(delivery)
-            await self._outbox.delete(msgspec.json.decode(records[delivery.last - 1].data))
+            checkpoint = records[delivery.last - 1]
+            OUTBOX.check_message(checkpoint, self.queue)
+            await self._outbox.delete(msgspec.json.decode(checkpoint.data))

@@ -21,6 +21,7 @@ from openmessaging.model.errors import (
     OMSUnsupportException,
     unless_exists,
 )
+from openmessaging.model.formats.stored import SCHEDULE_OWNERS
 from openmessaging.model.spi import Capability
 
 if TYPE_CHECKING:
@@ -115,9 +116,14 @@ async def schedule_owners(access_point: AccessPoint) -> dict[str, str]:
     """Return the title of the app that has declared each schedule. Deleting a schedule leaves its entry."""
     manager = access_point._for_state().resource_manager()
     try:
-        return {each.key or "": each.text async for each in manager.browse(OWNERS)}
+        newest = {each.key or "": each async for each in manager.browse(OWNERS)}
     except OMSDestinationException:
         return {}
+
+    for message in newest.values():
+        SCHEDULE_OWNERS.check_message(message.record, OWNERS)
+
+    return {name: message.text for name, message in newest.items()}
 
 
 async def _compare(title: str, declared: list[str], access_point: AccessPoint) -> None:

@@ -17,6 +17,7 @@ from typing import Any
 
 from openmessaging.model.driver.replay import is_stale
 from openmessaging.model.errors import Code, OMSDestinationException, OMSRuntimeException, OMSUnsupportException, error
+from openmessaging.model.formats.stored import PIPELINE_STATE, format_of_message
 from openmessaging.model.message import Message
 from openmessaging.runtime.aio.access_point import AccessPoint
 from openmessaging.runtime.aio.consuming.stream import StreamingIterator
@@ -62,6 +63,8 @@ class Table:
         self._copies = True
         """Whether compaction is up to the writers."""
         self._versions: dict[str, int] = {}
+        self._later_formats: dict[str, int] = {}
+        """The number of each entry that is in a format which this release cannot read."""
         self._reader: StreamingIterator | None = None
         self._config: dict[str, Any] | None = None
         self._reading, self._maintaining = asyncio.Lock(), asyncio.Lock()
@@ -70,14 +73,19 @@ class Table:
         self._read_at = self._compacted_at = 0.0
 
     async def refresh(self) -> None:
-        """Read what was written since the last call. Raises `Code.STORAGE_SERVICE_ERROR` if entries have expired."""
+        """Read what was written since the last call.
+
+        Raises `Code.STORAGE_SERVICE_ERROR` if entries have expired, or if one is in a later format.
+        """
         async with self._reading:
             try:
                 if time.time() - self._read_at > _RELOAD_SECONDS or not await self._read_on():
                     await self._load()
             except OMSDestinationException:
                 self.values, self._reader, self._config = {}, None, None
+                self._later_formats.clear()
             self._read_at = time.time()
+            self._refuse_later_formats()
 
     async def put(self, changes: Mapping[str, bytes]) -> None:
         """Write entries, then read until they and everything written before them are in `values`."""
@@ -86,6 +94,7 @@ class Table:
 
     def message(self, key: str, value: bytes) -> Message:
         """The message that writes an entry, for a caller that sends it together with others. Call `create` first."""
+        self._refuse_later_formats()
         message = self._factory.create_message(self.queue, value, key=key, partition=0)
         if self._start >= 0:
             message.properties[_START] = self._start
@@ -135,6 +144,10 @@ class Table:
             if _needs_keeper(self._config or {}):
                 await self._mq.resource_manager().seek_group(self.queue, _KEEPER, {0: start})
 
+    def _refuse_later_formats(self) -> None:
+        for key, number in self._later_formats.items():
+            PIPELINE_STATE.check(number, f"the entry {key!r} of {self.queue}")
+
     def _is_due(self) -> bool:
         return (
             self._count > COMPACT_AFTER + 2 * len(self.values)
@@ -170,6 +183,7 @@ class Table:
     async def _load(self) -> None:
         """Read the table anew, from the start that its last message names."""
         self._reader, self._versions = None, {}
+        self._later_formats.clear()
         self._start = self._last = self._named_start = -1
         info = await self._mq.resource_manager().describe_queue(self.queue)
         self._copies, first = not info.config.get("compact"), info.offsets[0][0]
@@ -191,7 +205,12 @@ class Table:
             key, self._last = message.key or "", message.offset or 0
             if self._copies and not self._is_newest(key, message):
                 continue
-            if message.body:
+
+            self._later_formats.pop(key, None)
+            number = format_of_message(message.record)
+            if number > PIPELINE_STATE.newest:
+                self._later_formats[key] = number
+            elif message.body:
                 values[key] = message.body
             else:
                 values.pop(key, None)

@@ -25,6 +25,7 @@ from openmessaging.drivers.naming import Naming
 from openmessaging.drivers.queues import no_namespace
 from openmessaging.model.destination import DEFAULT_NAMESPACE, split_name
 from openmessaging.model.errors import Code, error
+from openmessaging.model.formats.stored import BROKER_SETTINGS
 from openmessaging.model.spi import GroupConfig
 
 NAMES = Naming(".", forbidden=r"[*#]|:(?=:)")
@@ -284,6 +285,7 @@ def _buckets(owner: Owner | None) -> int:
 
 
 def _native_of(listed: dict[str, str]) -> NativeQueue:
+    BROKER_SETTINGS.check_json(listed["user"], f"the queue {listed['name']}")
     owner = None
     with suppress(msgspec.MsgspecError):  # otherwise the Artemis user that created it
         owner = msgspec.json.decode(listed["user"], type=Owner)

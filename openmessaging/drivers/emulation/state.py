@@ -27,6 +27,7 @@ from openmessaging.model.batch import HOLE, PRODUCER_BITS, encode, encode_shared
 from openmessaging.model.driver.checking import NotChecked, Problem, Use
 from openmessaging.model.driver.replay import Delivery, contents
 from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, OMSSecurityException, bad_argument, error
+from openmessaging.model.formats.stored import SHARED_STATE
 from openmessaging.model.message import Record
 from openmessaging.model.spi import Capability, Driver, OutgoingBatch, Placement, QueueInfo
 from openmessaging.system.attempts import Attempts
@@ -458,4 +459,5 @@ def _bodies(delivery: Delivery) -> Iterator[tuple[int, bytes]]:
     records = contents(delivery)[2]
     for place in range(delivery.first, delivery.last):
         if records[place] is not HOLE:
+            SHARED_STATE.check_message(records[place], delivery.destination)
             yield delivery.base_offset + place, bytes(records[place].data)

@@ -23,6 +23,7 @@ from openmessaging.drivers.nats.times import rfc3339
 from openmessaging.drivers.queues import no_group
 from openmessaging.model.driver.settings import split_start
 from openmessaging.model.errors import Code, OMSRuntimeException, bad_argument, error
+from openmessaging.model.formats.stored import BROKER_SETTINGS
 from openmessaging.model.spi import Backoff, GroupConfig, SubscriptionSpec
 from openmessaging.system.attempts import Attempts
 
@@ -254,8 +255,10 @@ class Groups:
         waits = min(native.get("backoff") or [native.get("ack_wait", 0)]) / 1e9
         lease = max(waits - MARGIN, waits / 2) or GroupConfig().invisible_time
         config = GroupConfig(backoff=self._backoffs.get((info["stream_name"], info["name"]), Backoff()))
+        stored = (native.get("metadata") or {}).get(_CONFIG, "")
+        BROKER_SETTINGS.check_json(stored, f"the group {name}")
         with contextlib.suppress(msgspec.MsgspecError):  # another client may have created it
-            config = msgspec.json.decode((native.get("metadata") or {}).get(_CONFIG, ""), type=GroupConfig)
+            config = msgspec.json.decode(stored, type=GroupConfig)
             if abs(config.invisible_time + MARGIN - waits) < 1e-6:
                 return Group(name, config, info)
         return Group(name, replace(config, invisible_time=lease), info)

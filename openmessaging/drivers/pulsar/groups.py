@@ -26,6 +26,7 @@ from openmessaging.drivers.queues import no_group
 from openmessaging.model import dead_letter
 from openmessaging.model.driver.settings import split_start
 from openmessaging.model.errors import Code, OMSRuntimeException, bad_argument, error
+from openmessaging.model.formats.stored import BROKER_SETTINGS
 from openmessaging.model.spi import GroupConfig, GroupInfo, SubscriptionSpec
 from openmessaging.system.attempts import Attempts
 
@@ -262,8 +263,10 @@ def path_of(topic: Topic, native: str, partition: int | None = None) -> str:
 
 def config_of(kept: dict[str, str]) -> GroupConfig:
     """A subscription's settings, or the defaults if another client created it."""
+    stored = kept.get(_CONFIG, "{}")
+    BROKER_SETTINGS.check_json(stored, "the subscription")
     try:
-        return msgspec.json.decode(kept.get(_CONFIG, "{}"), type=GroupConfig)
+        return msgspec.json.decode(stored, type=GroupConfig)
     except msgspec.DecodeError as cause:
         raise error(Code.STORAGE_SERVICE_ERROR, f"settings of a group: {cause}") from cause
 

@@ -20,6 +20,7 @@ from openmessaging.drivers.pulsar.connection import Connection
 from openmessaging.drivers.pulsar.partitioners import partitioner
 from openmessaging.model.driver.settings import QueueConfig
 from openmessaging.model.errors import Code, OMSRuntimeException, bad_argument, error, unsupported
+from openmessaging.model.formats.stored import BROKER_SETTINGS
 
 logger = logging.getLogger("openmessaging")
 
@@ -78,8 +79,10 @@ def _decoded(name: str, value: Any) -> Any:
 
 def recorded(found: Mapping[str, str]) -> dict[str, Any]:
     """The settings in a topic's properties; none if it was made by another client or by a release up to 0.2."""
+    stored = found.get(_SETTINGS, "{}")
+    BROKER_SETTINGS.check_json(stored, "the topic")
     with suppress(ValueError):
-        if isinstance(settings := json.loads(found.get(_SETTINGS, "{}")), dict):
+        if isinstance(settings := json.loads(stored), dict):
             return settings
     return {}
 

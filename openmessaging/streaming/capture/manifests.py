@@ -22,6 +22,7 @@ from openmessaging.connectors.manifest import (
 from openmessaging.model.blocking_spi import BlockingDriver
 from openmessaging.model.driver.replay import is_stale
 from openmessaging.model.errors import OMSDestinationException, OMSRuntimeException, OMSSecurityException
+from openmessaging.model.formats.stored import PIPELINE_STATE
 from openmessaging.model.spi import QueueInfo
 from openmessaging.runtime.threads.consuming.reader import Reader
 from openmessaging.streaming import chunks
@@ -104,12 +105,17 @@ class Manifests:
 
     def _read(self, name: str, position: int) -> None:
         # There is no fixed end, because compaction may delete a manifest as soon as a newer one is stored.
-        bodies = {}
+        records = {}
         while found := chunks.read_next(self._driver, name, 0, position, _READ_MESSAGES, may_shrink=True):
             chunk, position = found
-            bodies.update({record.message_key: record.data for record in chunk.records})
-        self._notices = read_notices(bodies.values())
-        self._in_namespace = [self._as_it_stands(each) for each in read_manifests(bodies.values())]
+            records.update({record.message_key: record for record in chunk.records})
+
+        for record in records.values():
+            PIPELINE_STATE.check_message(record, name)
+
+        bodies = [record.data for record in records.values()]
+        self._notices = read_notices(bodies)
+        self._in_namespace = [self._as_it_stands(each) for each in read_manifests(bodies)]
 
     def _as_it_stands(self, manifest: Manifest) -> Manifest:
         if manifest.state is CopyState.COPYING and Notice(NoticeKind.DELETED, manifest.pipeline) in self._notices:

@@ -13,6 +13,7 @@ from typing import Any
 from openmessaging.connectors.captured import COLUMNS, CONFIGS, OFFSETS, UNLOGGED
 from openmessaging.connectors.migrations import read_migrations
 from openmessaging.model.errors import OMSDestinationException, OMSSecurityException
+from openmessaging.model.formats.stored import PIPELINE_STATE
 from openmessaging.runtime.threads.access_point import AccessPoint
 from openmessaging.runtime.threads.consuming.consumer import matches
 from openmessaging.streaming import chunks
@@ -49,9 +50,14 @@ def _sends_to(mq: AccessPoint, definition: dict[str, Any], queue: str) -> bool:
 
 def _entries(mq: AccessPoint, queue: str, prefix: bytes | tuple[bytes, ...]) -> dict[str, Any]:
     """The entries of one of the workers' tables whose JSON has a prefix; none without the right to read it."""
-    driver, bodies = chunks.driver_of(mq), {}
+    driver = chunks.driver_of(mq)
+    records = {}
     with suppress(OMSDestinationException, OMSSecurityException):
         info = driver.describe_queue(mq.full(queue))
         for chunk in chunks.read(driver, info.name, 0, *info.offsets[0], may_shrink=True):
-            bodies.update({record.message_key or "": record.data for record in chunk.records})
-    return {key: json.loads(body) for key, body in bodies.items() if body.startswith(prefix)}
+            records.update({record.message_key or "": record for record in chunk.records})
+
+    for record in records.values():
+        PIPELINE_STATE.check_message(record, queue)
+
+    return {key: json.loads(record.data) for key, record in records.items() if record.data.startswith(prefix)}

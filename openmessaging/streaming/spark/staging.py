@@ -18,6 +18,7 @@ from itertools import islice
 import msgspec
 
 from openmessaging.model.errors import Code, OMSDestinationException, error, unless_exists
+from openmessaging.model.formats.stored import SPARK_STAGING
 from openmessaging.model.message import Message, Record
 from openmessaging.model.spi import Capability
 from openmessaging.runtime.packer import spread
@@ -163,7 +164,9 @@ class Staging:
         late = time.monotonic() + self._patience
         while time.monotonic() < late:
             if deliveries := self._driver.read(self._name, partition, offset, _READ, min(self._patience, 1.0)):
-                yield from messages_of(deliveries)
+                for message in messages_of(deliveries):
+                    SPARK_STAGING.check_message(message.record, self._name)
+                    yield message
                 offset, late = end_of(deliveries), time.monotonic() + self._patience
         step = "Run it again. If that fails too, delete that queue: the batch is then stored anew, in part twice"
         raise error(

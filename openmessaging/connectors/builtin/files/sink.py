@@ -25,6 +25,7 @@ from openmessaging.connectors.builtin.files.location import Local, Remote, acces
 from openmessaging.connectors.builtin.files.text import encode_lines
 from openmessaging.connectors.builtin.keys import is_tombstone
 from openmessaging.connectors.interface import ConnectException, Context
+from openmessaging.model.formats.stored import SINK_PROGRESS
 from openmessaging.records.record import Record, Schema
 from openmessaging.records.typed_json import as_text
 from openmessaging.system.logs import get_logger
@@ -185,9 +186,8 @@ class FileSink:
         if not existing:
             self._location.write(marker, owner.encode(), self._context.task)
             return
-        with suppress(FileNotFoundError), self._location.open(marker) as file:
-            if file.read() == owner.encode():
-                return
+        if self._read_marker(marker) == owner.encode():
+            return
         raise ConnectException(
             f"{dataset.directory} has files from another store, sink or queue of the same name, such as "
             f"{min(existing)}, which would be overwritten. Move them away, or set another `path`"
@@ -197,8 +197,8 @@ class FileSink:
         """Note how far a partition is written, and refuse to replace a file with records that were sent after it."""
         marker = f"{dataset.directory}/.owners/{dataset.prefix}{_escaped(records[0].partition)}{self._suffix}.end"
         last, newest = -1, 0
-        with suppress(FileNotFoundError, ValueError), self._location.open(marker) as file:
-            last, newest = map(int, file.read().split())
+        with suppress(ValueError):
+            last, newest = map(int, self._read_marker(marker).split())
         others = {self._name(dataset, each) for each in records if each.offset <= last and each.born > newest}
         if others and (taken := others.intersection(dataset.names())):
             raise ConnectException(
@@ -208,6 +208,17 @@ class FileSink:
         if records[-1].offset > last:
             newest = max(newest, *(each.born for each in records))
             self._location.write(marker, b"%d %d" % (records[-1].offset, newest), self._context.task)
+
+    def _read_marker(self, marker: str) -> bytes:
+        """Return the contents of a file in `.owners`, or no bytes if it is missing."""
+        try:
+            with self._location.open(marker) as file:
+                contents: bytes = file.read()
+        except FileNotFoundError:
+            return b""
+
+        SINK_PROGRESS.check_json(contents, marker)
+        return contents
 
     def _encode(self, records: list[Record], dataset: Dataset) -> bytes:
         if self._format == "parquet":

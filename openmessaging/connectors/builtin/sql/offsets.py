@@ -9,7 +9,9 @@ from collections.abc import Callable, Sequence
 import msgspec
 import sqlalchemy as sa
 
-from openmessaging.connectors.interface import Context, RetriableException
+from openmessaging.connectors.interface import ConnectException, Context, RetriableException
+from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.model.formats.stored import SINK_PROGRESS
 from openmessaging.records.record import Record
 from openmessaging.system.logs import get_logger
 
@@ -92,12 +94,15 @@ def read(connection: sa.Connection, name: str) -> str | None:
     try:
         if not sa.inspect(connection).has_table(TABLE.name):
             return None
-        return connection.scalar(sa.select(TABLE.c.ranges).where(TABLE.c.id == name))
+        stored: str | None = connection.scalar(sa.select(TABLE.c.ranges).where(TABLE.c.id == name))
     except sa.exc.DBAPIError as failure:
         if failure.connection_invalidated:
             raise
         connection.rollback()  # a sink that needs no offsets needs no right to read them
         return None
+
+    _check_format(stored)
+    return stored
 
 
 def write(connection: sa.Connection, name: str, text: str) -> None:
@@ -138,6 +143,7 @@ def claim(
         name = row_id(context, target, partition)
         # The lock makes a task wait for its predecessor, if that is still writing.
         stored = connection.scalar(sa.select(TABLE.c.ranges).where(TABLE.c.id == name).with_for_update())
+        _check_format(stored)
         ranges = msgspec.json.decode(stored or "[]", type=list[Range])
         lowest = min(record.offset for record in members)
         written = [msgspec.structs.replace(each) for each in ranges if each.last >= lowest]
@@ -164,3 +170,11 @@ def claim(
             TABLE.name,
         )
     return repeated
+
+
+def _check_format(stored: str | None) -> None:
+    """Raise ConnectException for a row of a later format. Any other error would be blamed on the records."""
+    try:
+        SINK_PROGRESS.check_json(stored or "", TABLE.name)
+    except OMSRuntimeException as refusal:
+        raise ConnectException(f"{refusal.reason}. {refusal.next_step}") from refusal

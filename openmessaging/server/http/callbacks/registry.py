@@ -15,6 +15,7 @@ import msgspec
 
 from openmessaging.endpoint.spi import Driver
 from openmessaging.model.errors import OMSDestinationException
+from openmessaging.model.formats.stored import CALLBACKS
 from openmessaging.model.message import Message
 from openmessaging.runtime.aio.consuming.table import Table
 from openmessaging.server.http.clients import RequestAccessPoint
@@ -97,6 +98,8 @@ class Registry:
         if not any(hmac.compare_digest(seal, _seal(secret, message.data)) for secret in self._keys.values()):
             logger.warning("the callback %s is dropped: no key of [callbacks] signed it", message.key)
             return None
+
+        CALLBACKS.check_message(message.record, QUEUE)
         return msgspec.json.decode(message.data, type=Registration)
 
 

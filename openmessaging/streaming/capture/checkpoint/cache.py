@@ -23,6 +23,7 @@ import platformdirs
 from msgspec.structs import replace
 
 from openmessaging.model.errors import OMSRuntimeException, bad_argument
+from openmessaging.model.formats.stored import QUERY_CHECKPOINT
 from openmessaging.streaming.blobs import Blobs, Extent
 from openmessaging.streaming.capture.checkpoint.state import Checkpoint, State
 from openmessaging.system.files import check_is_private, lock
@@ -58,7 +59,8 @@ class Cache:
     def __init__(self, directory: Path, limit: int, identity: object) -> None:
         self._directory = directory
         self._limit = limit
-        self._name = sha256(msgspec.json.encode(identity)).hexdigest()[:32]
+        # Each format has files of its own, so none is ever read or replaced by code that does not know it.
+        self._name = sha256(msgspec.json.encode([QUERY_CHECKPOINT.newest, identity])).hexdigest()[:32]
 
     @classmethod
     def from_environment(cls, identity: object) -> Cache | None:

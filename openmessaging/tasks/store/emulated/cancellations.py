@@ -8,6 +8,7 @@ from openmessaging.model.driver.replay import is_stale
 from openmessaging.model.errors import (
     OMSRuntimeException,
 )
+from openmessaging.model.formats.stored import JOB_STATES
 from openmessaging.model.jobs.records import CANCELLATIONS
 from openmessaging.model.spi import Driver
 from openmessaging.runtime.aio.consuming.reader import Reader
@@ -92,6 +93,7 @@ class Cancellations:
         if reader.first > first:
             self.ids = {job_id: offset for job_id, offset in self.ids.items() if offset >= reader.first}
         for message in messages_of(deliveries):
+            JOB_STATES.check_message(message.record, self.queue)
             if (offset := message.offset or 0) >= self._position:  # or a concurrent call has been here
                 self.ids.pop(message.key or "", None)
                 if message.data:

@@ -18,6 +18,7 @@ from msgspec.structs import replace
 
 from openmessaging.model import dead_letter
 from openmessaging.model.errors import OMSDestinationException, OMSUnsupportException, bad_argument
+from openmessaging.model.formats.stored import JOB_STATES
 from openmessaging.model.jobs.call import JOIN, job_id_of, read_call, redrives_of, stored_ms, task_name_of
 from openmessaging.model.jobs.records import (
     STATES,
@@ -364,6 +365,7 @@ def _beginning(records: Sequence[_Record]) -> _Record | None:
 
 
 def _record(message: Message) -> _Record | None:
+    JOB_STATES.check_message(message.record, message.destination)
     report = report_of(message.record)
     if report is None or message.key is None:
         return None
@@ -402,5 +404,6 @@ def _copy(message: Message, job_id: str = "") -> _Copy | None:
 
 def _note(message: Message) -> _Copy | None:
     """The note of a job that waits. One without a task is a deletion."""
+    JOB_STATES.check_message(message.record, message.destination)
     job_id = waiting_job_of(message.key)
     return _copy(message, job_id) if job_id else None

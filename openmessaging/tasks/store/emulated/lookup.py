@@ -22,6 +22,7 @@ from openmessaging.model.errors import (
     OMSUnsupportException,
     error,
 )
+from openmessaging.model.formats.stored import JOB_STATES
 from openmessaging.model.jobs.call import job_id_of, read_call, redrives_of, stored_ms, task_name_of
 from openmessaging.model.jobs.records import (
     NO_TIME,
@@ -442,6 +443,7 @@ def _unknown(job_id: str) -> JobRecord:
 
 
 def _take_record(entries: dict[str, RecordedState], message: Message) -> None:
+    JOB_STATES.check_message(message.record, message.destination)
     report = report_of(message.record)
     if report is None or message.key is None:
         return

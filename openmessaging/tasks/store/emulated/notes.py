@@ -13,6 +13,7 @@ from collections.abc import Mapping
 import msgspec
 
 from openmessaging.model.errors import Code, OMSDestinationException, error
+from openmessaging.model.formats.stored import JOB_STATES
 from openmessaging.model.jobs.call import stored_ms
 from openmessaging.model.jobs.records import NOTES, subject_of
 from openmessaging.model.message import Message, partition_of_key
@@ -112,6 +113,7 @@ class Notes:
 
 
 def _take(subjects: dict[str, _Subject], message: Message) -> None:
+    JOB_STATES.check_message(message.record, message.destination)
     key, offset = message.key or "", message.offset or 0
     old = subjects.pop(subject_of(key), None)
     notes = {} if old is None else old.notes
