@@ -6,6 +6,7 @@ the new batch has the attribute `OWN_IDS`.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 from typing import Any
 
@@ -281,18 +282,39 @@ class Draft:
         return self._created[name].config if queue is None else queue.config
 
     def last_place(self) -> tuple[int, int]:
-        """Partition number and offset of the last batch added; -1 for an auxiliary partition created here."""
-        at = -1
+        """Return the partition number and the offset of the last batch added. A delayed batch has the offset -1."""
+        at = len(self._placed) - 1
         while self._batches[at].__class__ is BatchContinuation:
             at -= 1
+
         placed = self._placed[at]
-        partition = self._state.partitions.get(placed.partition_id)
+        offset = -1 if at in self._dues else placed.base_offset
+        return self._number_of(placed.partition_id), offset
+
+    def _number_of(self, partition_id: int) -> int:
+        """Return the number that a partition has in its queue once this draft is applied, or -1 if it is in none."""
+        partition = self._state.partitions.get(partition_id)
         if partition is not None:
-            return partition.number, placed.base_offset
+            return partition.number
+
         for created in self._created.values():
-            if 0 <= placed.partition_id - created.first_partition_id < created.partitions:
-                return placed.partition_id - created.first_partition_id, placed.base_offset
-        return -1, placed.base_offset
+            if 0 <= partition_id - created.first_partition_id < created.partitions:
+                return partition_id - created.first_partition_id
+
+        for (_, number), delayed_id in self._delayed_partitions.items():
+            if delayed_id == partition_id:
+                return number
+
+        # Priority partitions follow a queue's other partitions, in the order of their creation.
+        created_before: Counter[str] = Counter()
+        for (name, _, _), priority_id in self._priority_partitions.items():
+            if priority_id == partition_id:
+                queue = self._state.queues.get(name)
+                existing = self._created[name].partitions if queue is None else len(queue.partitions)
+                return existing + created_before[name]
+            created_before[name] += 1
+
+        return -1
 
     def remembered(self, queue: str, unique: Unique) -> Place | None:
         """The location of a duplicate within this draft, if any."""

@@ -360,16 +360,24 @@ class Runner:
         return self.stage_sent_locked(lambda engine, now_ms: engine.decide_send(now_ms, batches))
 
     def stage_sent_locked(self, decide: Callable[[Engine, int], Entry]) -> list[Placement]:
-        """Stage any decision that places batches, and return their placements without waiting."""
+        """Stage any decision that places batches, and return their placements without waiting.
+
+        A delayed batch has no offset yet. That in its hidden partition would name another message of the queue.
+        """
         entry = decide(self.engine, self.clock.now_ms())
         self.stage_locked(entry, reserved=False)
 
         partitions = self.engine.partitions
-        return [
-            Placement(partitions[placed.partition_id].number, placed.base_offset, placed.store_ms, self.durability)
-            for at, placed in enumerate(entry.placed)
-            if entry.batches[at].__class__ is not BatchContinuation
-        ]
+        delayed = entry.dues or ()
+        placements: list[Placement] = []
+        for at, placed in enumerate(entry.placed):
+            if entry.batches[at].__class__ is BatchContinuation:
+                continue
+
+            number = partitions[placed.partition_id].number
+            offset = -1 if at in delayed else placed.base_offset
+            placements.append(Placement(number, offset, placed.store_ms, self.durability))
+        return placements
 
     def _append_batch_locked(
         self, partition: Partition, batch: Batch, operations: Sequence[AnyOperation]

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from openmessaging.ledger.proofs.heads import Head
     from openmessaging.ledger.proofs.proof import Proof
 
-_NUMBER = click.IntRange(min=0)
+_INDEX = click.IntRange(min=0)
 
 
 @click.group("ledger")
@@ -101,9 +101,9 @@ def keygen(file: str, as_json: bool) -> None:
 @command.command("prove")
 @click.argument("directory")
 @click.option("--queue", metavar="NAME", help="Prove a message of this queue; needs --offset.")
-@click.option("--partition", type=_NUMBER, metavar="N", help="The message's partition. Default: 0.")
-@click.option("--offset", type=_NUMBER, metavar="N", help="The message's offset.")
-@click.option("--index", type=_NUMBER, metavar="N", help="Prove this entry of the log instead of a message.")
+@click.option("--partition", type=int, metavar="N", help="The message's partition. Default: 0.")
+@click.option("--offset", type=int, metavar="N", help="The message's offset.")
+@click.option("--index", type=_INDEX, metavar="N", help="Prove this entry of the log instead of a message.")
 @click.option("--since", metavar="PROOF", help="Also prove that the log has only grown since this earlier proof.")
 @click.option("--json", is_flag=True, expose_value=False, help="Print errors as JSON too.")
 def prove(

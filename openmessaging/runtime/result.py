@@ -84,7 +84,10 @@ class SendResult(msgspec.Struct, frozen=True, gc=False, eq=False):
 
     @property
     def offset(self) -> int:
-        """The offset of the message in its partition, or -1 if the system does not report it."""
+        """The offset of the message in its partition, or -1 if it has none yet or the system does not report it.
+
+        A delayed message gets its offset when it is due.
+        """
         base = self.origin.placement.base_offset
         return base + self.position if base >= 0 else -1
 

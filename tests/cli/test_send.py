@@ -164,6 +164,10 @@ def test_delayed_and_expiring(oms_cli: Oms) -> None:
     assert "expired      1\n" in oms_cli("queue", "describe", "orders").stdout
 
 
+def test_a_delayed_message_has_no_offset(oms_cli: Oms) -> None:
+    assert oms_cli.json("send", "orders", "later", "--delay", "1h")["offset"] == -1
+
+
 def test_a_time_that_is_past_is_told(oms_cli: Oms) -> None:
     assert "is past" in oms_cli("send", "orders", "a", "--at", "2020/01/02 08:30").stderr
     assert oms_cli("receive", "orders", "--group", "g", "--timeout", "0").stdout == "a\n"

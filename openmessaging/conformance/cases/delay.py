@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections.abc import Sequence
+from typing import Any
 
 from openmessaging.conformance.case import case, equal, that
-from openmessaging.conformance.kit import SOON, Kit, message
+from openmessaging.conformance.kit import SOON, Kit, Pull, message
 
 RULE = "specification 1.0.0, message extension header: delayTime"
+OFFSET = "spec/client.md: a delayed message has no offset yet"
 CAN = "delay"
 BACK = "recall"
 
@@ -83,6 +86,45 @@ async def parts_kept(kit: Kit) -> None:
         (sent["messageId"], "k", {"n": 7}, 1),
         "id, key, properties, delivery count",
     )
+
+
+@case("delay.offset", OFFSET, CAN)
+async def offset(kit: Kit) -> None:
+    """The result of a delayed send does not have the offset of another message."""
+    queue, producer, consumer = await kit.set_up_pull()
+    results = [await producer.send(queue, b"now"), await producer.send(queue, b"later", delay_time=300)]
+    await _require_own_offsets(results, consumer, 2)
+
+
+@case("delay.offset-in-batch", OFFSET, CAN, "atomic-batch")
+async def offset_in_batch(kit: Kit) -> None:
+    """No result of a batch with plain and delayed messages has the offset of another message."""
+    queue, producer, consumer = await kit.set_up_pull()
+    results = await producer.send_many([message(queue, delay_time=delay) for delay in (0, 300, 300, 0, 300)])
+    await _require_own_offsets(results, consumer, 5)
+
+
+@case("delay.offset-of-duplicate", OFFSET, CAN, "unique", "admin")
+async def offset_of_duplicate(kit: Kit) -> None:
+    """The result of a repeated delayed send does not have the offset of another message."""
+    queue = await kit.create(kit.queue(), deduplication_window=60.0)
+    producer, consumer = await kit.producer(), await kit.pull(queue)
+    later = message(queue, b"later", delay_time=300)
+
+    results = [await producer.send(queue, b"now")]
+    results += [await producer.do("sendOnce", message=later, key="reminder 17") for _ in range(2)]
+    await _require_own_offsets(results, consumer, 2)
+
+
+async def _require_own_offsets(results: Sequence[dict[str, Any]], consumer: Pull, count: int) -> None:
+    """Receive `count` messages, and check that no result points to one with another id."""
+    received = await consumer.take(count)
+    id_at = {(each.header("partition"), each.header("offset")): each.id for each in received}
+
+    for result in results:
+        place = result["partition"], result["offset"]
+        if result["offset"] >= 0 and place in id_at:
+            equal(id_at[place], result["messageId"], f"id of the message at a result's offset {result['offset']}")
 
 
 @case("delay.cancel", "features: cancel delayed", CAN, BACK)

@@ -72,6 +72,11 @@ class Prover:
 
     def place(self, queue: str, partition: int, offset: int) -> MessagePlace:
         """The proof of which partition id a message has; `queue` is a full name."""
+        if offset < 0:
+            reason = f"{offset} is no offset: a delayed message has none until it is due"
+            step = "Give the partition and the offset that the message has when it is received"
+            raise bad_argument(reason, next_step=step, field="offset")
+
         leaf = next((at for at, each in enumerate(self._queues) if each.name == queue), None)
         if leaf is None or not 0 <= partition < len(self._queues[leaf].partition_ids):
             what = f"queue {queue}" if leaf is None else f"partition {partition} of {queue}"

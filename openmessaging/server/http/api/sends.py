@@ -101,7 +101,7 @@ class SentMessage(msgspec.Struct, rename="camel", omit_defaults=True, gc=False):
     partition: int
     """The number of the partition, from 0."""
     offset: int
-    """The message's position in its partition."""
+    """The message's position in its partition, or -1 for a delayed message, which has none yet."""
     store_timestamp: int
     """When it was stored, in milliseconds since the epoch."""
     durability: str
@@ -298,7 +298,7 @@ def sent_view(result: SendResult) -> SentMessage:
         result.message_id,
         origin.destination,
         placement.partition,
-        placement.base_offset + result.position,
+        result.offset,
         placement.store_ms,
         placement.durability,
         placement.original is not None,
@@ -316,7 +316,8 @@ def sent_views(results: SendResults) -> list[SentMessage]:
             stored, durability = placement.store_ms, placement.durability
             born_ms, producer, sequence = origin.born_ms, origin.producer_id, origin.first_sequence
         message_id = make_id(born_ms, producer, sequence + position)
-        views.append(SentMessage(message_id, queue, partition, base + position, stored, durability))
+        offset = base + position if base >= 0 else -1
+        views.append(SentMessage(message_id, queue, partition, offset, stored, durability))
     return views
 
 
@@ -325,9 +326,8 @@ def _sent_run(origin: SentOrigin, count: int) -> list[SentMessage]:
     placement, first, base = origin.placement, origin.first_sequence, origin.placement.base_offset
     ids = [make_id(origin.born_ms, origin.producer_id, number) for number in range(first, first + count)]
     same = map(repeat, (placement.store_ms, placement.durability))
-    return list(
-        map(SentMessage, ids, repeat(origin.destination), repeat(placement.partition), range(base, base + count), *same)
-    )
+    offsets = range(base, base + count) if base >= 0 else repeat(-1)
+    return list(map(SentMessage, ids, repeat(origin.destination), repeat(placement.partition), offsets, *same))
 
 
 def _run(name: str, placement: Placement, count: int) -> SentBatch:

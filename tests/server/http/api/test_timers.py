@@ -19,6 +19,23 @@ def test_cancel_and_reschedule(client: httpx.Client, queue: str) -> None:
     assert client.patch(f"{path}/delayed/x", json={}).json()["code"] == 1418
 
 
+def test_a_delayed_message_has_no_offset(client: httpx.Client, queue: str) -> None:
+    path = f"/v1/queues/{queue}/messages"
+    later = {"text": "x", "delayTime": 3_600_000}
+    mixed = {"messages": [later, later, {"text": "x"}, later]}
+
+    alone = client.post(path, json=later).json()
+    listed = client.post(path, json=mixed).json()["results"]
+    committed = client.post("/v1/commit", json={"send": [{"queue": queue, **mixed}]}).json()["results"]
+    bound = client.post("/", headers={"x-oms-version": "1.0.0", "x-oms-h-destination": queue, "x-oms-h-delaytime": "9"})
+
+    assert alone["offset"] == -1
+    assert [each["offset"] for each in listed] == [-1, -1, 0, -1]
+    assert [each["offset"] for each in committed] == [-1, -1, 1, -1]
+    assert bound.status_code == 200
+    assert "x-oms-h-offset" not in bound.headers
+
+
 def test_a_schedule_from_birth_to_death(client: httpx.Client, queue: str) -> None:
     path = f"/v1/schedules/{queue}"
     wanted = {"queue": queue, "message": {"text": "tick", "properties": {"a": 1}}, "every": 3600}
