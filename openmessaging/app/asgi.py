@@ -1,6 +1,6 @@
 """An app's HTTP endpoints (health, metrics, AsyncAPI document, documentation), through ASGI or a built-in server.
 
-The built-in server is for health probes and scrapes (`oms run --health`): it answers one GET per connection.
+The built-in server is for health probes and scrapes (`oms run --health`): it answers one request per connection.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 
@@ -120,6 +120,26 @@ def _health(well: bool, app: App) -> Answer:
     return 200 if well else 503, JSON, msgspec.json.encode(app.health())
 
 
+class _Response(NamedTuple):
+    status: int
+    headers: dict[str, str]
+    body: bytes
+
+
+async def _respond(get: Callable[[str], Awaitable[Answer]], method: str, path: str) -> _Response:
+    """Answer a request of any method. HEAD gets the status and the headers of GET, and other methods are refused."""
+    headers: dict[str, str] = {}
+    if method in ("GET", "HEAD"):
+        status, content_type, body = await get(path)
+    else:
+        status, content_type, body = 405, JSON, b'{"error":"only GET and HEAD"}'
+        headers["allow"] = "GET, HEAD"
+
+    headers["content-type"] = content_type
+    headers["content-length"] = str(len(body))
+    return _Response(status, headers, b"" if method == "HEAD" else body)
+
+
 def asgi(app: App) -> ASGIApp:
     """See `App.asgi`."""
     endpoints = Endpoints(app)
@@ -129,14 +149,11 @@ def asgi(app: App) -> ASGIApp:
             await _lifespan(app, receive, send)
         elif scope["type"] == "http":
             path = scope["path"].removeprefix(scope.get("root_path", ""))
-            status, kind, body = (
-                await endpoints.get(path)
-                if scope["method"] in ("GET", "HEAD")
-                else (405, JSON, b'{"error":"only GET"}')
-            )
-            headers = [(b"content-type", kind.encode()), (b"content-length", str(len(body)).encode())]
-            await send({"type": "http.response.start", "status": status, "headers": headers})
-            await send({"type": "http.response.body", "body": b"" if scope["method"] == "HEAD" else body})
+            response = await _respond(endpoints.get, scope["method"], path)
+
+            headers = [(name.encode(), value.encode()) for name, value in response.headers.items()]
+            await send({"type": "http.response.start", "status": response.status, "headers": headers})
+            await send({"type": "http.response.body", "body": response.body})
 
     return serve
 
@@ -168,11 +185,9 @@ async def served(get: Callable[[str], Awaitable[Answer]], host: str, port: int) 
                 while (await reader.readline()).strip():
                     pass
             if len(request) == 3:
-                path = request[1].partition("?")[0]
-                status, kind, body = await get(path) if request[0] == "GET" else (405, JSON, b"{}")
-                head = f"HTTP/1.1 {status} {HTTPStatus(status).phrase}\r\ncontent-type: {kind}\r\n"
-                head += f"content-length: {len(body)}\r\nconnection: close\r\n\r\n"
-                writer.write(head.encode() + body)
+                method, target, _ = request
+                response = await _respond(get, method, target.partition("?")[0])
+                writer.write(_encode_http1(response))
                 await writer.drain()
         except (OSError, TimeoutError, ValueError):
             pass  # the client disconnected or sent no request
@@ -185,3 +200,11 @@ async def served(get: Callable[[str], Awaitable[Answer]], host: str, port: int) 
         yield server.sockets[0].getsockname()[1]
     finally:
         server.close()
+
+
+def _encode_http1(response: _Response) -> bytes:
+    """Encode the last response of a connection."""
+    lines = [f"HTTP/1.1 {response.status} {HTTPStatus(response.status).phrase}"]
+    lines += [f"{name}: {value}" for name, value in response.headers.items()]
+    lines.append("connection: close")
+    return "\r\n".join(lines).encode() + b"\r\n\r\n" + response.body

@@ -212,11 +212,17 @@ class ProbeResponder:
 
 
 def _response(head: bytes, problems: Mapping[str, str]) -> bytes:
+    """Return the response to a request's head. Only the liveness probe succeeds."""
+    method, _, rest = head.partition(b" ")
+    target = rest.partition(b" ")[0]
+    path = target.partition(b"?")[0]
+
     content: dict[str, object]
-    path = head.split(b" ", 2)[1:2]
-    if path == [b"/healthz"]:
+    if path == b"/healthz":
         status, content = "200 OK", {"live": True}
     else:
         status, content = "503 Service Unavailable", {"ready": False, "reasons": list(problems.values())}
+
     body = msgspec.json.encode(content)
-    return f"HTTP/1.1 {status}\r\ncontent-length: {len(body)}\r\n{_FIELDS}\r\n".encode() + body
+    response_head = f"HTTP/1.1 {status}\r\ncontent-length: {len(body)}\r\n{_FIELDS}\r\n".encode()
+    return response_head if method == b"HEAD" else response_head + body

@@ -36,6 +36,14 @@ async def get(app: Any, path: str, method: str = "GET", **scope: Any) -> tuple[i
     return sent[0]["status"], sent[1]["body"]
 
 
+async def ask(port: int, request: bytes) -> bytes:
+    reader, writer = await asyncio.open_connection("127.0.0.1", port)
+    writer.write(request)
+    found = await reader.read()
+    writer.close()
+    return found
+
+
 async def test_an_asgi_server_starts_and_stops_it() -> None:
     app = application()
     serve = app.asgi()
@@ -76,19 +84,27 @@ def test_documents() -> None:
 async def test_the_own_server_answers() -> None:
     app = application()
     async with app, served(Endpoints(app).get, "127.0.0.1", 0) as port:
+        ready = await ask(port, b"GET /health/ready?x=1 HTTP/1.1\r\nhost: x\r\n\r\n")
+        assert ready.startswith(b"HTTP/1.1 200 OK\r\n")
+        refusal = await ask(port, b"POST / HTTP/1.1\r\n\r\n")
+        assert b" 405 " in refusal
+        assert b"\r\nallow: GET, HEAD\r\n" in refusal
+        assert await ask(port, b"nonsense\r\n\r\n") == b""
+        assert await ask(port, b"x" * 100_000 + b"\r\n\r\n") == b""
+        assert b" 200 " in await ask(port, b"GET /health/live HTTP/1.1\r\n\r\n")
 
-        async def ask(request: bytes) -> bytes:
-            reader, writer = await asyncio.open_connection("127.0.0.1", port)
-            writer.write(request)
-            found = await reader.read()
-            writer.close()
-            return found
 
-        assert (await ask(b"GET /health/ready?x=1 HTTP/1.1\r\nhost: x\r\n\r\n")).startswith(b"HTTP/1.1 200 OK\r\n")
-        assert b" 405 " in await ask(b"POST / HTTP/1.1\r\n\r\n")
-        assert await ask(b"nonsense\r\n\r\n") == b""
-        assert await ask(b"x" * 100_000 + b"\r\n\r\n") == b""
-        assert b" 200 " in await ask(b"GET /health/live HTTP/1.1\r\n\r\n")
+@pytest.mark.parametrize("path", ["/health/ready", "/health/live", "/metrics", "/asyncapi.json", "/nowhere"])
+async def test_both_servers_answer_head_as_get_without_a_body(path: str) -> None:
+    app = application()
+    async with app, served(Endpoints(app).get, "127.0.0.1", 0) as port:
+        status, _ = await get(app.asgi(), path)
+        assert await get(app.asgi(), path, "HEAD") == (status, b"")
+
+        whole, _, body = (await ask(port, f"GET {path} HTTP/1.1\r\n\r\n".encode())).partition(b"\r\n\r\n")
+        assert whole.startswith(f"HTTP/1.1 {status} ".encode())
+        assert f"content-length: {len(body)}\r\n".encode() in whole
+        assert await ask(port, f"HEAD {path} HTTP/1.1\r\n\r\n".encode()) == whole + b"\r\n\r\n"
 
 
 def counting(url: str) -> oms.App:

@@ -95,23 +95,26 @@ PROBLEMS = {"stalled": "the disk stands"}
 
 
 @pytest.mark.parametrize(
-    ("path", "first", "last"),
+    ("asked", "first", "last"),
     [
-        ("/healthz", "HTTP/1.1 200 OK", '{"live":true}'),
+        ("GET /healthz", "HTTP/1.1 200 OK", '{"live":true}'),
+        ("GET /healthz?from=monitor", "HTTP/1.1 200 OK", '{"live":true}'),
+        ("HEAD /healthz", "HTTP/1.1 200 OK", ""),
+        ("HEAD /readyz", "HTTP/1.1 503 Service Unavailable", ""),
         (
-            "/readyz",
+            "GET /readyz",
             "HTTP/1.1 503 Service Unavailable",
             '{"ready":false,"reasons":["the disk stands"]}',
         ),
-        ("/v1/queues", "HTTP/1.1 503 Service Unavailable", None),
+        ("GET /v1/queues", "HTTP/1.1 503 Service Unavailable", None),
     ],
 )
-def test_probes_are_answered(path: str, first: str, last: str | None) -> None:
+def test_probes_are_answered(asked: str, first: str, last: str | None) -> None:
     with socket.create_server(("127.0.0.1", 0)) as listening:
         listening.setblocking(False)
         responder = ProbeResponder([listening], None)
         with socket.create_connection(listening.getsockname(), PATIENCE) as client, client.makefile("rb") as answer:
-            client.sendall(f"GET {path} HTTP/1.1\r\nhost: x\r\n\r\n".encode())
+            client.sendall(f"{asked} HTTP/1.1\r\nhost: x\r\n\r\n".encode())
             responder.answer(PATIENCE, PROBLEMS)
             lines = answer.read().decode().splitlines()
             assert lines[0] == first

@@ -7,6 +7,7 @@ from pathlib import Path
 from unittest.mock import PropertyMock, patch
 
 import httpx
+import pytest
 from prometheus_client.parser import text_string_to_metric_families as parse
 
 from openmessaging.model.errors import error
@@ -16,6 +17,13 @@ from tests.endpoint.security.helpers import add_user
 from tests.server.http.clients import CLIENT
 from tests.servers import Serving, memory, serving
 from tests.waiting import PATIENCE
+
+
+@pytest.mark.parametrize("path", ["/healthz", "/readyz", "/metrics"])
+def test_head_is_answered_as_get(client: httpx.Client, path: str) -> None:
+    answer = client.head(path)
+    assert (answer.status_code, answer.content) == (200, b"")
+    assert answer.headers["content-type"] == client.get(path).headers["content-type"]
 
 
 def test_health(node: Serving, client: httpx.Client) -> None:
