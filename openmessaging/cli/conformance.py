@@ -14,6 +14,7 @@ import click
 from openmessaging.cli.failure import FAILED
 from openmessaging.cli.output import print_table
 from openmessaging.model.errors import Code
+from openmessaging.system.logs import escape_for_terminal
 
 if TYPE_CHECKING:
     from openmessaging.conformance.case import Case, Outcome
@@ -166,7 +167,7 @@ def _showing(name: str, total: int) -> Iterator[Callable[[Case, Outcome], None]]
             progress.advance(task)
             if outcome.status is Status.FAIL:
                 text = f"{name}: {case.id} fails: {case.title}\n    {outcome.text}"
-                console.print(text, markup=False, soft_wrap=True)
+                console.print(escape_for_terminal(text), markup=False, soft_wrap=True)
 
         yield show
 

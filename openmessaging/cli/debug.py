@@ -9,6 +9,7 @@ import click
 from openmessaging.cli.output import as_text, print_json
 from openmessaging.model.dead_letter import PREFIX, REDRIVES
 from openmessaging.model.errors import Code
+from openmessaging.system.logs import escape_for_terminal
 
 if TYPE_CHECKING:
     from openmessaging.app.application import App
@@ -58,7 +59,8 @@ def command(target: str, queue: str, message_id: str, debugger: bool, as_json: b
     if as_json:
         print_json({"calls": outcome.calls, "sent": outcome.sent})
     else:
-        print("\n".join([*outcome.calls, *outcome.sent]) or f"nothing in {target} takes it")
+        report = "\n".join([*outcome.calls, *outcome.sent]) or f"nothing in {target} takes it"
+        print(escape_for_terminal(report))
     if outcome.failures and debugger:
         import pdb
 

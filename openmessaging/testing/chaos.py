@@ -24,6 +24,7 @@ from openmessaging.app.run.injection import waits
 from openmessaging.model.arguments.conversion import shown
 from openmessaging.runtime.listener import Reject, Retry
 from openmessaging.runtime.sending import is_pending
+from openmessaging.system.logs import escape_for_terminal
 from openmessaging.tasks.arguments.parameters import Arguments
 from openmessaging.tasks.definition import TaskDefinition
 from openmessaging.tasks.worker.execution import Execution
@@ -137,12 +138,12 @@ class Chaos:
         """Tell a test's failure what was done. Without one, raise AssertionError for a call that failed its repeat."""
         events = self._events[-SHOWN_EVENTS:]
         which = "this" if events == self._events else f"{len(self._events)} things, the last of which are"
-        story = "\n  ".join([f"chaos={self._seed} did {which}:", *events])
+        story = escape_for_terminal("\n  ".join([f"chaos={self._seed} did {which}:", *events]))
         if failure is not None:
             failure.add_note(story)
             return
         for name, cause in self._unrepeatable.values():
-            text = f"{name} cannot be repeated: it succeeded, and then raised {cause!r}"
+            text = escape_for_terminal(f"{name} cannot be repeated: it succeeded, and then raised {cause!r}")
             raise AssertionError(f"{text}. Let it return when its work is already done\n{story}") from cause
 
     async def _deliver(self, delivery: _Delivery, handle: Handler, given: Any, context: Any) -> Any:

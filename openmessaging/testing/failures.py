@@ -10,6 +10,7 @@ from openmessaging.model.jobs.call import job_id_of, task_name_of
 from openmessaging.model.message import Message
 from openmessaging.runtime.interceptor import ConsumerInterceptor, InterceptContext
 from openmessaging.runtime.listener import Retry, cause_of
+from openmessaging.system.logs import escape_for_terminal
 
 
 class _Failure(NamedTuple):
@@ -61,6 +62,7 @@ class JobFailures(ConsumerInterceptor):
             f"a job of {missed[0].task} has failed, and the test has not looked at it. Give the test kit "
             "raise_errors=True to fail such a test, or raise_errors=False if the failure is intended\n"
         )
+        text += "".join(traceback.format_exception(missed[0].error))
         with warnings.catch_warnings():
             warnings.simplefilter("always")  # Tests of earlier releases must pass under `-W error` too.
-            warnings.warn(text + "".join(traceback.format_exception(missed[0].error)), RuntimeWarning, stacklevel=3)
+            warnings.warn(escape_for_terminal(text), RuntimeWarning, stacklevel=3)

@@ -92,3 +92,27 @@ def test_the_dead_letter_of_a_task_after_its_ttl(oms_cli: Oms, tmp_path: Path, m
     assert failed.startswith("shares.share raised ZeroDivisionError")
     assert sent.startswith('to default://tasks: mail {"args":["ann"]')
     assert "nothing in shares:app takes it" in oms_cli("debug", "shares:app", "tasks", "gone").stdout
+
+
+CLEARING = """
+import openmessaging as oms
+
+app = oms.App("./store")
+
+
+@app.listener("orders")
+async def bill(order: str) -> None:
+    raise ValueError(order)
+"""
+
+
+def test_a_message_cannot_clear_the_terminal(oms_cli: Oms, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.syspath_prepend(str(tmp_path))
+    (tmp_path / "clearing.py").write_text(CLEARING)
+    with blocking.connect("./store") as access_point:
+        sent = access_point.send("orders", "\x1b[2J")
+
+    shown = oms_cli("debug", "clearing:app", "orders", sent.message_id).stdout
+
+    assert r"bill raised ValueError: \x1b[2J" in shown

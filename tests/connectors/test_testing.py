@@ -166,6 +166,13 @@ def cases(tmp_path, *changes):
     return pipeline_tests(tmp_path / "p.yaml")
 
 
+def test_a_failed_case_cannot_clear_the_terminal(tmp_path):
+    (case,) = cases(tmp_path, {"expect": [{"data": {"\x1b[2J": 1}}]})
+
+    with pytest.raises(AssertionError, match=r"data\.\\x1b\[2J: expected 1"):
+        case.run()
+
+
 def test_fifty_cases_with_mocks_and_no_broker(tmp_path):
     five = [
         {"expect": [{"data": {"n": 20, "known": True, "region": "east"}, "key": "k"}]},

@@ -89,7 +89,7 @@ async def test_a_job_has_one_line_with_its_fields_and_without_its_values(app, ca
 async def test_a_failure_says_what_comes_next_even_if_jobs_are_silenced(app, caplog):
     caplog.set_level(logging.ERROR, "openmessaging.jobs")
     pay = raising(app, ValueError("\x1b[2J"))
-    async with TestApp(app) as test:
+    async with TestApp(app, raise_errors=False) as test:
         await pay.aenqueue()
         await test.advance(11)
 
@@ -102,7 +102,7 @@ async def test_a_failure_says_what_comes_next_even_if_jobs_are_silenced(app, cap
 async def test_failures_beyond_the_tenth_keep_their_line_but_not_their_traceback(app, caplog):
     caplog.set_level(logging.INFO)
     pay = raising(app, ValueError)
-    async with TestApp(app) as test:
+    async with TestApp(app, raise_errors=False) as test:
         for _ in range(12):
             await pay.aenqueue()
         await test.settle()
@@ -119,7 +119,7 @@ async def test_a_record_factory_may_use_the_names_of_our_fields(app, caplog, mon
 
     monkeypatch.setattr(logging, "_logRecordFactory", make_record)
     pay = raising(app, ValueError)
-    async with TestApp(app) as test:
+    async with TestApp(app, raise_errors=False) as test:
         handle = await pay.aenqueue()
         await test.settle()
 

@@ -50,7 +50,7 @@ class Office:
 )
 async def test_a_raw_message_cannot_reach_a_task_of_another_queue(task, call):
     office = Office(restrict_tasks=True)
-    async with TestApp(office.app) as test:
+    async with TestApp(office.app, raise_errors=False) as test:
         await office.app.send("tasks", call, properties={"task.name": task})
         await test.settle()
 

@@ -156,6 +156,23 @@ def test_a_job_that_raises_when_it_is_repeated_fails_the_test_unless_a_rule_expe
     run(app, 0, remove.step("b").aenqueue)
 
 
+def test_the_report_cannot_clear_the_terminal(app):
+    class Clearing(Exception):
+        def __repr__(self):
+            return "\x1b[2J"
+
+    files = ["a"]
+
+    @app.task
+    def remove():
+        if not files:
+            raise Clearing
+        files.pop()
+
+    with pytest.raises(AssertionError, match=r"then raised \\x1b\[2J"):
+        in_sync_kit(app, 0, remove.aenqueue)
+
+
 @both_kits
 def test_retries_replay_too(app, run):
     order = []

@@ -71,6 +71,22 @@ def test_a_missed_failure_is_warned_of(app, buggy):
         passing_test()
 
 
+def test_the_warning_cannot_clear_the_terminal(app):
+    @app.task
+    def clear():
+        raise ValueError("\x1b[2J")
+
+    def passing_test():
+        with SyncTestApp(app) as test:
+            clear.enqueue()
+            test.settle()
+
+    with pytest.warns(RuntimeWarning, match=r"ValueError: \\x1b\[2J") as caught:
+        passing_test()
+
+    assert "\x1b" not in str(caught[0].message)
+
+
 @pytest.mark.parametrize("by_handle", [True, False])
 def test_one_that_the_test_has_looked_at_is_not(app, buggy, by_handle):
     with SyncTestApp(app) as test:

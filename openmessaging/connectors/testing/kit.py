@@ -24,6 +24,7 @@ from openmessaging.connectors.pipeline import Kind
 from openmessaging.connectors.step import Step
 from openmessaging.connectors.worker.adapters import Item, Sink, Source
 from openmessaging.records.record import Record
+from openmessaging.system.logs import escape_for_terminal
 
 T = TypeVar("T")
 RESTARTS = 10
@@ -253,4 +254,4 @@ def _run(work: Coroutine[Any, Any, T], timeout: float, late: str) -> T:
 def _require(condition: object, message: str) -> None:
     __tracebackhide__ = True
     if not condition:
-        raise AssertionError(message)
+        raise AssertionError(escape_for_terminal(message))

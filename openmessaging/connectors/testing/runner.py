@@ -20,6 +20,7 @@ from openmessaging.connectors.pipeline.flow import Flow, as_json
 from openmessaging.connectors.secrets import redact
 from openmessaging.connectors.validation import InvalidPipeline
 from openmessaging.records.record import Record
+from openmessaging.system.logs import escape_for_terminal
 
 
 @dataclass(frozen=True, repr=False)
@@ -44,7 +45,8 @@ class PipelineTest:
         """
         __tracebackhide__ = True
         if differences := self.differences():
-            raise AssertionError("\n  ".join([f"{self.place}: {self}", *differences]))
+            report = "\n  ".join([f"{self.place}: {self}", *differences])
+            raise AssertionError(escape_for_terminal(report))
 
     def differences(self) -> list[str]:
         """Run the case, and return a line for each difference from its expectations. The list is empty if it passes."""

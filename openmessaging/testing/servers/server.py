@@ -18,6 +18,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, ClassVar, Self
 
+from openmessaging.system.logs import escape_for_terminal
 from openmessaging.system.processes import OWN_GROUP, SIGCONT, SIGKILL, SIGSTOP, Tether, signal_group, spawn
 
 PORTS = range(20_000, 32_768)
@@ -194,7 +195,10 @@ class Server(ABC):
     def log_tail(self) -> str:
         """The last lines of its log."""
         log = self.folder / "log"
-        return log.read_text(errors="replace")[-2000:] if log.exists() else "it wrote nothing"
+        if not log.exists():
+            return "it wrote nothing"
+
+        return escape_for_terminal(log.read_text(errors="replace")[-2000:])
 
     def diagnosis(self) -> str:
         """A few lines for the report of a failure: free disk space, exit codes, and the end of each node's log."""
@@ -207,7 +211,7 @@ class Server(ABC):
         logs = [log for log in (self.folder / "log", *sorted(self.folder.glob("*/log"))) if log.is_file()]
         for log in logs:
             lines += [f"{log.relative_to(self.folder)}: {line}" for line in _last_lines(log, max(10 // len(logs), 3))]
-        return "\n".join(lines)
+        return escape_for_terminal("\n".join(lines))
 
     def __enter__(self) -> Self:
         return self.start()
