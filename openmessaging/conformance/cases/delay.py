@@ -89,7 +89,7 @@ async def parts_kept(kit: Kit) -> None:
 
 
 @case("delay.offset", OFFSET, CAN)
-async def offset(kit: Kit) -> None:
+async def offset_of_one(kit: Kit) -> None:
     """The result of a delayed send does not have the offset of another message."""
     queue, producer, consumer = await kit.set_up_pull()
     results = [await producer.send(queue, b"now"), await producer.send(queue, b"later", delay_time=300)]
@@ -122,9 +122,10 @@ async def _require_own_offsets(results: Sequence[dict[str, Any]], consumer: Pull
     id_at = {(each.header("partition"), each.header("offset")): each.id for each in received}
 
     for result in results:
-        place = result["partition"], result["offset"]
-        if result["offset"] >= 0 and place in id_at:
-            equal(id_at[place], result["messageId"], f"id of the message at a result's offset {result['offset']}")
+        partition, offset = result.get("partition"), result.get("offset")
+        has_offset = offset is not None and offset >= 0
+        if has_offset and (partition, offset) in id_at:
+            equal(id_at[partition, offset], result["messageId"], f"id of the message at a result's offset {offset}")
 
 
 @case("delay.cancel", "features: cancel delayed", CAN, BACK)
