@@ -19,7 +19,7 @@ nav:
           - tutorial/orders/03-tables-and-requests.md
           - tutorial/orders/04-the-whole-system.md
   - The standard:
-      - Its parts and names: explanation/standard.md
+      - explanation/standard.md
       - reference/conformance.md
       - reference/storage.md
       - Replicated log (DLedger): how-to/replicated-log.md
@@ -302,6 +302,7 @@ nav:
       - Formats:
           - spec/README.md
           - spec/batch.md
+          - spec/stored-formats.md
           - spec/protocol.md
           - spec/client.md
           - spec/tasks.md
