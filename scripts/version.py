@@ -12,7 +12,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 VERSION = "0.6.0.dev"
-"""The next release with `.dev`, which only the commit of that release leaves out."""
+"""The next release. With `.dev`, the time and the commit are appended."""
 ROOT = Path(__file__).parent.parent
 ARCHIVED = "$Format:%ct %h$"
 """Time and commit, which `git archive` writes here (.gitattributes)."""
