@@ -7,15 +7,24 @@ import pytest
 from openmessaging.model.arguments.url_options import with_options
 from openmessaging.testing.servers import SYSTEMS, OmsServer
 from tests.drivers.redis.jobs.servers import OneNodeCluster
-from tests.released import released
+from tests.released import ROOT, released
 from tests.releases.shop import Shop
-from tests.releases.upgrading import Release
+from tests.releases.upgrading import Deploy, Release
 
 
 @pytest.fixture
 def then(request: pytest.FixtureRequest) -> Path:
     """The sources of the release that the test gives as an indirect parameter. The folder has the commit's name."""
     return released(request.param)
+
+
+@pytest.fixture
+def deploy(request: pytest.FixtureRequest) -> Deploy:
+    """The upgrade or rollback that `upgrading.deploys` names."""
+    commit, direction = request.param
+    if direction == "upgrade":
+        return Deploy(before=released(commit), after=ROOT)
+    return Deploy(before=ROOT, after=released(commit))
 
 
 @pytest.fixture

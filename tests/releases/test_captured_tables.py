@@ -13,7 +13,7 @@ from tests.released import FOURTH, since
 pytestmark = [pytest.mark.slow, pytest.mark.parametrize("then", since(FOURTH), indirect=True)]
 
 ROWS = 1500
-"""Enough for today's queries to keep a checkpoint."""
+"""Enough for queries to keep a checkpoint."""
 SUMS = "select count(*) as orders, sum(id) as ids, sum(amount) as total from orders"
 APP = f"""
 import openmessaging as oms
@@ -120,6 +120,8 @@ def new(tmp_path: Path) -> Iterator[Processes]:
 def test_the_queue_offsets_and_checkpoint_of_a_release_go_on(orders: Orders, old: Processes, new: Processes) -> None:
     orders.create_queue(old, "--retention", "keep")
     orders.capture(old)
+    assert orders.query(old) == orders.sums()  # Since 0.5.0 this leaves a checkpoint, which the next changes outdate.
+
     orders.change(10)
     orders.capture(old)
     assert orders.daily(old) == []

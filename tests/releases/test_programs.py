@@ -17,7 +17,7 @@ import pytest
 from openmessaging import App
 from openmessaging._moved import MOVED
 from openmessaging.testing.servers import SYSTEMS, OmsServer
-from tests.released import FIRST, FOURTH, ROOT, oms, run, server, since
+from tests.released import FIFTH, FIRST, FOURTH, ROOT, oms, run, server, since
 from tests.systems import system_of
 from tests.test_docs import run_blocks, tier
 
@@ -35,6 +35,10 @@ TASK_GUIDES = [
         "send-on-commit",
         "postgresql",
     )
+]
+TASK_GUIDES_SINCE_FIFTH = [
+    Path("docs/how-to", f"{name}.md")
+    for name in ("limit-jobs", "debounce-jobs", "long-jobs", "unique-jobs", "periodic-jobs", "cancel-jobs", "state-url")
 ]
 DOORS = ["oms", "http", "embedded"]
 every_release = pytest.mark.parametrize("then", since(FIRST), indirect=True)
@@ -104,11 +108,18 @@ def test_released_programs_run(then: Path, pages: str, tmp_path: Path) -> None:
         run_blocks(then, page, directory)
 
 
-@pytest.mark.parametrize("then", since(FOURTH, costly=True), indirect=True)
+# Those of 0.4.0 stay in CI, because only they use the calls that 0.5.0 has given other names.
+@pytest.mark.parametrize("then", since(FOURTH), indirect=True)
 @pytest.mark.parametrize("guide", [pytest.param(guide, marks=tier(guide), id=guide.stem) for guide in TASK_GUIDES])
 def test_released_guides_to_tasks_run(then: Path, guide: Path, tmp_path: Path, request: pytest.FixtureRequest) -> None:
     if system := system_of(request.node):
         SYSTEMS[system].require()
+    run_blocks(then, then / guide, tmp_path)
+
+
+@pytest.mark.parametrize("then", since(FIFTH, costly=True), indirect=True)
+@pytest.mark.parametrize("guide", TASK_GUIDES_SINCE_FIFTH, ids=lambda guide: guide.stem)
+def test_released_guides_to_options_of_tasks_run(then: Path, guide: Path, tmp_path: Path) -> None:
     run_blocks(then, then / guide, tmp_path)
 
 

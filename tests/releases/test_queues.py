@@ -1,6 +1,7 @@
 """Messages, groups, dead letters and the results of listeners, from a release to today's code on each system.
 
-On PostgreSQL, 0.4.0 writes schema 1. As in `test_jobs.py`, the release runs each test's function `before`.
+On PostgreSQL, 0.4.0 writes schema 1, and 0.5.0 schema 2.
+As in `test_jobs.py`, the release runs each test's function `before`.
 """
 
 from unittest.mock import ANY

@@ -28,7 +28,7 @@ from openmessaging.storage.inspect import verify
 from openmessaging.testing.servers import LocalCluster
 from tests.broker.receiving.test_downtime import HOLDER, lease_one
 from tests.broker.stores import killed, open_client
-from tests.released import FIRST, FOURTH, ROOT, SECOND, THIRD, environment, oms, released, run, server, since
+from tests.released import FIFTH, FIRST, FOURTH, ROOT, SECOND, THIRD, environment, oms, released, run, server, since
 from tests.releases.test_programs import assert_kept
 from tests.server.http.binding.requests import consuming, produce
 from tests.server.http.callbacks.receiver import Receiver
@@ -39,7 +39,7 @@ PATIENT = {"OPERATION_TIMEOUT": int(PATIENCE * 1000)}
 since_second = pytest.mark.parametrize("then", since(SECOND), indirect=True)
 older_ones_at_night = pytest.mark.parametrize("then", since(SECOND, costly=True), indirect=True)
 
-ADDED_AFTER_FOURTH = [
+ADDED_IN_FIFTH = [
     *("Lease.holder", "Select.holder", "_Lease.holder"),  # 0.4.0 ignores these, as tested below
     *("PutLimits", "CountStarts", "RefundStarts", "_State.limits"),  # these raise the format
 ]
@@ -62,10 +62,11 @@ def test_a_store_keeps_the_shapes_of_the_releases() -> None:
     def shapes(sources: Path, *without: str) -> dict[str, Any]:
         return json.loads(run(sources, str(Path(__file__).with_name("stored_shapes.py")), *without))
 
-    first, second, third, fourth = (shapes(released(commit)) for commit in (FIRST, SECOND, THIRD, FOURTH))
-    assert shapes(ROOT, *ADDED_AFTER_FOURTH) == fourth
-    assert shapes(ROOT, *ADDED_AFTER_FOURTH, *ADDED_IN_FOURTH) == third
-    assert shapes(ROOT, *ADDED_AFTER_FOURTH, *ADDED_IN_FOURTH, *ADDED_IN_THIRD) == second
+    first, second, third, fourth, fifth = (shapes(released(commit)) for commit in (FIRST, SECOND, THIRD, FOURTH, FIFTH))
+    assert shapes(ROOT) == fifth
+    assert shapes(ROOT, *ADDED_IN_FIFTH) == fourth
+    assert shapes(ROOT, *ADDED_IN_FIFTH, *ADDED_IN_FOURTH) == third
+    assert shapes(ROOT, *ADDED_IN_FIFTH, *ADDED_IN_FOURTH, *ADDED_IN_THIRD) == second
     if second["shapes"] != first["shapes"]:
         assert all(new > old for new, old in zip(second["formats"], first["formats"], strict=True))
 

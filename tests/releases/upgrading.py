@@ -8,14 +8,14 @@ import textwrap
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import pytest
 
-from tests.released import environment, run
+from tests.released import RELEASES, VERSIONS, environment, run
 from tests.releases.shop import Shop
 
-Scenario = Callable[[Shop], Awaitable[Any]]
+Scenario = Callable[..., Awaitable[Any]]
 
 
 def on(*systems: str) -> pytest.MarkDecorator:
@@ -30,6 +30,27 @@ def on(*systems: str) -> pytest.MarkDecorator:
     return pytest.mark.parametrize("url", cases, indirect=True)
 
 
+def deploys(oldest: str, *directions: str) -> pytest.MarkDecorator:
+    """Run a test with a `deploy` between today's code and each release from `oldest` on.
+
+    A direction is `upgrade` or `rollback`. By default, the test runs in both.
+    """
+    commits = RELEASES[RELEASES.index(oldest) :]
+    cases = [
+        pytest.param((commit, direction), id=f"{VERSIONS[commit]}-{direction}")
+        for commit in commits
+        for direction in directions or ("upgrade", "rollback")
+    ]
+    return pytest.mark.parametrize("deploy", cases, indirect=True)
+
+
+class Deploy(NamedTuple):
+    """The sources that run before a deploy, and those that run after it."""
+
+    before: Path
+    after: Path
+
+
 on_each_system = on("directory", "redis", "redis-cluster", "postgresql")
 # Emulation changes how results, unique keys and steps are stored.
 with_and_without_emulation = on(
@@ -41,21 +62,22 @@ class Release:
     """Runs scenarios in a process that imports a release.
 
     Only a scenario's source gets there. So it can use its shop, its own imports and the names in `shop.main`.
+    The other arguments are the shop's.
     """
 
-    def __init__(self, sources: Path, url: str) -> None:
-        self._sources = sources
-        self._url = url
+    def __init__(self, sources: Path, url: str, *, upgraded: bool = False, **options: str) -> None:
+        self.sources = sources
+        self._settings = json.dumps({"url": url, "upgraded": upgraded, **options})
 
-    def run(self, scenario: Scenario) -> Any:
-        """Run a scenario to its end, and return its result as JSON values."""
-        return json.loads(run(self._sources, *self._arguments(scenario)))
+    def run(self, scenario: Scenario, *arguments: str) -> Any:
+        """Run a scenario to its end, and return its result as JSON values. It gets the shop and then `arguments`."""
+        return json.loads(run(self.sources, *self._arguments(scenario), *arguments))
 
     @contextmanager
     def killed_afterwards(self, scenario: Scenario) -> Iterator[None]:
         """Enter the block when a scenario prints `ready`, and kill its process at the end of the block."""
         command = [sys.executable, "-u", *self._arguments(scenario)]
-        with subprocess.Popen(command, env=environment(self._sources), stdout=subprocess.PIPE, text=True) as process:
+        with subprocess.Popen(command, env=environment(self.sources), stdout=subprocess.PIPE, text=True) as process:
             try:
                 assert process.stdout.readline() == "ready\n"
                 yield
@@ -64,4 +86,4 @@ class Release:
 
     def _arguments(self, scenario: Scenario) -> list[str]:
         source = textwrap.dedent(inspect.getsource(scenario))
-        return [inspect.getfile(Shop), self._url, source, scenario.__name__]
+        return [inspect.getfile(Shop), self._settings, source, scenario.__name__]
