@@ -302,12 +302,12 @@ nav:
       - Formats:
           - spec/README.md
           - spec/batch.md
-          - spec/stored-formats.md
           - spec/protocol.md
           - spec/client.md
           - spec/tasks.md
           - spec/job-table.md
           - spec/job-limits.md
+          - spec/stored-formats.md
           - spec/replication.md
           - spec/proofs.md
           - spec/http-binding.md
