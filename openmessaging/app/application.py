@@ -25,7 +25,7 @@ from openmessaging.app.run.health import Health
 from openmessaging.app.run.limits import Limits
 from openmessaging.app.run.providing import allow_ordered_runs, create_queues, provide
 from openmessaging.app.sender import Connection, StandaloneConnection
-from openmessaging.model.access_point import UrlLike
+from openmessaging.model.access_point import UPGRADE_AT, UpgradeTime, UrlLike
 from openmessaging.model.arguments.conversion import convert
 from openmessaging.model.arguments.other_words import explains_attributes, explains_keywords
 from openmessaging.model.destination import DEFAULT_NAMESPACE
@@ -355,7 +355,9 @@ class App(Declared, Declarations):
         point = resolve(url, self.attributes)
         if point.driver == "embedded" and _can_be_created(point.path or ""):  # which opening it would do
             url = f"oms:memory:check-{os.urandom(8).hex()}"
-        access_point = connect(url, self.attributes, namespace=self.namespace, emulate=self.emulate)
+
+        attributes = {**(self.attributes or {}), UPGRADE_AT: UpgradeTime.FIRST_WRITE}
+        access_point = connect(url, attributes, namespace=self.namespace, emulate=self.emulate)
         async with allow_ordered_runs(self, access_point):
             missing = await checking.missing_features(self, chosen, access_point, is_asked=True)
             asked = await checking.asked_of_system(self, chosen, access_point, is_asked=True)

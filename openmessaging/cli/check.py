@@ -29,29 +29,35 @@ def command(target: str, url: str | None, strict: bool, as_json: bool) -> int:
     \b
     oms check shop:app --url 'kafka://a,b,c?emulate=all'
     """
-    from openmessaging.model.driver.checking import NotChecked
+    from openmessaging.model.driver.checking import Advice, NotChecked, Problem
     from openmessaging.tasks.restriction import restriction_advice
 
     app = load_app(target, url)
-    problems = sorted(asyncio.run(app.check()), key=lambda each: (not each.fatal, isinstance(each, NotChecked)))
+    found = asyncio.run(app.check())
+
+    advice: list[Problem] = [each for each in found if isinstance(each, Advice)]
+    if restriction := restriction_advice(app.tasks):
+        advice.append(restriction)
+
+    problems = [each for each in found if each not in advice]
+    problems.sort(key=lambda each: (not each.fatal, isinstance(each, NotChecked)))
     errors, unchecked = sum(each.fatal for each in problems), sum(isinstance(each, NotChecked) for each in problems)
     runs = None if unchecked and not errors else not errors
-    advice = restriction_advice(app.tasks)
     shown_url = hide_account_passwords(app.url)
 
     if as_json:
         report = {"url": shown_url, "runs": runs, "not_checked": unchecked, "problems": problems}
-        if advice is not None:
-            report["advice"] = [advice]
+        if advice:
+            report["advice"] = advice
         print_json(report)
     else:
         for each in problems:
             kind = "error" if each.fatal else "unknown" if isinstance(each, NotChecked) else "warning"
             print(f"{kind:7}  {escape_controls(each.reason)}")
             print(f"         {escape_controls(each.next_step)}")
-        if advice is not None:
-            print(f"advice   {advice.reason}")
-            print(f"         {advice.next_step}")
+        for each in advice:
+            print(f"advice   {each.reason}")
+            print(f"         {each.next_step}")
 
         verdict = {True: "can run", False: "cannot run", None: "was not fully checked"}[runs]
         counts = f"{errors} error(s), {len(problems) - errors - unchecked} warning(s)"

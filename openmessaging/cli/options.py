@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import click
 
 from openmessaging import blocking as oms
+from openmessaging.model.access_point import UPGRADE_AT, UpgradeTime
 from openmessaging.model.arguments.url_options import merged
 from openmessaging.model.errors import Code, error
 from openmessaging.runtime.drivers import resolve
@@ -70,7 +71,7 @@ def connected(url: str | None, *, create: bool = False) -> Iterator[oms.AccessPo
     Args:
         url: a directory or URL; None for this user's default store.
         create: whether to create the store, and queues on first use. If another process has the store open, its options
-            decide about queues.
+            decide about queues. Without it, PostgreSQL's schema stays as it is until the first write.
 
     Credentials come from the environment (OMS_ACCOUNT_KEY, OMS_TLS and so on; see
     `openmessaging.transport.credentials`). OMS_ATTRIBUTES holds any attributes as a JSON object, and OMS_EMULATE the
@@ -103,10 +104,12 @@ def connection(url: str | None, create: bool) -> tuple[str, dict[str, Any], list
         from openmessaging.drivers.embedded.factory import IF_OWNER
 
         options = {IF_OWNER: options}
+    elif not create:
+        options[UPGRADE_AT] = UpgradeTime.FIRST_WRITE
     return where, {**options, **attributes_in(os.environ)}, emulated_in(os.environ)
 
 
-def load_app(target: str, url: str | None) -> App:
+def load_app(target: str, url: str | None, upgrade_at: UpgradeTime = UpgradeTime.FIRST_WRITE) -> App:
     """Import an app, and move it to `url` with the credentials and emulations of the environment. Raises as `load`."""
     from openmessaging.app.loader import load
 
@@ -118,6 +121,9 @@ def load_app(target: str, url: str | None) -> App:
         app.url = url
         own = app.emulate.replace(",", " ").split() if isinstance(app.emulate, str) else app.emulate
         app.emulate = [*own, *emulated_in(os.environ)]
+
+    if upgrade_at == UpgradeTime.FIRST_WRITE:
+        app.attributes = {**(app.attributes or {}), UPGRADE_AT: upgrade_at}
     return app
 
 

@@ -54,6 +54,7 @@ _SECTIONS = {
         "backup": "Back up a store into a directory, while it is in use.",
         "restore": "Restore a backup into a new store.",
         "store": "Inspect, verify and repair the files of a store.",
+        "upgrade": "Upgrade the schema of PostgreSQL, or finish an upgrade on PostgreSQL or Redis.",
         "ledger": "Prove and verify the entries of a log, and read or convert the files of DLedger.",
     },
     "Tests and tools": {

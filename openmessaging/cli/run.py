@@ -185,13 +185,14 @@ def _work(
     from openmessaging.app.run.supervisor_channel import open_channel
     from openmessaging.app.run.worker import attach, runs_users_code
     from openmessaging.drivers.embedded.ownership import leave_to, serve_in_this_loop
+    from openmessaging.model.access_point import UpgradeTime
     from openmessaging.runtime.drivers import resolve
 
     line = open_channel(descriptor)
     leave_to(line)  # the app may open its store while it is imported, before its URL is known
     settle_logging = _log_meanwhile(quiet)
     try:
-        app = load_app(target, url)
+        app = load_app(target, url, UpgradeTime.CONNECTING)
         chosen = select(app, *choice)
         if resolve(app.url, app.attributes).driver == "memory" and workers > 1:
             text = (

@@ -19,6 +19,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Mapping
 from datetime import timedelta
+from enum import StrEnum
 from os.path import splitdrive
 from typing import Any, Protocol, TypeAlias, cast
 
@@ -393,6 +394,18 @@ def illegal_url(url: str, what: str, *, step: str = "", example: str = SERVER_EX
     """Build the error for an invalid URL, with the URL that was probably meant or else an example."""
     right = f"A valid URL is `{_corrected(url) or example}`"
     return bad_url(url, what, next_step=f"{step}. {right}" if step else right)
+
+
+class UpgradeTime(StrEnum):
+    """When a driver creates or upgrades what it keeps in its system, such as PostgreSQL's schema."""
+
+    CONNECTING = "connecting"
+    FIRST_WRITE = "first-write"
+    """A command that only looks then changes nothing."""
+
+
+UPGRADE_AT = "_upgrade_at"
+"""The attribute with an `UpgradeTime`, by default `CONNECTING`. It is not for users."""
 
 
 def operation_timeout(attributes: Mapping[str, Any]) -> float:

@@ -16,7 +16,7 @@ from typing import Any, cast
 
 from openmessaging.drivers.interface import complete_factory
 from openmessaging.model import access_point as standard
-from openmessaging.model.access_point import DEFAULT_PORTS, AccessPoint, UrlLike, url_text
+from openmessaging.model.access_point import DEFAULT_PORTS, UPGRADE_AT, AccessPoint, UrlLike, url_text
 from openmessaging.model.arguments.other_words import SCHEMES, advice
 from openmessaging.model.errors import Code, OMSRuntimeException, bad_url, error
 from openmessaging.model.passwords import hide_password
@@ -186,7 +186,7 @@ def not_opened(url: str, cause: BaseException) -> OMSRuntimeException:
 
 
 _COMMON = {"OPERATION_TIMEOUT", "CONSUMER_ID", "PRODUCER_ID", "DRIVER_IMPL", "ACCESS_POINTS", "REGION", "ACCOUNT_ID"}
-_COMMON |= {"auto_create", "partitions", "durability", STATE_URL}
+_COMMON |= {"auto_create", "partitions", "durability", STATE_URL, UPGRADE_AT}
 """Attributes that most systems understand, and that never cause a warning."""
 _IN_URL = re.compile(r"\?(\w+)=")
 

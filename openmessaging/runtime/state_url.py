@@ -9,7 +9,7 @@ from typing import Any, cast
 
 from openmessaging.drivers.emulation.external import ExternalStateLayer, StateDriver, keeps_own_state
 from openmessaging.drivers.emulation.state import state_obstacle
-from openmessaging.model.access_point import DEFAULT_TIMEOUT_MS, AccessPoint, UrlLike, url_text
+from openmessaging.model.access_point import UPGRADE_AT, AccessPoint, UrlLike, url_text
 from openmessaging.model.errors import Code, OMSRuntimeException, OMSUnsupportException, bad_url
 from openmessaging.model.spi import Capability, Driver
 from openmessaging.runtime.aio.driver import open_driver
@@ -59,8 +59,8 @@ async def with_external_state(driver: Driver, attributes: Mapping[str, Any]) -> 
 
 async def _open_state(address: AccessPoint, attributes: Mapping[str, Any]) -> StateDriver:
     # The other attributes belong to the first system, and its credentials must not be sent to the second.
-    timeout = attributes.get("OPERATION_TIMEOUT", DEFAULT_TIMEOUT_MS)
-    options = Options(address.attributes({"OPERATION_TIMEOUT": timeout}))
+    shared = {name: attributes[name] for name in ("OPERATION_TIMEOUT", UPGRADE_AT) if name in attributes}
+    options = Options(address.attributes(shared))
     options.pop("emulate", None)
 
     driver = await open_driver(address, options)

@@ -3,20 +3,16 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING
 
-from openmessaging.app.declare.listener import Listener, job_queue
+from openmessaging.app.declare.listener import Listener
 from openmessaging.drivers.emulation.adapting import missing_emulations
-from openmessaging.drivers.emulation.side_queues import described
 from openmessaging.model.destination import is_pattern
 from openmessaging.model.driver.checking import Problem
 from openmessaging.model.errors import OMSRuntimeException
-from openmessaging.model.jobs.records import CANCELLATIONS, NOTES, STATES
-from openmessaging.model.jobs.table import JobTable
 from openmessaging.model.spi import Capability, Driver
 from openmessaging.tasks.store.emulated.streams import has_optional_streams, missing_stream
-from openmessaging.tasks.store.interface import JobQueue
-from openmessaging.tasks.store.queues import stem_of
+from openmessaging.tasks.store.native.upgrading import FINISH, old_state_queues
 
 if TYPE_CHECKING:
     from openmessaging.runtime.aio.access_point import AccessPoint
@@ -39,7 +35,7 @@ async def problems_of(listener: Listener, access_point: AccessPoint, *, is_asked
                 found += await _of_emulations(listener, queue, driver)
             elif is_asked and listener.keep_results is not None:
                 found += await _of_stream(queue, driver)
-                found += await _of_leftovers(job_queue(listener, queue), driver)
+                found += await _of_leftovers(queue, driver)
     return found
 
 
@@ -68,20 +64,14 @@ async def _of_stream(queue: str, driver: Driver) -> list[Problem]:
     return [Problem(lack.reason, lack.next_step, fatal=False)]
 
 
-async def _of_leftovers(queue: JobQueue, driver: Driver) -> list[Problem]:
+async def _of_leftovers(queue: str, driver: Driver) -> list[Problem]:
     if driver.job_table is None:
         return []
 
-    names = [stem_of(queue) + suffix for suffix in (STATES, NOTES, CANCELLATIONS)]
-    leftovers = [name for name in names if await described(driver, name)]
+    leftovers = await old_state_queues(driver, queue)
     if not leftovers:
         return []
 
-    # They are the only copy until they have been imported, and always for a second group.
-    owners = await cast(JobTable, driver.job_table).owners()
-    if owners.get(queue.name) != queue.group_name:
-        return []
-
-    text = f"each change of a job in {queue.name} is also copied to the queues that 0.4.0 reads"
-    step = f"Once no process of 0.4.0 is left, remove each with `oms queue delete`: {', '.join(leftovers)}"
+    text = f"each change of a job in {queue} is also copied to the queues that 0.4.0 reads"
+    step = f"Once no process of 0.4.0 is left and you will not go back, `{FINISH}` deletes {', '.join(leftovers)}"
     return [Problem(text, step, fatal=False)]

@@ -59,7 +59,8 @@ class Admin(Reader):
 
     async def list_namespaces(self) -> list[str]:
         """List the namespaces, sorted."""
-        return sorted(name for (name,) in await self._pool.query("SELECT name FROM {schema}.namespaces"))
+        rows = await self._pool.query("SELECT name FROM {schema}.namespaces")
+        return sorted({DEFAULT_NAMESPACE, *(name for (name,) in rows)})  # A missing schema will get the default one.
 
     # Queues
 

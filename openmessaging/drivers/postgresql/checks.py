@@ -1,17 +1,17 @@
-"""The checks of `oms check`: rights, the server's settings, old transactions, and the queues of a program."""
+"""The checks of `oms check`: the schema, rights, the server's settings, old transactions, and a program's queues."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
 from openmessaging.drivers.checking import Check, Problems, declared_in, with_refusal
+from openmessaging.drivers.postgresql import migrations
 from openmessaging.drivers.postgresql.admin import SETTINGS, Admin, check_partitions
 from openmessaging.drivers.postgresql.cleaner import END_IT, OLDEST_TRANSACTION
 from openmessaging.drivers.postgresql.connection import Pool
-from openmessaging.drivers.postgresql.migrations import COMMAND
 from openmessaging.drivers.queues import checked_settings
 from openmessaging.model.destination import full_name, split_name
-from openmessaging.model.driver.checking import Problem, Use
+from openmessaging.model.driver.checking import Advice, Problem, Use
 
 OLD_TRANSACTION = 100_000
 """The number of later transactions from which an open one is reported."""
@@ -20,6 +20,16 @@ _MISSING_RIGHTS = """
     WHERE relnamespace = '{schema}'::regnamespace AND relkind IN ('r', 'v') AND NOT has_table_privilege(oid, privilege)
     UNION SELECT proname FROM pg_proc
     WHERE pronamespace = '{schema}'::regnamespace AND NOT has_function_privilege(oid, 'EXECUTE') ORDER BY 1
+"""
+_MAY_MIGRATE = """
+    SELECT current_user, coalesce(
+        (SELECT pg_has_role(tableowner, 'MEMBER') FROM pg_tables WHERE schemaname = $1 AND tablename = 'installation'),
+        (SELECT has_schema_privilege(oid, 'CREATE') FROM pg_namespace WHERE nspname = $1),
+        has_database_privilege(current_database(), 'CREATE')
+    ), EXISTS (
+        SELECT FROM pg_depend JOIN pg_namespace n ON n.oid = refobjid WHERE nspname = $1 AND deptype = 'n'
+        AND NOT EXISTS (SELECT FROM pg_tables WHERE schemaname = $1 AND tablename = 'installation')
+    )
 """
 _IF_OFF = {
     "fsync": "a power cut can damage the queues",
@@ -30,16 +40,35 @@ _IF_OFF = {
 
 def of(pool: Pool, admin: Admin, uses: Sequence[Use], auto_create: bool) -> Iterator[Check]:
     """The checks for a program."""
+    yield "the schema", _schema(pool)
     yield "the server", _server(pool)
     declared = declared_in(uses)
     for queue in dict.fromkeys(use.queue for use in uses):
         yield queue, with_refusal(_queue(admin, queue, declared.get(queue), auto_create))
 
 
+async def _schema(pool: Pool) -> Problems:
+    """Report what the first client that writes will do to the schema, and whether it may."""
+    if pool.version >= migrations.VERSION:
+        return
+
+    [(role, may_migrate, has_other_objects)] = await pool.query(_MAY_MIGRATE, pool.schema)
+    is_missing = pool.version == 0
+    need = "be set up" if is_missing else f"be upgraded from version {pool.version} to {migrations.VERSION}"
+
+    if has_other_objects:
+        yield Problem(f"the schema {pool.schema} is in use for something else", "Name an empty or new one")
+    elif not may_migrate:
+        reason = f"the schema {pool.schema} must {need}, which the role {role} may not do"
+        yield Problem(reason, migrations.ask_the_owner(pool.schema, role))
+    elif not is_missing:
+        step = "The first worker or sender does that, or `oms upgrade`. Earlier releases keep working"
+        yield Advice(f"the schema {pool.schema} will {need}", step)
+
+
 async def _server(pool: Pool) -> Problems:
     if names := [name for (name,) in await pool.query(_MISSING_RIGHTS)]:
-        step = f"Have the owner run what `{COMMAND} --schema {pool.schema} --grant ROLE` prints"
-        yield Problem(f"the role lacks rights on {', '.join(names)}", step)
+        yield Problem(f"the role lacks rights on {', '.join(names)}", migrations.ask_the_owner(pool.schema, "ROLE"))
     sql = "SELECT name FROM unnest($1::text[]) name WHERE current_setting(name) = 'off'"
     for (name,) in await pool.query(sql, list(_IF_OFF)):
         yield Problem(f"{name} is off, so {_IF_OFF[name]}", f"Set {name} = on", fatal=False)

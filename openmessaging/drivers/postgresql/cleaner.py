@@ -6,6 +6,7 @@ import asyncio
 import logging
 from contextlib import suppress
 
+from openmessaging.drivers.postgresql import migrations
 from openmessaging.drivers.postgresql.connection import Pool
 from openmessaging.model.errors import Code, OMSRuntimeException
 from openmessaging.system.supervisor import detach, supervise
@@ -61,6 +62,10 @@ class Cleaner:
             with suppress(TimeoutError):
                 async with asyncio.timeout(IDLE_INTERVAL):
                     await self._written.wait()
+            if self._pool.version < migrations.VERSION:  # This client has only looked so far.
+                self._written.clear()
+                continue
+
             await asyncio.sleep(BUSY_INTERVAL)
             try:
                 await self._clean()
@@ -109,7 +114,7 @@ class Cleaner:
         """Stop, after a short last round: a script may not live until the first."""
         for task in filter(None, (self._task, self._vacuuming)):
             task.cancel()
-        if self._queues:
+        if self._queues and self._pool.version >= migrations.VERSION:
             with suppress(OMSRuntimeException, TimeoutError):
                 async with asyncio.timeout(BUSY_INTERVAL):
                     await self._clean()

@@ -37,6 +37,8 @@ class Pool:
 
     def __init__(self, database: Database, timeout: float) -> None:
         self.schema = database.schema
+        self.version = database.version
+        """The version of the schema, as far as this client knows."""
         self.timeout = timeout
         self.size = database.dialer.max_connections
         self._database = database

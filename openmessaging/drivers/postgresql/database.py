@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-import shlex
 import socket
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import NamedTuple
 
 import asyncpg
 import msgspec
@@ -13,12 +15,13 @@ from openmessaging.drivers.postgresql import migrations
 from openmessaging.drivers.postgresql.dialer import Dialer
 from openmessaging.drivers.postgresql.failures import FAILURES, is_temporary, translate_error
 from openmessaging.drivers.postgresql.retries import Retries
+from openmessaging.model.access_point import UpgradeTime
 from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.model.spi import Durability
 
 OLDEST = 13
 LOCK_TIMEOUT = "1s"
-"""How long one attempt of the driver's own statements waits for a lock."""
+"""How long one attempt of the driver's own statements waits for a lock. The schema tells 0.4.0 by the lack of it."""
 _FACTS = """
     SELECT pg_backend_pid() AS pid, current_database() AS name, current_user AS role,
         current_setting('server_version_num')::int / 10000 AS version,
@@ -31,6 +34,7 @@ _FACTS = """
             WHERE nspname = $1 AND proname = 'send' AND format('search_path=%I, pg_temp', nspname) <> ALL (proconfig)
         ) AS is_renamed
 """
+_INSTALLATION = 'SELECT id::text, version, min_client_version FROM "{schema}".installation'
 _ISOLATION = "read committed"
 _BEFORE_MIGRATION = f"""
     SET TRANSACTION ISOLATION LEVEL {_ISOLATION}; SET LOCAL lock_timeout = 0; SET LOCAL statement_timeout = 0;
@@ -38,13 +42,15 @@ _BEFORE_MIGRATION = f"""
 
 
 class Database(msgspec.Struct, frozen=True):
-    """A database with an up-to-date schema."""
+    """A database that this release can use."""
 
     dialer: Dialer
     name: str
     schema: str
     installation: str
-    """The id that its schema got when it was created."""
+    """The id that its schema got when it was created, or an empty text if there is none yet."""
+    version: int
+    """The version of its schema when it was opened, or 0 if there was none."""
     is_pooled: bool
     """Whether a pooler stands before it, so that sessions keep neither prepared statements nor LISTEN."""
     durability: Durability
@@ -58,8 +64,17 @@ class Database(msgspec.Struct, frozen=True):
         return await self.dialer.dial(server_settings=settings)
 
 
-async def open_database(dialer: Dialer, schema: str, timeout: float) -> Database:
-    """Check a database, and create or upgrade the schema. It waits up to `timeout` seconds for a server that is down.
+class _Installation(NamedTuple):
+    id: str = ""
+    version: int = 0
+
+
+async def open_database(
+    dialer: Dialer, schema: str, timeout: float, upgrade_at: UpgradeTime = UpgradeTime.CONNECTING
+) -> Database:
+    """Check a database, and create or upgrade the schema unless that is left to the first write.
+
+    It waits up to `timeout` seconds for a server that is down.
 
     Raises `Code.UNAUTHORIZED`, `Code.FORBIDDEN`, `Code.BAD_PARAMETER` or `Code.CANNOT_BUILD_AN_ACCESS_POINT`.
     """
@@ -70,7 +85,7 @@ async def open_database(dialer: Dialer, schema: str, timeout: float) -> Database
     while True:
         try:
             async with asyncio.timeout_at(began + timeout):
-                return await _open(dialer, schema)
+                return await _open(dialer, schema, upgrade_at)
         except FAILURES as cause:
             failure = translate_error(cause)
             if failure.code < Code.SERVER_ERROR:
@@ -81,21 +96,23 @@ async def open_database(dialer: Dialer, schema: str, timeout: float) -> Database
                 raise _unusable(failure.reason, next_step=failure.next_step) from cause
 
 
-async def _open(dialer: Dialer, schema: str) -> Database:
+async def _open(dialer: Dialer, schema: str, upgrade_at: UpgradeTime) -> Database:
     connection = await dialer.dial(statement_cache_size=0)
     try:
         facts = await connection.fetchrow(_FACTS, schema)
         is_pooled = facts["pid"] != connection.get_server_pid()  # A pooler makes up the id that it announces.
         _check_server(facts, is_pooled)
-        installation = await _migrate(connection, schema, facts)
+
+        installation = await _read_installation(connection, schema, facts)
+        if upgrade_at == UpgradeTime.CONNECTING:
+            installation = await _migrate(connection, schema, facts, installation)
+        elif facts["is_renamed"]:
+            raise _unusable(f"the schema {schema} was renamed", next_step="Adapt it to its name with `oms upgrade`")
     finally:
         connection.terminate()
 
-    if installation["min_client_version"] > migrations.VERSION:
-        raise _unusable(f"a newer release has changed the schema {schema}", next_step="Upgrade this library")
-
     durability = Durability.FSYNC if facts["syncs"] else Durability.MEMORY
-    return Database(dialer, facts["name"], schema, str(installation["id"]), is_pooled, durability)
+    return Database(dialer, facts["name"], schema, installation.id, installation.version, is_pooled, durability)
 
 
 def _check_server(facts: asyncpg.Record, is_pooled: bool) -> None:
@@ -114,25 +131,48 @@ def _check_server(facts: asyncpg.Record, is_pooled: bool) -> None:
         raise _unusable(f"transactions are {facts['isolation']} by default, behind a pooler", next_step=step)
 
 
-async def _migrate(connection: asyncpg.Connection, schema: str, facts: asyncpg.Record) -> asyncpg.Record:
-    """Create, repair or upgrade the schema if it needs that, and return the row of `installation`."""
-    select = f'SELECT * FROM "{schema}".installation'  # noqa: S608 - a checked name
-    action = "set up or used"
-    try:
-        if facts["is_installed"] and (found := await connection.fetchrow(select)):
-            if found["version"] < migrations.VERSION:
-                action = f"upgraded from version {found['version']} to {migrations.VERSION}"
-            elif facts["is_renamed"]:
-                action = "adapted to its new name"
-            else:
-                return found
+async def _read_installation(connection: asyncpg.Connection, schema: str, facts: asyncpg.Record) -> _Installation:
+    """Read the schema's id and version. Raises `Code.CANNOT_BUILD_AN_ACCESS_POINT` if it rules this release out."""
+    if not facts["is_installed"]:
+        return _Installation()
 
+    with _naming_missing_rights(schema, facts["role"], "set up or used"):
+        row = await connection.fetchrow(_INSTALLATION.format(schema=schema))
+    if row is None:
+        return _Installation()
+
+    if row["min_client_version"] > migrations.VERSION:
+        raise _unusable(f"a newer release has changed the schema {schema}", next_step="Upgrade this library")
+    return _Installation(row["id"], row["version"])
+
+
+async def _migrate(
+    connection: asyncpg.Connection, schema: str, facts: asyncpg.Record, found: _Installation
+) -> _Installation:
+    """Create, repair or upgrade the schema if it needs that."""
+    if found.version >= migrations.VERSION and not facts["is_renamed"]:
+        return found
+
+    if found.version == 0:
+        action = "set up or used"
+    elif found.version < migrations.VERSION:
+        action = f"upgraded from version {found.version} to {migrations.VERSION}"
+    else:
+        action = "adapted to its new name"
+
+    with _naming_missing_rights(schema, facts["role"], action):
         await connection.execute(_BEFORE_MIGRATION + migrations.script(schema))
-        return await connection.fetchrow(select)
+        row = await connection.fetchrow(_INSTALLATION.format(schema=schema))
+    return _Installation(row["id"], row["version"])
+
+
+@contextmanager
+def _naming_missing_rights(schema: str, role: str, action: str) -> Iterator[None]:
+    try:
+        yield
     except (asyncpg.InsufficientPrivilegeError, asyncpg.InvalidSchemaNameError) as cause:
-        reason = f"the schema {schema} cannot be {action} by the role {facts['role']}: {cause.message}"
-        command = f"{migrations.COMMAND} --schema {schema} --grant {shlex.quote(facts['role'])}"
-        raise error(Code.FORBIDDEN, reason, next_step=f"Have the owner run what `{command}` prints") from cause
+        reason = f"the schema {schema} cannot be {action} by the role {role}: {cause.message}"
+        raise error(Code.FORBIDDEN, reason, next_step=migrations.ask_the_owner(schema, role)) from cause
 
 
 def _unusable(reason: str, *, next_step: str) -> OMSRuntimeException:

@@ -15,7 +15,7 @@ from openmessaging.drivers.checking import run_checks
 from openmessaging.drivers.consuming import ForeignSubscription
 from openmessaging.drivers.partial import Outcome, check_spec
 from openmessaging.drivers.polling import Poller
-from openmessaging.drivers.postgresql import checks
+from openmessaging.drivers.postgresql import checks, migrations
 from openmessaging.drivers.postgresql.admin import Admin, check_partitions
 from openmessaging.drivers.postgresql.cleaner import Cleaner
 from openmessaging.drivers.postgresql.codec import Receipt, to_json
@@ -24,6 +24,7 @@ from openmessaging.drivers.postgresql.database import Database
 from openmessaging.drivers.postgresql.jobs.codec import JobReceipt
 from openmessaging.drivers.postgresql.jobs.table import PostgresJobTable
 from openmessaging.drivers.postgresql.joined import Target, encode_batches
+from openmessaging.drivers.postgresql.outdated import OutdatedPool
 from openmessaging.drivers.postgresql.sender import Sender
 from openmessaging.drivers.postgresql.source import Source
 from openmessaging.drivers.postgresql.subscription import PostgresSubscription
@@ -49,6 +50,10 @@ _POLL = """
         WHEN 'object' THEN {schema}.job_ready_in(watch->>'queue', watch->>'job')
         ELSE {schema}.ready_in(watch->>0, watch->>1, (watch->>2)::int, (watch->>3)::bigint)
     END / 1000::float8
+    FROM jsonb_array_elements($1) watch
+"""
+_POLL_WITHOUT_JOBS = """
+    SELECT {schema}.ready_in(watch->>0, watch->>1, (watch->>2)::int, (watch->>3)::bigint) / 1000::float8
     FROM jsonb_array_elements($1) watch
 """
 
@@ -98,7 +103,8 @@ class PostgresDriver(Admin, SchedulingDriver):
         self._queues = {}
         self._refreshes = {}
         self._subscriptions: WeakSet[ForeignSubscription] = WeakSet()
-        self._pool = Pool(database, timeout)
+        is_outdated = database.version < migrations.VERSION
+        self._pool = OutdatedPool(database, timeout) if is_outdated else Pool(database, timeout)
         self._poller = Poller(self._poll)
         self._poller.is_notified = not database.is_pooled
         self._cleaner = Cleaner(self._pool)
@@ -111,7 +117,7 @@ class PostgresDriver(Admin, SchedulingDriver):
             self._poller.wake(queue)
 
     async def check_uses(self, uses: Sequence[Use]) -> list[Problem]:
-        """Report missing rights, invalid settings, weak durability and old transactions."""
+        """Report a pending upgrade, missing rights, invalid settings, weak durability and old transactions."""
         return await run_checks(checks.of(self._pool, self, uses, self._default_partitions is not None))
 
     # Sending
@@ -191,7 +197,8 @@ class PostgresDriver(Admin, SchedulingDriver):
 
     async def _poll(self, subjects: list[Any]) -> list[float | None]:
         listen = self._poller.wake if self._poller.is_notified else None
-        return [seconds for (seconds,) in await self._pool.query(_POLL, to_json(subjects), listen=listen)]
+        sql = _POLL if self._pool.version > 1 else _POLL_WITHOUT_JOBS
+        return [seconds for (seconds,) in await self._pool.query(sql, to_json(subjects), listen=listen)]
 
     async def disconnect(self) -> None:
         """Close the connections."""

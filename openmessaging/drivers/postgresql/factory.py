@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 from openmessaging.drivers.connecting import default_partitions, requires
 from openmessaging.drivers.postgresql.migrations import DEFAULT_SCHEMA
 from openmessaging.drivers.postgresql.url import parse_url
-from openmessaging.model.access_point import AccessPoint, operation_timeout
+from openmessaging.model.access_point import UPGRADE_AT, AccessPoint, UpgradeTime, operation_timeout
 from openmessaging.model.spi import Driver, FactoryDefaults
 
 if TYPE_CHECKING:
@@ -56,7 +56,8 @@ class PostgresFactory(FactoryDefaults):
         from openmessaging.drivers.postgresql.database import open_database
 
         dialer = self.dialer_for(access_point, attributes)
-        return await open_database(dialer, schema_of(attributes), operation_timeout(attributes))
+        upgrade_at = attributes.get(UPGRADE_AT, UpgradeTime.CONNECTING)
+        return await open_database(dialer, schema_of(attributes), operation_timeout(attributes), upgrade_at)
 
     def dialer_for(self, access_point: AccessPoint, attributes: Mapping[str, Any]) -> Dialer:
         """Return what opens the driver's own connections."""

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import re
+import shlex
 from collections.abc import Sequence
 from importlib.resources import files
 
 from openmessaging.model.errors import bad_argument
 
 VERSION = 3
+MIN_CLIENT_VERSION = 2
+"""The version that clients must know once an upgrade is finished."""
 DEFAULT_SCHEMA = "openmessaging"
 COMMAND = "python -m openmessaging.drivers.postgresql"
 
@@ -25,6 +28,11 @@ def check_schema(name: str) -> str:
         step = "Use a separate schema for the queues, named with up to 63 characters from a-z, 0-9 and _"
         raise bad_argument(f"schema: {name!r}", next_step=step, field="schema")
     return name
+
+
+def ask_the_owner(schema: str, role: str) -> str:
+    """Return the next step for a role that may not create, upgrade or use a schema."""
+    return f"Have the owner run what `{COMMAND} --schema {schema} --grant {shlex.quote(role)}` prints"
 
 
 def script(schema: str, after: int = 0, roles: Sequence[str] = ()) -> str:

@@ -27,6 +27,8 @@ from openmessaging.model.errors import Code, OMSRuntimeException, OMSSecurityExc
 from openmessaging.model.spi import GroupConfig
 
 logger = logging.getLogger("openmessaging.driver")
+FORMAT = 2
+"""The newest format of the keys that this release knows. 1 keeps jobs in state queues, and 2 adds the job table."""
 MAX_AGE = 1.0
 """Seconds for which a reader caches a queue's metadata. Sends need no such limit, because their script validates it."""
 METADATA = ("groups", "producers", "batches", "once", "once-times", "newest")
@@ -146,11 +148,13 @@ class Catalog:
 
     async def _see(self, keys: Keys) -> Queue | None:
         # Read the stream first: if it exists, so does the registry entry that was created with it.
-        kind, partitions, (retention, options, epoch) = await self.connection.execute(
+        kind, partitions, (retention, options, epoch, needed_format) = await self.connection.execute(
             ("TYPE", keys.native),
             ("HGET", keys.registry, keys.queue),
-            ("HMGET", keys.config, keys.queue, keys.options, names.EPOCH),
+            ("HMGET", keys.config, keys.queue, keys.options, names.EPOCH, names.FORMAT),
         )
+        _check_format(needed_format)
+
         if partitions is None and kind == b"none":
             return None
         if partitions is None and kind != b"stream":
@@ -322,6 +326,12 @@ class Catalog:
         retries, kept = keys.retry("", "").removesuffix("/"), _EPOCH_KEPT * self.connection.topology.sharded
         await self.connection.write(script(scripts.DELETE, used, keys.queue, retries, len(queue.streams), kept))
 
+    async def end_old_formats(self) -> None:
+        """Record beside the settings of every queue that a client must know this release's format."""
+        queues = [await self.find(name) for name in await self.registered()]  # This refuses a newer format.
+        for config in {queue.keys.config for queue in queues if queue is not None}:
+            await self.connection.write(("HSET", config, names.FORMAT, FORMAT))
+
     # ---- groups ----------------------------------------------------------------------------------------------------
 
     async def groups(self, stream: str) -> dict[str, dict[bytes, Any]]:
@@ -375,6 +385,14 @@ class Catalog:
             *[("DEL", queue.keys.retry(stream, group)) for stream in queue.streams],
             ("HDEL", queue.keys.groups, group, *names.throttle(group), names.sweep(group)),
         )
+
+
+def _check_format(needed: bytes | None) -> None:
+    if needed is None or (needed.isdigit() and int(needed) <= FORMAT):
+        return
+
+    reason = f"a newer release has moved this database to format {needed.decode(errors='replace')}"
+    raise error(Code.CANNOT_BUILD_AN_ACCESS_POINT, reason, next_step="Upgrade this library")
 
 
 def trimming(settings: Mapping[str, Any]) -> str | None:

@@ -45,5 +45,11 @@ class NotChecked(Problem, frozen=True):
         return cls(f"not checked: {what}", next_step, fatal=False)
 
 
+class Advice(Problem, frozen=True):
+    """Something that a user may want to know or do, although nothing is wrong. It is never fatal."""
+
+    fatal: bool = False
+
+
 class Unanswered(NotChecked, frozen=True):
     """A check that timed out or found the system unavailable, so that repeating it may find more."""

@@ -208,6 +208,9 @@ class JobTable(Protocol):
     async def owners(self) -> dict[str, str | None]:
         """Return the owner of each queue whose adoption is done, and None for the other queues that have rows."""
 
+    async def end_old_formats(self) -> None:
+        """Record that a client must know the job table to use this system. This is safe to repeat."""
+
     async def enqueue(
         self, queue: str, group: str, writes: Sequence[JobWrites], conditions: JobConditions
     ) -> Conflict | None:

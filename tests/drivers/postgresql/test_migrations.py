@@ -124,3 +124,30 @@ async def test_a_renamed_schema_works_under_its_new_name(direct_url, schema, sql
     await use(direct_url)
     sql(f"ALTER SCHEMA {schema} RENAME TO {schema}_renamed")
     await use(f"{direct_url}_renamed")
+
+
+async def errors_of_check(url):
+    return [each.reason for each in await oms.App(url).check() if each.fatal]
+
+
+async def test_a_check_says_whether_the_role_may_make_a_pending_upgrade(granted_url, direct_url, schema):
+    need = f"the schema {schema} must be upgraded from version 1 to {migrations.VERSION}"
+
+    assert await errors_of_check(granted_url) == [f"{need}, which the role {schema} may not do"]
+    assert await errors_of_check(direct_url) == []
+
+
+async def test_a_check_says_why_a_missing_schema_could_not_be_created(granted_url, server, direct_url, schema):
+    server.execute(f"CREATE SCHEMA {schema}_used; CREATE TABLE {schema}_used.invoices ()", role="oms")
+
+    [reason] = await errors_of_check(f"{granted_url}_new")
+    assert "must be set up, which the role" in reason
+    assert await errors_of_check(f"{direct_url}_used") == [f"the schema {schema}_used is in use for something else"]
+
+
+async def test_a_check_does_not_repair_a_renamed_schema(direct_url, schema, sql):
+    await use(direct_url)
+    sql(f"ALTER SCHEMA {schema} RENAME TO {schema}_renamed")
+
+    with pytest.raises(oms.OMSRuntimeException, match=r"was renamed.*`oms upgrade`"):
+        await errors_of_check(f"{direct_url}_renamed")

@@ -13,6 +13,7 @@ from openmessaging.drivers.postgresql.codec import to_record
 from openmessaging.drivers.postgresql.connection import Pool
 from openmessaging.drivers.postgresql.jobs.codec import to_conflict, to_enqueue, to_plain_job, to_text
 from openmessaging.drivers.postgresql.jobs.source import PostgresJobSource
+from openmessaging.drivers.postgresql.migrations import MIN_CLIENT_VERSION
 from openmessaging.drivers.queues import END
 from openmessaging.model.jobs.operations import JobConditions
 from openmessaging.model.jobs.table import Adoption, Conflict, JobWrites, StoredJob
@@ -21,6 +22,7 @@ from openmessaging.model.message import Record
 from openmessaging.model.spi import SubscriptionSpec
 
 _DEAD_LETTER = "SELECT message_offset, stored_ms, key, fields, body FROM {schema}.dead_letter_of($1, $2)"
+_END_OLD_FORMATS = "UPDATE {schema}.installation SET min_client_version = greatest(min_client_version, $1)"
 
 _decode_job = msgspec.json.Decoder(StoredJob).decode
 _decode_retry = msgspec.json.Decoder(Conflict | bool).decode
@@ -60,6 +62,10 @@ class PostgresJobTable:
     async def owners(self) -> dict[str, str | None]:
         """See `JobTable.owners`."""
         return dict(sorted(map(tuple, await self._pool.call("job_owners"))))
+
+    async def end_old_formats(self) -> None:
+        """See `JobTable.end_old_formats`."""
+        await self._pool.query(_END_OLD_FORMATS, MIN_CLIENT_VERSION)
 
     async def enqueue(
         self, queue: str, group: str, writes: Sequence[JobWrites], conditions: JobConditions

@@ -107,6 +107,10 @@ class RedisJobTable:
                     owners[queue] = status.owner if status.is_adopted else None
         return owners
 
+    async def end_old_formats(self) -> None:
+        """See `JobTable.end_old_formats`. Releases before 0.6.0 do not read the number that this stores."""
+        await self._runner.catalog.end_old_formats()
+
     async def queue_names(self, wanted: str | None) -> list[str] | None:
         """Return the queues that may hold jobs or their records, or None if only a SCAN of all keys can tell.
 

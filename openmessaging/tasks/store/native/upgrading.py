@@ -1,0 +1,51 @@
+"""The end of an upgrade from 0.4.0 on PostgreSQL and Redis, which copy all jobs for that release until then."""
+
+from __future__ import annotations
+
+from typing import cast
+
+from openmessaging.drivers.emulation.side_queues import described
+from openmessaging.model.jobs.records import CANCELLATIONS, NOTES, STATES
+from openmessaging.model.jobs.table import JobTable
+from openmessaging.model.spi import Capability, Driver
+from openmessaging.tasks.store.interface import JobQueue
+from openmessaging.tasks.store.queues import stem_of
+
+FINISH = "oms upgrade --finish"
+
+
+async def needs_emulation(driver: Driver, queue: str) -> bool:
+    """Return whether a queue has a filter or an `expired_queue`. Its workers then use the state queues themselves."""
+    if not driver.emulated & {Capability.FILTER, Capability.EXPIRY}:
+        return False
+
+    settings = (await driver.describe_queue(queue)).config
+    return bool(settings.get("filter") or settings.get("expired_queue"))
+
+
+async def old_state_queues(driver: Driver, only: str | None = None) -> list[str]:
+    """Return the state queues that only 0.4.0 reads, for all queues of tasks or for one.
+
+    Those of a listener, of a second group, and of a queue that is not imported yet are the only copy, and are left out.
+    """
+    owners = await cast(JobTable, driver.job_table).owners()
+
+    found = []
+    for queue, owner in owners.items():
+        if owner is None or only not in (None, queue):
+            continue
+
+        if await described(driver, queue) and await needs_emulation(driver, queue):
+            continue
+
+        names = [stem_of(JobQueue(queue, owner)) + suffix for suffix in (STATES, NOTES, CANCELLATIONS)]
+        found += [name for name in names if await described(driver, name)]
+    return found
+
+
+async def finish_upgrade(driver: Driver, state_queues: list[str]) -> None:
+    """Keep older releases out, and then delete the state queues that they read. This is safe to repeat."""
+    await cast(JobTable, driver.job_table).end_old_formats()
+
+    for name in state_queues:
+        await driver.delete_queue(name)
