@@ -69,6 +69,27 @@ async def test_jobs_at_a_state_url(part, sqs_moto_server, tmp_path):
             await Catalog(app.running.jobs).page(queue, JobFilter())
 
 
+@pytest.mark.system("sqs-moto")
+async def test_a_worker_holds_its_job_and_is_not_ready(sqs_moto_server, tmp_path):
+    app = oms.App(sqs_moto_server.url, state_url=str(tmp_path))
+    calls = []
+    task = app.task(calls.append, name="task", queue="held", run_in="thread", retry=oms.Backoff(max_delivery=1))
+    async with app.sending():
+        await task.aenqueue(1)
+
+    async with oms.connect(tmp_path) as state:
+        cancellations = "held.default.job-cancellations.external"
+        await state.send(cancellations, b"?", key="another job", properties=LATER)
+
+        async with app:
+            await until_async(lambda: "states of jobs in format 2" in str(app.health().reasons))
+            assert not app.health().ready
+            assert calls == []
+
+            await state.resource_manager().purge_queue(cancellations)
+            await until_async(lambda: calls == [1])
+
+
 @on("redis+emulated", "postgresql+emulated")
 async def test_the_state_of_emulations(url):
     async with oms.connect(url) as mq:

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from openmessaging.model.errors import Code, ErrorKind, error
+from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, error
 from openmessaging.model.message import Record
 
 PROPERTY = "oms.format"
@@ -54,6 +54,11 @@ class StoredFormat(NamedTuple):
     def check_msgpack(self, document: bytes, where: str) -> None:
         """Refuse MessagePack of a later format. Anything else passes, as in `check_json`."""
         self.check(_format_of_document(document, msgspec.msgpack.decode), where)
+
+
+def is_later_format(failure: OMSRuntimeException) -> bool:
+    """Return whether an error is the refusal of a `StoredFormat` with the default code."""
+    return failure.code == Code.STORAGE_SERVICE_ERROR and failure.kind is ErrorKind.UNSUPPORTED
 
 
 def format_of_message(record: Record) -> int:

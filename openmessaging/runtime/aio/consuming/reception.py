@@ -9,6 +9,7 @@ import threading
 from time import monotonic
 
 from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, OMSSecurityException, error
+from openmessaging.model.formats.stored import is_later_format
 from openmessaging.runtime.aio.primitives import Event, Subscription, SupervisedTask, Task, call_by
 from openmessaging.runtime.deadline import Overdue
 from openmessaging.runtime.interceptor import logger
@@ -26,7 +27,11 @@ _AWAY = (
 
 def is_outage(failure: BaseException) -> bool:
     """Whether an error says that the system cannot be reached or cannot serve, which a restart here does not mend."""
-    return isinstance(failure, OMSRuntimeException) and failure.code in _AWAY and failure.kind != ErrorKind.CLOSED
+    if not isinstance(failure, OMSRuntimeException) or failure.kind == ErrorKind.CLOSED:
+        return False
+
+    # State in a later format counts too, so that messages stay whole for the release that can read it.
+    return failure.code in _AWAY or is_later_format(failure)
 
 
 def _may_pass(failure: BaseException) -> bool:
