@@ -24,8 +24,14 @@ def parameters(value: Any) -> list[tuple[str, str, bool]] | None:
     return [(each.name, each.kind.name, each.default is each.empty and "VAR" not in each.kind.name) for each in found]
 
 
+def find_or_import(name: str) -> Any:
+    """The value of a name, or `GONE`. A submodule is no attribute of its package until something imports it."""
+    value = find(name)
+    return find(name.replace(":", ".")) if value is GONE else value
+
+
 set_up_django()
 given = Path(sys.argv[1])
 names = names_of(given) if given.is_dir() else json.loads(given.read_text())
-values = {name: value for name in names if (value := find(name)) is not GONE}
+values = {name: value for name in names if (value := find_or_import(name)) is not GONE}
 print(json.dumps({name: [inspect.iscoroutinefunction(value), parameters(value)] for name, value in values.items()}))
