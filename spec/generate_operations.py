@@ -90,6 +90,7 @@ CALLS: list[tuple[str, list[Any], Any]] = [
     ("open_producer", ["shop"], {"name": "shop", "producer_id": 7, "epoch": 1, "sequences": {ORDERS: 41}}),
     ("prepare", [{"batch": OUTGOING, "transaction_id": "t-1", "producer": "shop", "check": CHECK}], None),
     ("check_transactions", ["shop", 10], [IN_DOUBT]),
+    ("poll_checks", ["shop", 10, "5f1d0c9a7be24e63", ["t-1"]], [IN_DOUBT]),
     ("list_transactions", [], [IN_DOUBT]),
     ("end_transaction", ["t-1", True], PLACEMENT),
     ("check_uses", [[USE]], [PROBLEM]),

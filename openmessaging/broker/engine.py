@@ -28,6 +28,7 @@ import msgspec
 from openmessaging.broker import entry as ops
 from openmessaging.broker import ranges, snapshot
 from openmessaging.broker.atomic import transactions
+from openmessaging.broker.atomic.prepared import give_up_overdue
 from openmessaging.broker.atomic.transactions import Decision, Settled
 from openmessaging.broker.draft import Draft, Limits, no_namespace, queue_named
 from openmessaging.broker.entry import AnyOperation, Entry, Expire, Extend, Lease, Placed, Retry, Select, Settle, Skip
@@ -508,7 +509,7 @@ class Engine(State):
         return draft.entry(), refused
 
     def tick(self, now_ms: int) -> Entry | None:
-        """End expired leases, roll back overdue transactions, and wake the groups whose retries are due.
+        """End expired leases, end overdue transactions, and wake the groups whose retries are due.
 
         Returns None if there is nothing to log.
         """
@@ -530,8 +531,9 @@ class Engine(State):
         for lease in expired.values():
             self.deadlines.push(lease.deadline_ms, lease.id)
 
-        draft.operations.extend(self.prepared.overdue(now_ms))
-        return draft.entry() if draft.operations else time_out(self, now_ms)
+        if draft.operations:
+            return draft.entry()
+        return give_up_overdue(self, now_ms) or time_out(self, now_ms)
 
     def prune(self, now_ms: int) -> None:
         """Discard past wake-ups and the deadlines of finished work on a follower. On a leader, decisions do that."""
@@ -562,9 +564,9 @@ class Engine(State):
         expiry = self.deadlines.next_ms()
         wake = self._wakes.next_ms
         if self.prepared.waiting or self.transactions.open:
-            rollback = self.prepared.next_end()
+            give_up = self.prepared.next_end()
             abort = self.transactions.timeouts.earliest()
-            return min([time for time in (expiry, wake, rollback, abort) if time is not None], default=None)
+            return min([time for time in (expiry, wake, give_up, abort) if time is not None], default=None)
 
         if expiry is None:
             return wake

@@ -254,9 +254,9 @@ class Prepare(Operation, tag=31, frozen=True):
     """When the first check is due."""
     interval_ms: int
     limit: int
-    """Checks after which it is rolled back."""
+    """Checks after which it is given up."""
     expire_ms: int
-    """When it is rolled back in any case."""
+    """When it is given up in any case."""
     directions: dict[str, Any]
     """The `OutgoingBatch` fields after `batch`, used at commit."""
 
@@ -269,7 +269,7 @@ class Checked(Operation, tag=32, frozen=True):
 
 
 class Decide(Operation, tag=33, frozen=True):
-    """Commit or roll back a prepared message. On commit, the same entry places it."""
+    """Commit or roll back a prepared message. The same entry places it, or its dead letter if it is given up."""
 
     transaction_id: str
     committed: bool

@@ -10,6 +10,7 @@ from openmessaging.cli.options import connected, quoted, store_options
 from openmessaging.cli.output import as_text, as_time, counting, escape_controls, print_fields, print_json, print_table
 from openmessaging.model.dead_letter import TRACEBACK
 from openmessaging.runtime.positions import choice
+from openmessaging.runtime.threads.admin.dead_letters import dead_letter_queue
 
 
 @click.group("dead-letter")
@@ -108,6 +109,8 @@ def redrive(
     dead-letter.redrives counts how often a message was sent back. A message of unknown origin stays in the dead-letter
     queue.
 
+    With `prepared` as GROUP, it delivers the prepared messages that were given up, to all groups.
+
     No message is lost if the command crashes. On Kafka and the other external systems, a crash may duplicate a few
     messages, and groups that do not use this library get the messages again.
     """
@@ -131,7 +134,7 @@ def redrive(
                     progress=advance,
                 )
             count, there, stay = report.redriven, report.found, report.refused
-        name = manager.describe_group(queue, group).dead_letter_queue
+        name = dead_letter_queue(access_point.get_driver(), access_point.full(queue), group)
     if as_json:
         print_json({"queue": name, "redriven": 0 if dry_run else count, "found": there, "refused": stay})
         return

@@ -68,7 +68,7 @@ def complete_driver(driver: T) -> T:
         _add(driver, "in_process", lambda old: old.hand_over is not None)
     if not hasattr(driver, "deliver_direct"):
         _add(driver, "deliver_direct", lambda _: None)
-    for method in ("describe_queues", "find_delayed", "pause_group", "limit_group", "read_page"):
+    for method in ("describe_queues", "find_delayed", "pause_group", "limit_group", "read_page", "poll_checks"):
         if not hasattr(driver, method):
             _add(driver, method, partial(_refusing, method))
     if getattr(type(driver), "redrives_by_sending", False):

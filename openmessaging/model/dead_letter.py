@@ -23,6 +23,10 @@ TRACEBACK_BYTES = 4_000
 """Maximum size of the traceback in UTF-8."""
 TRACEBACK_MARK = "\n--- traceback ---\n"
 """Separates the two in the `reason` of a nack, so that drivers and the protocol need no second field."""
+PREPARED_GROUP = "prepared"
+"""Stands for the group in the name of the dead-letter queue of prepared messages, which no group has received."""
+DUE = f"{PREFIX}due"
+"""Property with the due time of a delayed prepared message, before which a redrive does not deliver it."""
 
 
 def end_of(traceback: str) -> str:
@@ -56,6 +60,35 @@ def gained(
     if traceback:
         facts[TRACEBACK] = end_of(traceback)
     return facts
+
+
+def gained_undecided(
+    reason: str, queue: str, partition: int | None, transaction_id: str, producer: str, now_ms: int
+) -> dict[str, PropertyValue]:
+    """The properties added to a prepared message that is given up. It names no group, so a redrive reaches them all."""
+    facts: dict[str, PropertyValue] = {
+        f"{PREFIX}reason": reason,
+        f"{PREFIX}queue": queue,
+        f"{PREFIX}transaction": transaction_id,
+        f"{PREFIX}producer": producer,
+        f"{PREFIX}time": now_ms,
+    }
+    if partition is not None:
+        facts[f"{PREFIX}partition"] = partition
+    return facts
+
+
+def is_undecided(properties: Mapping[str, Any]) -> bool:
+    """Whether a dead letter is a prepared message that was given up."""
+    return f"{PREFIX}transaction" in properties
+
+
+def undecided_warning(transaction_id: str, queue: str, reason: str) -> str:
+    """The line of the log for a prepared message that was given up."""
+    return (
+        f"the prepared message of the transaction {transaction_id} is now a dead letter, because {reason}. "
+        f"See `oms dead-letter list {queue} {PREPARED_GROUP}`, and redrive it if its work was done"
+    )
 
 
 def why_it_stays(properties: Mapping[str, Any], queue: object, max_redrives: int) -> str | None:

@@ -632,6 +632,14 @@ class PreparedMessages(Protocol):
     async def check_transactions(self, producer: str, max_messages: int) -> list[InDoubt]:
         """Return the prepared messages of a producer id that are due for a status check, and count that check."""
 
+    async def poll_checks(self, producer: str, max_messages: int, asker: str, held: Sequence[str]) -> list[InDoubt]:
+        """As `check_transactions`, for a producer that names itself and the transactions that it holds open.
+
+        `asker` is a random name of that one producer. The checks of a `held` transaction go only to it and are not
+        counted, until it leaves the transaction out or has not called for five seconds. Each check of the producer id
+        `default` goes to every asker, since they may be unrelated programs.
+        """
+
     async def list_transactions(self) -> list[InDoubt]:
         """Return all undecided prepared messages, oldest first."""
 

@@ -18,6 +18,7 @@ import msgspec
 
 from openmessaging.broker import full_disk
 from openmessaging.broker.maintenance.figures import StoreFigures
+from openmessaging.broker.receiving import downtime
 from openmessaging.drivers import embedded
 from openmessaging.endpoint.exposition import Family, background_failures, single
 from openmessaging.endpoint.listener import Listener
@@ -228,6 +229,8 @@ class Node:
         del options["path"]
         driver = await embedded.driver.hold(parse(self.store_url), options)
         self._signer = driver.signer
+        if driver.runner is not None:
+            downtime.wait_for_holders(driver.runner)
         return driver
 
     async def _close_store(self) -> None:

@@ -84,6 +84,7 @@ OPERATIONS = {
     ),
     "end_transaction": Operation(writes=True, blocks=True, idempotent=True, errors=(1404,)),
     "check_transactions": Operation(),
+    "poll_checks": Operation(),
     "list_transactions": Operation(blocks=True),
     "cancel_delayed": Operation(writes=True, blocks=True, errors=(1404,)),
     "reschedule_delayed": Operation(writes=True, blocks=True, idempotent=True, errors=(1404,)),

@@ -130,6 +130,29 @@ def test_prepared_messages_can_be_decided(client):
     assert [body.strip() for body in client.browse(OUTPUT)] == ["kept"]
 
 
+def test_prepared_messages_stay_undecided_until_their_dead_letters_find_room(client, clock):
+    driver = BlockingEmbeddedDriver(client.store, lambda: None)
+    for number in range(40):
+        batch = OutgoingBatch(OUTPUT, None, client.batch("x" * 9000))
+        driver.prepare(Preparation(batch, str(number), "shop", TransactionCheck(expire=3600)))
+    client.join()
+    fill(client)
+
+    def undecided_later():
+        for _ in range(60):
+            clock.advance(1)
+            undecided = driver.list_transactions()
+        return len(undecided)
+
+    clock.advance(3600)
+    assert undecided_later() > 0
+    drain(client)
+    client.maintain()
+    assert undecided_later() == 0
+    client.runner.flush()
+    assert len(client.browse(f"{OUTPUT}.prepared.dead-letter")) == 40
+
+
 def test_dead_letters_wait_rather_than_take_the_last_room(client, disk, clock):
     client.join("abandoned")
     group = client.join(max_delivery=1)

@@ -252,7 +252,7 @@ def test_a_transaction_is_all_or_nothing(cluster, old, arrives):
     assert (new.browse(OTHER), new.admin.describe_group(QUEUE, "g").lag) == (["output"], 0)
 
 
-def test_prepared_messages_are_committed_once_checked_and_rolled_back(cluster, old, arrives):
+def test_prepared_messages_are_committed_once_checked_and_given_up(cluster, old, arrives):
     for name in ("committed", "forgotten"):
         old.admin.prepare(Preparation(outgoing(old, name), name, "shop", TransactionCheck(expire=100)))
     new = in_doubt(cluster, arrives, old.admin.end_transaction, "committed", True)
@@ -261,6 +261,8 @@ def test_prepared_messages_are_committed_once_checked_and_rolled_back(cluster, o
     assert [each.transaction_id for each in new.admin.check_transactions("shop", 10)] == ["forgotten"]
     cluster.jump(100)
     assert (new.admin.list_transactions(), new.browse()) == ([], ["committed"])
+    new.runner.flush()
+    assert new.browse(f"{QUEUE}.prepared.dead-letter") == ["forgotten"]
 
 
 @pytest.mark.parametrize("by_key", [True, False])

@@ -192,7 +192,8 @@ async def test_a_mailbox_repeats_nothing_and_outlives_the_deletion_of_its_queue(
     assert taken == ["first", "second", "third"]
 
 
-async def test_prepared_messages_are_still_checked(faults, mq):
+@pytest.mark.parametrize("work", ["transaction-checker", "transaction-holder"])
+async def test_prepared_messages_are_still_checked(faults, mq, work):
     checked = []
     async with (
         mq,
@@ -202,7 +203,7 @@ async def test_prepared_messages_are_still_checked(faults, mq):
             transaction_check=TransactionCheck(first=0.02, interval=0.02),
         ) as producer,
     ):
-        await faults.inject("transaction-checker").struck_async()
+        await faults.inject(work).struck_async()
         await producer.prepare(producer.create_message("orders", b"1"))
         await until_async(lambda: checked)
 

@@ -1,30 +1,42 @@
-"""Prepared messages: invisible until the producer commits, rolls back, or times out.
+"""Prepared messages: invisible until the producer commits or rolls back, or until they are given up.
 
 Each is a batch in the hidden prepared partition. One entry removes it from there and, on commit, copies its bytes to
 the queue. Transaction checks are logged too, so their count and times survive a restart.
+
+A message that nobody decides is given up: its entry is a rollback that also stores a dead letter.
 
 Source: runtime interface 1.0.0, "prepare" and "transaction state check listener"; times, limit and memory are ours.
 """
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterable
+from itertools import islice
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 
 from openmessaging.broker import entry as ops
 from openmessaging.broker.atomic.prepared_partition import Prepared
-from openmessaging.broker.draft import Draft
+from openmessaging.broker.draft import Draft, batches, original
 from openmessaging.broker.entry import Entry
+from openmessaging.model import dead_letter
 from openmessaging.model.batch import Batch, opened
-from openmessaging.model.driver.transaction import Preparation
-from openmessaging.model.errors import Code, bad_argument, error, transaction_error
+from openmessaging.model.driver.transaction import SHARED_PRODUCER_ID, Preparation
+from openmessaging.model.errors import Code, OMSRuntimeException, bad_argument, error, transaction_error
 from openmessaging.model.limits import READ_BYTES
 from openmessaging.model.spi import OutgoingBatch
+from openmessaging.model.timing import unpack_times
 
 if TYPE_CHECKING:
     from openmessaging.broker.engine import Engine
+
+_LOG = logging.getLogger("openmessaging.store")
+_NO_ROOM_RETRY_MS = 10_000
+"""When to try again if the entry with a dead letter was refused, as on a full disk."""
+_FAILURE_RETRY_MS = 600_000
+"""When to try again if a dead letter cannot be made, which takes an operator to put right."""
 
 
 def decide_prepare(engine: Engine, now_ms: int, preparation: Preparation) -> Entry:
@@ -77,11 +89,24 @@ def decide_end(engine: Engine, now_ms: int, transaction_id: str, commit: bool) -
                 f"the transaction {transaction_id} is not known",
                 next_step="It was never prepared here, or was decided long ago",
             )
-        if done is not commit:
-            text = f"the transaction {transaction_id} was {'committed' if done else 'rolled back'}"
-            raise transaction_error(text, next_step="That cannot be undone")
-        return None
+        if done is commit:
+            return None
+        if done:
+            raise transaction_error(
+                f"the transaction {transaction_id} was committed", next_step="That cannot be undone"
+            )
+        raise transaction_error(
+            f"the transaction {transaction_id} was rolled back, or given up",
+            next_step="If it was given up, redrive its message: see `oms dead-letter list QUEUE prepared`",
+        )
+
     draft = Draft(engine, engine.limits, now_ms)
+    state.giving_up.pop(transaction_id, None)
+    may_be_a_guess = not commit and transaction_id in state.shown_to_strangers
+    if may_be_a_guess and prepared.queue.partition("://")[0] in engine.namespaces:
+        _give_up(engine, draft, prepared, "it was rolled back after a check by a producer without a producer id")
+        return draft.entry()
+
     draft.operations.append(ops.Decide(transaction_id, commit))
     if commit:
         batch = stored_batch(engine, prepared)
@@ -97,6 +122,68 @@ def decide_checks(engine: Engine, now_ms: int, producer: str, count: int) -> Ent
     """Issue up to `count` due checks, of about `READ_BYTES` in all; no operations if none is due."""
     due = _within(engine, engine.prepared.due(producer, now_ms, count))
     return Entry(now_ms, [ops.Checked(each.transaction_id, now_ms + each.interval_ms) for each in due])
+
+
+def uncounted_checks(engine: Engine, now_ms: int, producer: str, asker: str, count: int) -> list[Prepared]:
+    """Up to `count` checks for one asker that need no entry, of about `READ_BYTES` in all."""
+    return _within(engine, islice(engine.prepared.uncounted(producer, asker, now_ms), max(count, 0)))
+
+
+def give_up_overdue(engine: Engine, now_ms: int) -> Entry | None:
+    """Make dead letters of the messages whose checks or time have run out; None if there are none.
+
+    A message whose dead letter cannot be stored stays undecided.
+    """
+    state = engine.prepared
+    draft = Draft(engine, engine.limits, now_ms)
+    for prepared in state.overdue(now_ms):
+        transaction_id = prepared.transaction_id
+        try:
+            _give_up(engine, draft, prepared, _why_overdue(prepared))
+        except OMSRuntimeException as failure:  # It is damaged, or its namespace was deleted.
+            _LOG.error("the transaction %s stays undecided, since it cannot be given up: %s", transaction_id, failure)
+            state.postpone_end(transaction_id, now_ms + _FAILURE_RETRY_MS)
+            continue
+
+        state.postpone_end(transaction_id, now_ms + _NO_ROOM_RETRY_MS)
+        if draft.room <= 0:
+            break
+    return draft.entry() if draft.operations else None
+
+
+def _why_overdue(prepared: Prepared) -> str:
+    if prepared.checks < prepared.limit:
+        reason = f"its time ran out without a decision, after {prepared.checks} checks"
+    else:
+        reason = f"{prepared.checks} checks brought no decision"
+
+    if prepared.checks and prepared.producer == SHARED_PRODUCER_ID:
+        reason += " (without a producer id, a listener's rollback does not count)"
+    return reason
+
+
+def _give_up(engine: Engine, draft: Draft, prepared: Prepared, reason: str) -> None:
+    """Add a message's dead letter and its rollback to a draft. If this raises, the draft is unchanged."""
+    prepared_partition = engine.prepared.prepared_partition
+    assert prepared_partition is not None
+    record = original(engine.contents, prepared_partition.id, prepared.offset)
+
+    facts = dead_letter.gained_undecided(
+        reason, prepared.queue, prepared.partition, prepared.transaction_id, prepared.producer, draft.now_ms
+    )
+    timing = _directed(prepared).get("timing")
+    if timing is not None and timing.dues is not None:
+        facts[dead_letter.DUE] = unpack_times(timing.dues, 1)[0]
+    record.properties = {**(record.properties or {}), **facts}
+    (record.headers or {}).pop("expireTime", None)  # The dead letter would expire too.
+    (batch,) = batches([record], draft.now_ms)
+
+    name = dead_letter.queue_of(prepared.queue, dead_letter.PREPARED_GROUP)
+    if not draft.has_queue(name):
+        draft.create_queue(name, 1, {}, limited=False)
+    draft.place(name, 0, batch)
+    draft.operations.append(ops.Decide(prepared.transaction_id, False))
+    engine.prepared.giving_up[prepared.transaction_id] = reason
 
 
 def _within(engine: Engine, waiting: Iterable[Prepared]) -> list[Prepared]:

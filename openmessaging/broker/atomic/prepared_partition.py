@@ -1,21 +1,30 @@
-"""The state of prepared messages: undecided ones and recent outcomes. The decisions are in `prepared`."""
+"""The state of prepared messages: undecided ones and recent outcomes. The decisions are in `prepared`.
+
+Who holds a message, and who has seen its latest check, is soft state. Producers tell it again with each poll.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import logging
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 import msgspec
 
 from openmessaging.broker.deadlines import Deadlines
-from openmessaging.broker.entry import Decide, Prepare
+from openmessaging.broker.entry import Prepare
 from openmessaging.broker.offset_set import OffsetSet
 from openmessaging.broker.queue import Partition, Queue
+from openmessaging.model.dead_letter import undecided_warning
+from openmessaging.model.driver.transaction import SHARED_PRODUCER_ID
 
+_LOG = logging.getLogger("openmessaging.store")
+HOLD_MS = 5_000
+"""A hold lasts this long after a poll. Producers poll at least every second, and reconnect within two."""
 MAX_DECIDED = 4_096
 """Outcomes remembered, so that repeating one succeeds and contradicting one fails."""
 _AT_ONCE = 1_000
-"""Maximum messages that one entry rolls back or checks."""
+"""Maximum messages that one entry gives up or checks."""
 
 
 class Prepared(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -34,16 +43,20 @@ class Prepared(msgspec.Struct, frozen=True, array_like=True, gc=False):
     interval_ms: int
     limit: int
     expire_ms: int
-    """When it is rolled back even if no producer was available for checks."""
+    """When it is given up even if no producer was available for checks."""
     directions: dict[str, Any]
     """The `OutgoingBatch` fields after `batch`."""
     checks: int = 0
     """Checks issued so far."""
 
-    @property
-    def end_ms(self) -> int:
-        """The current rollback deadline."""
-        return min(self.next_ms, self.expire_ms) if self.checks >= self.limit else self.expire_ms
+
+class _Hold(msgspec.Struct, gc=False):
+    """A running producer's claim that the work of a prepared message still goes on."""
+
+    asker: str
+    until_ms: int
+    next_ms: int
+    """When the holder itself is asked next."""
 
 
 class PreparedPartition(Partition):
@@ -69,9 +82,22 @@ class PreparedMessages:
         """In order of preparation."""
         self.decided: dict[str, bool] = {}
         """Whether it was committed; the oldest first."""
-        self._rollbacks: Deadlines[int] = Deadlines()
+        self._ends: Deadlines[int] = Deadlines()
+        """When each is given up."""
         self._checks: dict[str, Deadlines[int]] = {}
         """The next checks, by producer id."""
+
+        self._holds: dict[str, _Hold] = {}
+        self._held_by: dict[str, set[str]] = {}
+        """The transaction ids in `_holds`, by asker."""
+        self._quiet_until_ms = 0
+        """Until then, no check is counted and nothing is given up."""
+        self._shown_to: dict[str, set[str]] = {}
+        """For the checked messages of the shared producer id: the askers that have had the latest check."""
+        self.shown_to_strangers: set[str] = set()
+        """Messages of the shared producer id whose check went to a client that may roll back what it does not know."""
+        self.giving_up: dict[str, str] = {}
+        """The reason for each dead letter whose entry is decided, but not applied yet."""
 
     def open(self, partition_id: int, start: int = 0, end: int = 0) -> PreparedPartition:
         """Create the prepared partition."""
@@ -105,8 +131,15 @@ class PreparedMessages:
         if prepared is None:
             return
 
-        self._rollbacks.discard(transaction_id)
+        self._ends.discard(transaction_id)
         self._cancel_check(prepared)
+        self._drop_hold(transaction_id)
+        self._shown_to.pop(transaction_id, None)
+        self.shown_to_strangers.discard(transaction_id)
+        reason = self.giving_up.pop(transaction_id, None)
+        if reason is not None and not committed:
+            _LOG.warning("%s", undecided_warning(transaction_id, prepared.queue, reason))
+
         self.decided[transaction_id] = committed
         if len(self.decided) > MAX_DECIDED:
             del self.decided[next(iter(self.decided))]
@@ -114,21 +147,79 @@ class PreparedMessages:
             self.prepared_partition.undecided.remove(prepared.offset, prepared.offset + 1)
 
     def next_end(self) -> int | None:
-        """When the next one is rolled back, in ms."""
-        return self._rollbacks.earliest()
+        """When the next one is given up, in ms."""
+        earliest = self._ends.earliest()
+        return None if earliest is None else max(earliest, self._quiet_until_ms)
 
-    def overdue(self, now_ms: int) -> list[Decide]:
-        """Rollback operations for the overdue messages."""
-        return [Decide(transaction_id, False) for transaction_id in self._rollbacks.due(now_ms, _AT_ONCE)]
+    def overdue(self, now_ms: int) -> list[Prepared]:
+        """The messages whose checks or time have run out."""
+        if now_ms < self._quiet_until_ms:
+            return []
+        return [self.waiting[transaction_id] for transaction_id in self._ends.due(now_ms, _AT_ONCE)]
+
+    def postpone_end(self, transaction_id: str, until_ms: int) -> None:
+        """Keep an overdue message out of `overdue` for a while."""
+        self._ends.put(transaction_id, until_ms)
 
     def due(self, producer: str, now_ms: int, count: int) -> list[Prepared]:
         """Return up to `count` of a producer id's messages whose checks are most overdue, in order of preparation."""
         checks = self._checks.get(producer)
-        if checks is None:
+        if checks is None or now_ms < self._quiet_until_ms:
             return []
 
         found = [self.waiting[transaction_id] for transaction_id in checks.due(now_ms, min(count, _AT_ONCE))]
         return sorted(found, key=lambda each: each.offset)
+
+    def hold(self, producer: str, asker: str, held: Iterable[str], now_ms: int) -> None:
+        """Replace the transactions that an asker holds open. Those of other producer ids are ignored."""
+        own = {each for each in held if each in self.waiting and self.waiting[each].producer == producer}
+        for transaction_id in self._held_by.get(asker, set()) - own:
+            self._drop_hold(transaction_id)
+            self._set_deadlines(self.waiting[transaction_id])
+
+        for transaction_id in own:
+            prepared = self.waiting[transaction_id]
+            earlier = self._drop_hold(transaction_id)
+            self._holds[transaction_id] = _Hold(asker, now_ms + HOLD_MS, (earlier or prepared).next_ms)
+            self._held_by.setdefault(asker, set()).add(transaction_id)
+            self._set_deadlines(prepared)
+
+    def wait_for_holders(self, now_ms: int) -> None:
+        """Give producers the time to tell again what they hold, after a restart, a fail-over or a stall."""
+        if self.waiting:
+            self._quiet_until_ms = now_ms + HOLD_MS
+
+    def uncounted(self, producer: str, asker: str, now_ms: int) -> Iterator[Prepared]:
+        """The checks that an asker gets beside those that are `due`.
+
+        These are the checks of what it holds, and the checks of the shared producer id that others have had before it.
+        """
+        for transaction_id in sorted(self._held_by.get(asker, ())):
+            prepared = self.waiting[transaction_id]
+            if prepared.producer == producer and prepared.limit and self._holds[transaction_id].next_ms <= now_ms:
+                yield prepared
+
+        if producer != SHARED_PRODUCER_ID:
+            return
+        for transaction_id, askers in self._shown_to.items():
+            if asker not in askers and not self._is_held(transaction_id, now_ms):
+                yield self.waiting[transaction_id]
+
+    def note_shown(self, prepared: Prepared, asker: str | None, now_ms: int, *, counted: bool) -> None:
+        """Note that a check goes to an asker, or with None to a client that does not name itself."""
+        transaction_id = prepared.transaction_id
+        hold = self._holds.get(transaction_id)
+        if hold is not None and hold.asker == asker:
+            hold.next_ms = now_ms + prepared.interval_ms
+
+        if prepared.producer != SHARED_PRODUCER_ID:
+            return
+        if counted:
+            self._shown_to[transaction_id] = set()
+        if asker is None:
+            self.shown_to_strangers.add(transaction_id)
+        elif transaction_id in self._shown_to:
+            self._shown_to[transaction_id].add(asker)
 
     def load(self, waiting: Iterable[Prepared], decided: Iterable[tuple[str, bool]]) -> None:
         """Load from a snapshot."""
@@ -137,11 +228,31 @@ class PreparedMessages:
         self.decided.update(decided)
 
     def _set_deadlines(self, prepared: Prepared) -> None:
-        self._rollbacks.put(prepared.transaction_id, prepared.end_ms)
+        transaction_id = prepared.transaction_id
+        hold = self._holds.get(transaction_id)
+        next_ms = prepared.next_ms if hold is None else max(prepared.next_ms, hold.until_ms)
+
         if prepared.checks < prepared.limit:
-            self._checks.setdefault(prepared.producer, Deadlines()).put(prepared.transaction_id, prepared.next_ms)
+            self._ends.put(transaction_id, prepared.expire_ms)
+            self._checks.setdefault(prepared.producer, Deadlines()).put(transaction_id, next_ms)
         else:
+            self._ends.put(transaction_id, min(next_ms, prepared.expire_ms))
             self._cancel_check(prepared)
+
+    def _is_held(self, transaction_id: str, now_ms: int) -> bool:
+        hold = self._holds.get(transaction_id)
+        return hold is not None and now_ms < hold.until_ms
+
+    def _drop_hold(self, transaction_id: str) -> _Hold | None:
+        hold = self._holds.pop(transaction_id, None)
+        if hold is None:
+            return None
+
+        held = self._held_by[hold.asker]
+        held.remove(transaction_id)
+        if not held:
+            del self._held_by[hold.asker]
+        return hold
 
     def _cancel_check(self, prepared: Prepared) -> None:
         checks = self._checks.get(prepared.producer)

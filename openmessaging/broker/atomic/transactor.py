@@ -85,21 +85,41 @@ class Transactor:
                 )
             )
         )
-        return placements[0] if placements else None
+        return placements[0] if commit and placements else None
 
-    def checks(self, producer: str, max_messages: int) -> list[InDoubt]:
-        """Issue due transaction checks; they are recorded with the next sync."""
+    def checks(
+        self, producer: str, max_messages: int, asker: str | None = None, held: Sequence[str] = ()
+    ) -> list[InDoubt]:
+        """Issue due transaction checks; they are recorded with the next sync. See `Driver.poll_checks`."""
         runner = self._runner
         with runner.lock:
             now_ms = runner.tick_locked()
-            entry = prepared.decide_checks(runner.engine, now_ms, producer, max_messages)
-            if not entry.operations:
+            engine = runner.engine
+            if asker is not None:
+                engine.prepared.hold(producer, asker, held[-engine.limits.max_prepared :], now_ms)
+
+            found = self._count_checks_locked(now_ms, producer, max_messages)
+            counted = bool(found)
+            if asker is not None and not counted:
+                found = prepared.uncounted_checks(engine, now_ms, producer, asker, max_messages)
+            if not found:
                 return []
-            runner.stage_locked(entry)
-            waiting = runner.engine.prepared.waiting
-            due = [self._in_doubt(waiting[each.transaction_id]) for each in entry.operations if type(each) is Checked]
+
+            for each in found:
+                engine.prepared.note_shown(each, asker, now_ms, counted=counted)
+            due = [self._in_doubt(each) for each in found]
+
         runner.confirm_leadership()
         return due
+
+    def _count_checks_locked(self, now_ms: int, producer: str, max_messages: int) -> list[Prepared]:
+        runner = self._runner
+        entry = prepared.decide_checks(runner.engine, now_ms, producer, max_messages)
+        if entry.operations:
+            runner.stage_locked(entry)
+
+        waiting = runner.engine.prepared.waiting
+        return [waiting[each.transaction_id] for each in entry.operations if type(each) is Checked]
 
     def in_doubt(self) -> list[InDoubt]:
         """Undecided messages, oldest first, as many as fit one response."""

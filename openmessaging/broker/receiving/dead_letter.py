@@ -15,7 +15,7 @@ from openmessaging.broker.group import HeldLease
 from openmessaging.broker.queue import Partition
 from openmessaging.broker.state import Contents
 from openmessaging.model.batch import size_of
-from openmessaging.model.dead_letter import PREFIX, gained, sent_back, why_it_stays
+from openmessaging.model.dead_letter import DUE, PREFIX, gained, sent_back, why_it_stays
 from openmessaging.model.driver.replay import Refused
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.message import Record
@@ -105,7 +105,7 @@ def move(
 
     With a `target`, they go to that queue and all its groups. With None, each goes back to its own queue and group.
     They keep their id, their priority and, if possible, their partition. They lose the dead-letter properties, except
-    for the redrive count.
+    for the redrive count. A prepared message that was given up goes to all groups, and not before its due time.
 
     A dead letter is refused if its origin is unknown, if it was redriven `max_redrives` times, if its queue is not
     `allowed`, or if its group is gone and other groups would get it.
@@ -141,6 +141,11 @@ def move(
             record.properties = sent_back(properties)
             draft.require_queue(name)
             number = _original_partition(draft, name, properties)
+            due_ms = properties.get(DUE)
+            if isinstance(due_ms, int) and due_ms > draft.now_ms:
+                draft.place_delayed(name, number, batches([record], draft.now_ms)[0], [due_ms])
+                continue
+
             only_for = None if group is None else group.id
             by_destination.setdefault((name, number, _priority_of(record), only_for), []).append(record)
 

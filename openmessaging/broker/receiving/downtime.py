@@ -24,6 +24,8 @@ RESUME_GRACE_MS = 5_000
 def extend_leases(runner: Runner, opening_ms: int) -> None:
     """Move deadlines by the downtime. Call it before the first tick; `opening_ms` is when recovery began."""
     with runner.lock:
+        if runner.replicated:
+            runner.engine.prepared.wait_for_holders(runner.clock.now_ms())
         if not _has_resumable_leases(runner):
             return
 
@@ -45,8 +47,15 @@ def extend_after_stall_locked(runner: Runner, stalled_ms: int, now_ms: int) -> N
 
     Each tick moves a batch of them, and no lease expires until all are moved.
     """
+    runner.engine.prepared.wait_for_holders(now_ms)
     steps = _extend(runner, lambda lease: lease.deadline_ms - stalled_ms, now_ms, now_ms)
     runner.before_expiry = chain(runner.before_expiry or (), steps)
+
+
+def wait_for_holders(runner: Runner) -> None:
+    """Give a server's clients time to tell which prepared messages they still hold, before any is checked."""
+    with runner.lock:
+        runner.engine.prepared.wait_for_holders(runner.clock.now_ms())
 
 
 def record_stop(runner: Runner) -> None:

@@ -103,14 +103,14 @@ async def check_commit(kit: Kit) -> None:
 
 @case("transactions.check-rollback", CHECK, HALF, seconds=CHECKED)
 async def check_rollback(kit: Kit) -> None:
-    """A rollback by the check listener drops the message."""
+    """A message that the check listener rolls back is not delivered."""
     queue = await _checked(kit, "rollback")
     await (await kit.pull(queue)).nothing(0.8)
 
 
 @case("transactions.check-unknown", CHECK, HALF, seconds=CHECKED)
 async def check_unknown(kit: Kit) -> None:
-    """A listener that answers unknown is asked again, up to the configured limit; then the message is dropped."""
+    """A listener that answers unknown is asked again, and the message is not delivered."""
     producer, _ = await _prepare(kit, "unknown", first=0.1, interval=0.2, limit=2)
     equal(len(await producer.do("checks", count=2, timeout=_time_for(kit, 2))), 2, "times asked")
     await (await kit.pull(kit.queue())).nothing(1.0)

@@ -107,6 +107,10 @@ class BlockingEmbeddedDriver(Admin, BackupAdmin, DriverDefaults):
         """Return the prepared messages of a producer that are due for a status check."""
         return self.transactor.checks(producer, max_messages)
 
+    def poll_checks(self, producer: str, max_messages: int, asker: str, held: Sequence[str]) -> list[InDoubt]:
+        """Note the transactions that a producer holds open, and return the checks that are due for it."""
+        return self.transactor.checks(producer, max_messages, asker, held)
+
     def list_transactions(self) -> list[InDoubt]:
         """Return all prepared messages that are neither committed nor rolled back."""
         return self.transactor.in_doubt()

@@ -110,7 +110,8 @@ class RocketmqDriver(PartialDriver):
         synced = options.sync_flush or settings.get("flushDiskType") == "SYNC_FLUSH"
         durability = Durability.FSYNC if synced else Durability.MEMORY
         self._sender = Sender(proxy, self._topics, durability, self._delayed.sent if self._delayed else None)
-        self._prepared = Prepared(proxy, self._topics, brokers)
+        last_check = int(settings.get("transactionCheckMax", 15))
+        self._prepared = Prepared(proxy, self._topics, brokers, self._sender, last_check)
         unsynced = bool(settings) and not synced
         self._checks = Checks(
             proxy,
@@ -153,6 +154,11 @@ class RocketmqDriver(PartialDriver):
     async def check_transactions(self, producer: str, max_messages: int) -> list[InDoubt]:
         """The brokers' pending transaction checks for a producer id."""
         return await self._prepared.asked(producer, max_messages)
+
+    async def poll_checks(self, producer: str, max_messages: int, asker: str, held: Sequence[str]) -> list[InDoubt]:
+        """As `check_transactions`. Holds count only within this access point, since brokers choose whom they ask."""
+        self._prepared.hold(asker, held)
+        return await self._prepared.asked(producer, max_messages, asker)
 
     # ---- receiving -------------------------------------------------------------------------------------------------
 

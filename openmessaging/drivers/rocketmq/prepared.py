@@ -5,13 +5,18 @@ sent at the broker's next transaction check.
 
 A broker checks with any registered producer of the topic. The name server stores the topics of each producer id, so
 that a new process gets the checks for transactions that an earlier one left open.
+
+Brokers set a message aside after their last check, where no redrive finds it. So it is given up at that check at the
+latest: its dead letter is stored first, and then it is rolled back.
 """
 
 from __future__ import annotations
 
+import logging
 import math
 import time
 from collections import OrderedDict
+from collections.abc import Sequence
 from functools import partial
 from typing import Any
 from urllib.parse import quote, unquote
@@ -19,6 +24,7 @@ from urllib.parse import quote, unquote
 import msgspec
 
 from openmessaging.drivers.mapping import unpacked
+from openmessaging.drivers.partial import dead_letter as store_dead_letters
 from openmessaging.drivers.rocketmq.client import Client
 from openmessaging.drivers.rocketmq.codec import PREPARED, from_native
 from openmessaging.drivers.rocketmq.connection import Proxy
@@ -26,11 +32,15 @@ from openmessaging.drivers.rocketmq.failures import ConnectionLost, ProxyError
 from openmessaging.drivers.rocketmq.names import NAMES
 from openmessaging.drivers.rocketmq.remoting import Brokers
 from openmessaging.drivers.rocketmq.route import TRANSACTION
-from openmessaging.drivers.rocketmq.sender import CLIENT, native_for
+from openmessaging.drivers.rocketmq.sender import CLIENT, Sender, native_for
 from openmessaging.drivers.rocketmq.topics import Topics
+from openmessaging.model import dead_letter
 from openmessaging.model.batch import encode_own
 from openmessaging.model.driver.transaction import InDoubt, Preparation
-from openmessaging.model.errors import transaction_error
+from openmessaging.model.errors import OMSRuntimeException, transaction_error
+from openmessaging.model.message import Record
+
+logger = logging.getLogger("openmessaging")
 
 _REMEMBERED = 10_000
 """The number of transactions remembered for late checks."""
@@ -46,12 +56,18 @@ class _HalfMessage(msgspec.Struct):
     asked: bool = False
     decision: bool | None = None
     checks: int = 0
+    giving_up: bool = False
+    """Whether its dead letter is being stored, or is stored."""
 
 
 class Prepared:
-    """The prepared messages of an access point's producers."""
+    """The prepared messages of an access point's producers. `last_check` is the brokers' `transactionCheckMax`."""
 
-    def __init__(self, proxy: Proxy, topics: Topics, brokers: Brokers | None) -> None:
+    def __init__(self, proxy: Proxy, topics: Topics, brokers: Brokers | None, sender: Sender, last_check: int) -> None:
+        self._sender = sender
+        self._last_check = last_check
+        self._holders: dict[str, str] = {}
+        """The asker that holds each open transaction."""
         self._proxy = proxy
         self._brokers = brokers
         self._topics = topics
@@ -114,11 +130,15 @@ class Prepared:
         if half is None:
             step = "End it where it was prepared, or answer when the listener is asked"
             raise transaction_error(f"the transaction {transaction_id} is not known here", next_step=step)
+        if half.giving_up and half.decision is False and commit:
+            step = "Redrive its message: see `oms dead-letter list QUEUE prepared`"
+            raise transaction_error(f"the transaction {transaction_id} was given up", next_step=step)
         if half.decision is not None:
             if half.decision is not commit:
                 raise transaction_error(f"the transaction {transaction_id} already ended with the opposite decision")
             return
         half.decision = commit
+        self._holders.pop(transaction_id, None)
         for doubts in self._doubts.values():
             doubts.pop(transaction_id, None)
         await self._proxy.retry(f"transaction {transaction_id}", lambda: self._send_decision(half))
@@ -137,8 +157,13 @@ class Prepared:
         except ProxyError:
             return  # expired on the proxy; the broker will send a check
 
-    async def asked(self, producer: str, maximum: int) -> list[InDoubt]:
-        """The transaction checks for a producer id since the last call."""
+    def hold(self, asker: str, held: Sequence[str]) -> None:
+        """Replace the transactions that a producer holds open. Other access points do not learn of them."""
+        of_others = {transaction_id: holder for transaction_id, holder in self._holders.items() if holder != asker}
+        self._holders = of_others | dict.fromkeys(held, asker)
+
+    async def asked(self, producer: str, maximum: int, asker: str | None = None) -> list[InDoubt]:
+        """The transaction checks for a producer id since the last call, except of what another asker holds."""
         now = time.monotonic()
         if self._brokers is not None and now > self._looked.get(producer, -_LOOKUP_INTERVAL) + _LOOKUP_INTERVAL:
             self._looked[producer] = now
@@ -150,7 +175,8 @@ class Prepared:
             except (ConnectionLost, ProxyError):
                 return []
         doubts = self._doubts.get(producer, {})
-        return [doubts.pop(each) for each in list(doubts)[:maximum]]
+        for_asker = [each for each in doubts if self._holders.get(each, asker) == asker]
+        return [doubts.pop(each) for each in for_asker[:maximum]]
 
     def _on_command(self, command: Any) -> None:
         """Handle a transaction check."""
@@ -160,21 +186,47 @@ class Prepared:
         message = question.message
         record = from_native(message)
         transaction_id = str((record.headers or {}).get("transactionId") or question.transaction_id)
+        brokers_checks = int(message.user_properties.get("TRANSACTION_CHECK_TIMES", 1))
         half = self._halves.get(transaction_id)
-        if half is not None:
+        if half is None:
+            half = _HalfMessage("", "", "", checks=brokers_checks)
+        elif transaction_id not in self._holders:
             half.checks += 1  # the broker's own count includes checks that reached no producer
-        else:
-            half = _HalfMessage("", "", "", checks=int(message.user_properties.get("TRANSACTION_CHECK_TIMES", 1)))
         half.topic, half.message_id = message.topic.name, message.system_properties.message_id
         half.native_id, half.asked = question.transaction_id, True
         self._remember(transaction_id, half)
+
         limit, _, producer = message.user_properties.get(PREPARED, "").partition(" ")
-        if half.decision is None and limit.isdecimal() and half.checks > int(limit):
-            half.decision = False
         if half.decision is not None:
             self._proxy.spawn(partial(self._send_decision, half))
-        elif producer:  # otherwise another client prepared it
+            return
+        if not producer or half.giving_up:  # Without a producer id, another library has prepared it.
+            return
+
+        is_over_limit = limit.isdecimal() and half.checks > int(limit)
+        if is_over_limit or brokers_checks >= self._last_check:
+            half.giving_up = True
+            self._proxy.spawn(partial(self._give_up, transaction_id, half, unquote(producer), record))
+        else:
             self._doubt(transaction_id, half, unquote(producer), record)
+
+    async def _give_up(self, transaction_id: str, half: _HalfMessage, producer: str, record: Record) -> None:
+        """Store a half message as a dead letter, and then roll it back."""
+        queue = NAMES.queue_of(half.topic) or half.topic
+        reason = "its checks brought no decision"
+        facts = dead_letter.gained_undecided(reason, queue, None, transaction_id, producer, time.time_ns() // 1_000_000)
+        record.properties = {**(record.properties or {}), **facts}
+        name = dead_letter.queue_of(queue, dead_letter.PREPARED_GROUP)
+        try:
+            await store_dead_letters(self._sender.put_anywhere, name, [record])
+        except OMSRuntimeException as failure:
+            half.giving_up = False
+            logger.error("the transaction %s stays undecided, since it cannot be given up: %s", transaction_id, failure)
+            return
+
+        logger.warning("%s", dead_letter.undecided_warning(transaction_id, queue, reason))
+        if half.decision is None:
+            await self.end(transaction_id, False)
 
     def _doubt(self, transaction_id: str, half: _HalfMessage, producer: str, record: Any) -> None:
         now_ms = time.time_ns() // 1_000_000

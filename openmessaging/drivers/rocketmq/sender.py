@@ -87,6 +87,10 @@ class Sender:
         await asyncio.gather(*(store(queue, indexes) for queue, indexes in queues.items()))
         return [outcomes[index] for index in range(len(batches))]
 
+    async def put_anywhere(self, batches: Sequence[OutgoingBatch]) -> list[Outcome]:
+        """As `put`, to any partition."""
+        return await self.put([msgspec.structs.replace(batch, partition=None) for batch in batches])
+
     def _written(self, topic: Topic, index: int, batch: OutgoingBatch) -> list[Outgoing]:
         wanted = batch.partition if topic.ordered else None
         if wanted is not None:

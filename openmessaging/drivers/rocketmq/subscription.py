@@ -6,16 +6,14 @@ import logging
 import time
 from collections.abc import Sequence
 
-import msgspec
-
 from openmessaging.drivers.consuming import ForeignSubscription
-from openmessaging.drivers.partial import Outcome, dead_letter
+from openmessaging.drivers.partial import dead_letter
 from openmessaging.drivers.rocketmq.dead_letters import DLQ
 from openmessaging.drivers.rocketmq.sender import Sender
 from openmessaging.drivers.rocketmq.source import LONGEST_LEASE, RocketmqSource
 from openmessaging.model.errors import Code, OMSRuntimeException, bad_argument
 from openmessaging.model.message import Record
-from openmessaging.model.spi import OutgoingBatch, SubscriptionSpec
+from openmessaging.model.spi import SubscriptionSpec
 
 logger = logging.getLogger("openmessaging")
 
@@ -46,7 +44,7 @@ class RocketmqSubscription(ForeignSubscription):
         """Store dead letters. Every consumer may use the group's own queue, also with few rights or no name server."""
         if not self._native:
             try:
-                return await dead_letter(self._put_anywhere, queue, records)
+                return await dead_letter(self._sender.put_anywhere, queue, records)
             except OMSRuntimeException as failure:
                 if failure.code not in _NEVER_STORED:
                     raise
@@ -54,6 +52,3 @@ class RocketmqSubscription(ForeignSubscription):
                     self._warned = True
                     logger.warning("dead letters go to %s%s, without their reason: %s", DLQ, self._pop.group, failure)
         return await self._pop.forward({str((record.headers or {}).get("messageId")) for record in records})
-
-    async def _put_anywhere(self, batches: Sequence[OutgoingBatch]) -> Sequence[Outcome]:
-        return await self._sender.put([msgspec.structs.replace(batch, partition=None) for batch in batches])

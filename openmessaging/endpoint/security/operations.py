@@ -141,6 +141,7 @@ TABLE: dict[str, Rule] = {
     "prepare": Rule(lambda _, given: [(SEND, given["preparation"].batch.destination)]),
     "end_transaction": _on_named(SEND, "transaction", "transaction_id"),
     "check_transactions": _on_named(SEND, "checks", "producer"),
+    "poll_checks": _on_named(SEND, "checks", "producer"),
     "list_transactions": Rule(_free, keep=(BROWSE, lambda each: each.destination)),
     # receiving and reading
     "subscribe": Rule(lambda _, given: [(RECEIVE, f"{given['spec'].destination}/{given['spec'].group}")]),

@@ -10,6 +10,9 @@ from openmessaging.model.arguments.conversion import StoredSeconds
 from openmessaging.model.driver.routing import RouteResult
 from openmessaging.model.spi import OutgoingBatch
 
+SHARED_PRODUCER_ID = "default"
+"""The id of all producers that were given none. Unrelated programs may have it in common."""
+
 
 class Settlement(msgspec.Struct, frozen=True, gc=False):
     """Messages of a lease that `Driver.commit` settles."""
@@ -31,9 +34,9 @@ class TransactionCheck(msgspec.Struct, frozen=True):
     interval: StoredSeconds = 30.0
     """Seconds between checks, and to wait after the last one. Default: 30."""
     limit: int = 15
-    """The message is rolled back after this many unanswered checks. Default: 15."""
+    """The message becomes a dead letter after this many checks without a decision. Default: 15."""
     expire: StoredSeconds = 86_400.0
-    """The message is rolled back after this many seconds, even if no producer could be asked. Default: 86,400."""
+    """The message becomes a dead letter after this many seconds, even if nobody was asked. Default: 86,400."""
 
 
 class Preparation(msgspec.Struct, frozen=True, gc=False):

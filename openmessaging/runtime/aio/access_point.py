@@ -379,7 +379,8 @@ class AccessPoint(Openable):
             name: A name makes sends idempotent across reconnects and restarts. When another producer starts with the
                 same name, this one is fenced: all its further sends fail. Default: no name.
             producer_id: Producers with the same id answer the transaction checks for each other's prepared messages.
-                Default: the attribute `PRODUCER_ID`, or else `default`.
+                Default: the attribute `PRODUCER_ID`, or else `default`. Unrelated programs may share that one, so
+                with it a listener can roll back only what this producer has prepared.
             transaction_state_check_listener: Decides whether to commit a prepared message that is in doubt. `prepare`
                 requires this listener. Default: none.
             transaction_check: When and how often that listener is called. Default: `TransactionCheck()`.

@@ -100,7 +100,7 @@ def test_a_queue_that_was_made_anew_with_fewer_partitions_still_gets_it(broker: 
     assert broker.engine.queues[QUEUE].partitions[0].end == 2
 
 
-def test_checks_come_at_their_times_and_the_limit_rolls_back(broker: Broker) -> None:
+def test_checks_come_at_their_times_and_the_limit_gives_up(broker: Broker) -> None:
     prepare(broker, "a")
     assert checks(broker) == []
     broker.now += 6_000
@@ -116,7 +116,9 @@ def test_checks_come_at_their_times_and_the_limit_rolls_back(broker: Broker) -> 
     assert broker.tick() is None
     broker.now += 1
     assert checks(broker) == []
-    assert broker.tick().operations == [Decide("a", False)]
+    assert broker.tick().operations[-1] == Decide("a", False)
+    assert broker.engine.queues[f"{QUEUE}.prepared.dead-letter"].partitions[0].end == 1
+    assert broker.replayed().snapshot() == broker.engine.snapshot()
     assert broker.engine.next_deadline() is None
     with pytest.raises(OMSTransactionException, match="rolled back"):
         end(broker, "a", True)
@@ -128,7 +130,7 @@ def test_with_nobody_to_ask_it_waits_until_it_expires(broker: Broker) -> None:
     broker.now += 3_599_999
     assert broker.tick() is None
     broker.now += 1
-    assert broker.tick().operations == [Decide("a", False)]
+    assert broker.tick().operations[-1] == Decide("a", False)
 
 
 def test_a_snapshot_keeps_who_waits_and_what_was_decided(broker: Broker) -> None:

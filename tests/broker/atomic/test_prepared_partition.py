@@ -31,7 +31,7 @@ def test_the_oldest_that_waits_holds_the_rest():
     assert state.decided == {"b": True, "a": False, "c": True}
 
 
-def test_when_the_next_is_rolled_back():
+def test_when_the_next_is_given_up():
     state = PreparedMessages()
     assert state.next_end() is None
     state.add(waiting("a", 0))

@@ -34,6 +34,7 @@ EXAMPLES: dict[str, tuple[dict[str, Any], list[str]]] = {
     "open_producer": ({"name": "till"}, ["send sales://tills"]),
     "prepare": ({"preparation": Some(batch=BATCH)}, [f"send {Q}"]),
     "end_transaction": ({"transaction_id": "t", "commit": True}, ["send sales://prepared"]),
+    "poll_checks": ({"producer": "p", "max_messages": 9, "asker": "a", "held": []}, ["send sales://asked"]),
     "check_transactions": ({"producer": "p", "max_messages": 9}, ["send sales://asked"]),
     "subscribe": ({"spec": Some(destination=Q, group=G)}, [f"receive {Q}/{G}"]),
     "read": ({"destination": Q, "partition": 0, "offset": 0, "max_messages": 1}, [f"browse {Q}"]),

@@ -49,7 +49,7 @@ async def letters(
 
     Raises `Code.DESTINATION_NOT_FOUND`.
     """
-    name = await _dead_letter_queue(driver, queue, group)
+    name = await dead_letter_queue(driver, queue, group)
     if not _moves(driver):
         if not await exists(driver, name):
             return []
@@ -78,15 +78,31 @@ def _moves(driver: Driver) -> bool:
     return Capability.PEEK in driver.capabilities
 
 
-async def _dead_letter_queue(driver: Driver, queue: str, group: str) -> str:
+async def dead_letter_queue(driver: Driver, queue: str, group: str) -> str:
+    """The name of a group's dead-letter queue, or of that for the prepared messages that were given up.
+
+    Raises `Code.DESTINATION_NOT_FOUND`.
+    """
     try:
         return (await driver.describe_group(queue, group)).dead_letter_queue
     except OMSUnsupportException:
         return dead_letter.queue_of(queue, group)
+    except OMSDestinationException:
+        name = dead_letter.queue_of(queue, group)
+        if _is_for_prepared(driver, group) and (await exists(driver, name) or await exists(driver, queue)):
+            return name
+        raise
+
+
+def _is_for_prepared(driver: Driver, group: str) -> bool:
+    return group == dead_letter.PREPARED_GROUP and Capability.PREPARE in driver.capabilities
 
 
 async def other_groups_warning(driver: Driver, queue: str, group: str, target: str | None) -> str | None:
     """Name the groups that have had a group's dead letters and would get them again by a redrive; None without any."""
+    if _is_for_prepared(driver, group):  # No group has had them.
+        return None
+
     info = await driver.describe_queue(queue)
     others = ", ".join(name for name in info.groups if name != group)
     if not others or target not in (None, queue):
@@ -136,7 +152,7 @@ class Redrive:
         if self._limit:
             if warning := await other_groups_warning(self._driver, queue, group, self._target):
                 logger.warning("%s", warning)
-            name = (await self._driver.describe_group(queue, group)).dead_letter_queue
+            name = await dead_letter_queue(self._driver, queue, group)
             lease = self._driver.traits.lease_within(_LEASE)
             config = GroupConfig(invisible_time=lease, backoff=Backoff(max_delivery=1_000_000))
             subscription = await self._driver.subscribe(SubscriptionSpec(name, GROUP, config, update=True))
@@ -144,7 +160,7 @@ class Redrive:
         return RedriveReport(len(found), len(wanted), self._moved, self._refused)
 
     async def _resend(self, queue: str, group: str, progress: Callable[[int], object] | None) -> RedriveReport:
-        name = await _dead_letter_queue(self._driver, queue, group)
+        name = await dead_letter_queue(self._driver, queue, group)
         if not await exists(self._driver, name):
             return RedriveReport(0, 0, 0, [])
         async with HeldLetters(self._driver, name, MAX_LETTERS, MAX_LETTER_BYTES) as held:

@@ -198,7 +198,7 @@ async def exists(driver: Driver, queue: str) -> bool:
 def _sent_back(letter: Message, queue: str, group: str | None) -> Record:
     record = letter.record
     properties = dead_letter.sent_back(record.properties or {})
-    if group is not None:
+    if group is not None and not dead_letter.is_undecided(record.properties or {}):
         properties |= {dead_letter.ONLY_FOR: group, dead_letter.ONLY_IN: queue}
     headers = {name: value for name, value in (record.headers or {}).items() if name not in _OF_THE_LETTER}
     return Record(record.data, record.message_key, properties, headers)

@@ -569,7 +569,8 @@ class ResourceManager:
 
         Args:
             queue: The queue that the group consumes.
-            group: The name of the consumer group.
+            group: The name of the consumer group. With `prepared`, the prepared messages that were given up are
+                delivered to all groups.
             to: Send the messages to this queue instead, for all its groups. Default: their original queue.
             where: Selects the messages to move. It is an SQL condition, a function that takes a message, or a mapping
                 of required property values, in which `key` means the message key. Default: all.

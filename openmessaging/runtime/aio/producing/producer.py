@@ -41,7 +41,13 @@ from openmessaging.runtime.result import SendResult, SendResults
 from openmessaging.runtime.rpc import Replies, broker_timeout, check_timeout
 from openmessaging.runtime.state import ServiceState
 from openmessaging.runtime.timing import due_from_now
-from openmessaging.runtime.transaction_check import CheckFunction, TransactionStateCheckListener, check_of, check_times
+from openmessaging.runtime.transaction_check import (
+    CheckFunction,
+    OwnTransactions,
+    TransactionStateCheckListener,
+    check_of,
+    check_times,
+)
 
 if TYPE_CHECKING:
     from openmessaging.runtime.aio.access_point import AccessPoint
@@ -100,6 +106,7 @@ class Producer(Service):
         self._producer_id = producer_id
         self._listener = listener
         self._transaction_check = check_times(transaction_check or TransactionCheck())
+        self._own_transactions = OwnTransactions()
         self._checker: Checker | None = None
         self._preparer: Preparer = None  # type: ignore[assignment] # set once started
 
@@ -400,6 +407,9 @@ class Producer(Service):
         Call `commit` on the result to deliver the message, or `rollback` to drop it. If you call neither, the
         transaction state check listener of a producer with the same producer id decides. That works even after the
         producer or the broker has restarted. `TransactionCheck` sets when the listener is asked.
+
+        Keep the result while you do the work: until then, no check rolls the message back. A message that no check
+        decides becomes a dead letter, which `ResourceManager.redrive(queue, "prepared")` delivers.
 
         Returns:
             The prepared message, with its `transaction_id`.
@@ -748,9 +758,9 @@ class Producer(Service):
             self._outbox = Outbox(driver, self._packer, *self._settings)
 
         times = self._transaction_check
-        self._preparer = Preparer(driver, self._packer, self._producer_id, times, self._timeout)
+        self._preparer = Preparer(driver, self._packer, self._producer_id, times, self._timeout, self._own_transactions)
         if self._listener is not None and Capability.PREPARE in driver.capabilities:
-            self._checker = Checker(driver, self._producer_id, check_of(self._listener), times)
+            self._checker = Checker(driver, self._producer_id, check_of(self._listener), times, self._own_transactions)
 
         self._access_point.attach(self)
 

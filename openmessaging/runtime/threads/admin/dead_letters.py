@@ -50,7 +50,7 @@ def letters(
 
     Raises `Code.DESTINATION_NOT_FOUND`.
     """
-    name = _dead_letter_queue(driver, queue, group)
+    name = dead_letter_queue(driver, queue, group)
     if not _moves(driver):
         if not exists(driver, name):
             return []
@@ -79,15 +79,31 @@ def _moves(driver: Driver) -> bool:
     return Capability.PEEK in driver.capabilities
 
 
-def _dead_letter_queue(driver: Driver, queue: str, group: str) -> str:
+def dead_letter_queue(driver: Driver, queue: str, group: str) -> str:
+    """The name of a group's dead-letter queue, or of that for the prepared messages that were given up.
+
+    Raises `Code.DESTINATION_NOT_FOUND`.
+    """
     try:
         return (driver.describe_group(queue, group)).dead_letter_queue
     except OMSUnsupportException:
         return dead_letter.queue_of(queue, group)
+    except OMSDestinationException:
+        name = dead_letter.queue_of(queue, group)
+        if _is_for_prepared(driver, group) and (exists(driver, name) or exists(driver, queue)):
+            return name
+        raise
+
+
+def _is_for_prepared(driver: Driver, group: str) -> bool:
+    return group == dead_letter.PREPARED_GROUP and Capability.PREPARE in driver.capabilities
 
 
 def other_groups_warning(driver: Driver, queue: str, group: str, target: str | None) -> str | None:
     """Name the groups that have had a group's dead letters and would get them again by a redrive; None without any."""
+    if _is_for_prepared(driver, group):  # No group has had them.
+        return None
+
     info = driver.describe_queue(queue)
     others = ", ".join(name for name in info.groups if name != group)
     if not others or target not in (None, queue):
@@ -137,7 +153,7 @@ class Redrive:
         if self._limit:
             if warning := other_groups_warning(self._driver, queue, group, self._target):
                 logger.warning("%s", warning)
-            name = (self._driver.describe_group(queue, group)).dead_letter_queue
+            name = dead_letter_queue(self._driver, queue, group)
             lease = self._driver.traits.lease_within(_LEASE)
             config = GroupConfig(invisible_time=lease, backoff=Backoff(max_delivery=1_000_000))
             subscription = self._driver.subscribe(SubscriptionSpec(name, GROUP, config, update=True))
@@ -145,7 +161,7 @@ class Redrive:
         return RedriveReport(len(found), len(wanted), self._moved, self._refused)
 
     def _resend(self, queue: str, group: str, progress: Callable[[int], object] | None) -> RedriveReport:
-        name = _dead_letter_queue(self._driver, queue, group)
+        name = dead_letter_queue(self._driver, queue, group)
         if not exists(self._driver, name):
             return RedriveReport(0, 0, 0, [])
         with HeldLetters(self._driver, name, MAX_LETTERS, MAX_LETTER_BYTES) as held:

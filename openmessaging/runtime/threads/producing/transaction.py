@@ -9,17 +9,24 @@ Source: runtime interface 1.0.0, "prepare" and "transaction state check listener
 
 from __future__ import annotations
 
-import secrets
 from collections.abc import Iterable, Sequence
-from contextlib import ExitStack
-from dataclasses import dataclass
+from contextlib import ExitStack, suppress
+from dataclasses import dataclass, field
+from math import inf
+from time import monotonic
 from typing import TYPE_CHECKING, Any, Self, Unpack, overload
 
 from openmessaging.model.arguments.conversion import shown
 from openmessaging.model.arguments.keywords import MessageFields
 from openmessaging.model.arguments.signatures import shows_options
 from openmessaging.model.batch import attributes_of, is_at_most_once
-from openmessaging.model.driver.transaction import InDoubt, Preparation, Settlement, TransactionCheck
+from openmessaging.model.driver.transaction import (
+    SHARED_PRODUCER_ID,
+    InDoubt,
+    Preparation,
+    Settlement,
+    TransactionCheck,
+)
 from openmessaging.model.errors import (
     Code,
     ErrorKind,
@@ -41,7 +48,7 @@ from openmessaging.runtime.state import TransactionState
 from openmessaging.runtime.threads.consuming.message import ReceivedMessage, by_lease
 from openmessaging.runtime.threads.primitives import Driver, Event, SupervisedTask, call, call_within, is_failure
 from openmessaging.runtime.timing import is_timed
-from openmessaging.runtime.transaction_check import CheckFunction, TransactionStateCheckContext
+from openmessaging.runtime.transaction_check import CheckFunction, OwnTransactions, TransactionStateCheckContext
 
 if TYPE_CHECKING:
     from openmessaging.runtime.threads.producing.outbox import Outbox
@@ -50,6 +57,8 @@ _AT_ONCE = 32
 """Transaction checks fetched per driver call."""
 _GRACE = 5.0
 """Seconds that stopping waits for a check that runs."""
+_UPGRADE_INTERVAL = 30.0
+"""Seconds after which a server without `poll_checks`, as up to 0.5.0, is tried again."""
 
 
 class Transaction:
@@ -217,6 +226,7 @@ class Preparer:
     producer_id: str
     times: TransactionCheck
     timeout: float
+    own: OwnTransactions = field(default_factory=OwnTransactions)
 
     def prepare(self, message: Message) -> TransactionalResult:
         """Store a message that stays invisible until it is committed; see `Producer.prepare`."""
@@ -225,23 +235,38 @@ class Preparer:
         partition, _, priority = ANYWHERE
         if is_directed(message.record):
             partition, _, priority = route_of(message, call(self.driver.partition_count, name))
-        transaction_id = secrets.token_hex(16)
+        transaction_id = self.own.new_id()
         headers = {**(record.headers or {}), "transactionId": transaction_id}
         marked = Record(record.data, record.message_key, record.properties, headers)
         timed = is_timed(message.record.headers)
         batch, origin = self.packer.pack(name, partition, (marked,), attributes_of((marked,)), timed, priority)
         preparation = Preparation(batch, transaction_id, self.producer_id, self.times)
-        call_within(self.timeout, self.driver.prepare, preparation)
+
+        # The hold comes first, since a check may arrive before the answer does.
+        result = TransactionalResult(self.driver, origin.header("messageId", 0), transaction_id, self.own)
+        try:
+            call_within(self.timeout, self.driver.prepare, preparation)
+        except BaseException:
+            self.own.release(transaction_id)
+            raise
+
         message.origin = origin
         message.position = 0
-        return TransactionalResult(self.driver, origin.header("messageId", 0), transaction_id)
+        return result
 
 
 class TransactionalResult:
-    """A message that `Producer.prepare` has stored. It is delivered after you call `commit`."""
+    """A message that `Producer.prepare` has stored. It is delivered after you call `commit`.
 
-    def __init__(self, driver: Driver, message_id: str, transaction_id: str) -> None:
+    Until you call `commit` or `rollback`, and as long as you keep this object, no transaction check rolls it back.
+    """
+
+    def __init__(
+        self, driver: Driver, message_id: str, transaction_id: str, own: OwnTransactions | None = None
+    ) -> None:
         self._driver = driver
+        self._own = own or OwnTransactions()
+        self._own.hold(transaction_id, self)
         self.message_id = message_id
         """The id of the message, which it keeps when it is delivered."""
         self.transaction_id = transaction_id
@@ -253,8 +278,8 @@ class TransactionalResult:
         """Deliver the message, and return when that decision is durable. A second call does nothing.
 
         Raises:
-            OMSTransactionException: The message was rolled back: by you, by a transaction check, or because too many
-                checks went unanswered (`ErrorKind.TRANSACTION_STATE`).
+            OMSTransactionException: The message was rolled back by you or by a transaction check, or it was given up
+                and is a dead letter (`ErrorKind.TRANSACTION_STATE`).
         """
         self._end(TransactionState.COMMITTED)
 
@@ -271,7 +296,11 @@ class TransactionalResult:
             return
         if self.state is not TransactionState.OPEN:
             raise transaction_error(f"the transaction {self.transaction_id} is over: {self.state}")
-        call(self._driver.end_transaction, self.transaction_id, wanted is TransactionState.COMMITTED)
+
+        try:
+            call(self._driver.end_transaction, self.transaction_id, wanted is TransactionState.COMMITTED)
+        finally:  # The work is over. If the decision was lost, a check has to find it out.
+            self._own.release(self.transaction_id)
         self.state = wanted
 
     def __repr__(self) -> str:
@@ -279,34 +308,89 @@ class TransactionalResult:
 
 
 class Checker:
-    """Polls for in-doubt messages of a producer id and passes them to the check listener."""
+    """Polls for in-doubt messages of a producer id and passes them to the check listener.
 
-    def __init__(self, driver: Driver, producer_id: str, check: CheckFunction, times: TransactionCheck) -> None:
+    Each poll also tells the broker which transactions the producer holds open, so that no other producer is asked.
+    """
+
+    def __init__(
+        self,
+        driver: Driver,
+        producer_id: str,
+        check: CheckFunction,
+        times: TransactionCheck,
+        own: OwnTransactions | None = None,
+    ) -> None:
         self._driver = driver
         self._producer_id = producer_id
         self._check = check
+        self._own = own or OwnTransactions()
         self._pause = max(min(times.first, times.interval, 2.0) / 2, 0.005)
+        self._is_asking = False
+        self._without_holds_until = -inf
         self._stopped = Event()
+
+        if producer_id == SHARED_PRODUCER_ID:
+            logger.warning(
+                "a producer has a check listener but no producer id. It may be asked about the prepared messages of "
+                "other programs, so its listener can roll back only those that it has prepared itself. "
+                "Give create_producer a producer_id"
+            )
         self._task = SupervisedTask("transaction-checker", self._run)
+        self._holder = SupervisedTask("transaction-holder", self._keep_holds)
 
     def stop(self) -> None:
         """Stop polling, and let a running check finish."""
         self._stopped.set()
-        if not self._task.join(_GRACE):
-            self._task.cancel()
+        for task in (self._task, self._holder):
+            if not task.join(_GRACE):
+                task.cancel()
 
     def _run(self) -> None:
         while not self._stopped.is_set():
             try:
-                while checks := call(self._driver.check_transactions, self._producer_id, _AT_ONCE):
-                    for each in checks:
-                        if not self._stopped.is_set():
-                            self._ask(each)
+                while not self._stopped.is_set() and (checks := self._poll(_AT_ONCE, self._own.held())):
+                    self._ask_all(checks)
             except OMSRuntimeException as failure:
                 logger.warning("asking for transaction checks failed, trying again: %s", failure)
             self._stopped.wait_within(self._pause)
 
+        if self._own.held():
+            with suppress(OMSRuntimeException):  # The holds also end by themselves.
+                self._poll(0, [])
+
+    def _keep_holds(self) -> None:
+        """Renew the holds while a slow listener keeps `_run` from polling."""
+        while not self._stopped.wait_within(self._pause):
+            if self._is_asking and (held := self._own.held()):
+                with suppress(OMSRuntimeException):  # The next poll of `_run` reports it.
+                    self._poll(0, held)
+
+    def _poll(self, count: int, held: list[str]) -> list[InDoubt]:
+        driver = self._driver
+        if monotonic() >= self._without_holds_until:
+            try:
+                return list(call(driver.poll_checks, self._producer_id, count, self._own.asker, held))
+            except OMSRuntimeException as failure:
+                if failure.kind != ErrorKind.UNSUPPORTED:
+                    raise
+                self._without_holds_until = monotonic() + _UPGRADE_INTERVAL
+
+        return list(call(driver.check_transactions, self._producer_id, count)) if count else []
+
+    def _ask_all(self, checks: Sequence[InDoubt]) -> None:
+        self._is_asking = True
+        try:
+            for each in checks:
+                if not self._stopped.is_set():
+                    self._ask(each)
+        finally:
+            self._is_asking = False
+
     def _ask(self, doubt: InDoubt) -> None:
+        # This is settled first, because the work may end between the listener's lookup and its answer.
+        may_roll_back = self._own.may_roll_back(doubt.transaction_id, self._producer_id)
+
         context = TransactionStateCheckContext(doubt.transaction_id)
         try:
             call(self._check, stored_message(doubt), context)
@@ -317,8 +401,10 @@ class Checker:
                 "the check of transaction %s failed: %s", doubt.transaction_id, text_of(failure), exc_info=failure
             )
             return
-        if context.decision is None:
+        if context.decision is None or not (context.decision or may_roll_back):
             return
+
+        self._own.release(doubt.transaction_id)
         try:
             call(self._driver.end_transaction, doubt.transaction_id, context.decision)
         except OMSTransactionException as decided:  # its producer or another check decided the other way

@@ -71,9 +71,9 @@ class CheckTimes(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     interval: _Times = 30.0
     """Seconds from one check to the next."""
     limit: Annotated[int, Meta(ge=0, le=1_000_000)] = 15
-    """Checks after which it is rolled back."""
+    """Checks after which it becomes a dead letter."""
     expire: _Times = 86_400.0
-    """Seconds after which it is rolled back in any case."""
+    """Seconds after which it becomes a dead letter in any case."""
 
 
 class NewTransaction(msgspec.Struct, rename="camel", forbid_unknown_fields=True):
@@ -84,7 +84,7 @@ class NewTransaction(msgspec.Struct, rename="camel", forbid_unknown_fields=True)
     message: NewMessage
     """The message that a commit delivers."""
     producer: str = "default"
-    """The producer that answers status checks."""
+    """The producer that answers status checks. Give each program its own: all that give none share the default."""
     check: CheckTimes = CheckTimes()
     """When the producer is asked about the transaction if it stays undecided."""
 

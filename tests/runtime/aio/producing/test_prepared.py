@@ -2,6 +2,7 @@
 
 import pytest
 
+from openmessaging.broker.atomic.prepared_partition import PreparedMessages
 from openmessaging.model.driver.transaction import TransactionCheck
 from openmessaging.model.errors import OMSRuntimeException, OMSTransactionException, OMSUnsupportException
 from openmessaging.model.spi import Capability
@@ -9,7 +10,7 @@ from openmessaging.runtime.aio.primitives import Event, sleep
 from openmessaging.runtime.interceptor import InterceptContext, ProducerInterceptor
 from tests.runtime.aio.quick import connect
 from tests.runtime.limited_driver import hide
-from tests.waiting import PATIENCE, until_async
+from tests.waiting import PATIENCE, calls_of, until_async
 
 SOON = TransactionCheck(first=0.02, interval=0.02, limit=3)
 OFTEN = TransactionCheck(first=0.02, interval=0.02, limit=10_000)
@@ -149,18 +150,109 @@ async def test_unknown_an_exception_and_no_answer_are_asked_again(memory: str) -
         await result.commit()
 
 
-async def test_at_the_limit_it_is_rolled_back(memory: str) -> None:
-    books = Books()
+def checking(access_point, listener, times: TransactionCheck, producer_id: str | None = None):
+    return access_point.create_producer(
+        producer_id=producer_id, transaction_state_check_listener=listener, transaction_check=times
+    )
+
+
+async def test_at_the_limit_it_is_a_dead_letter_that_a_redrive_delivers_to_every_group(url: str, caplog) -> None:
+    books = Books("raise", "unknown", "silence")
+    async with connect(url) as access_point, checking(access_point, books, SOON, "shop") as producer:
+        manager = access_point.resource_manager()
+        assert await bodies(access_point) == []
+        message = producer.create_message("orders", b"1", message_key="k", properties={"order": 7}, ttl=0.05)
+        transaction_id = (await producer.prepare(message)).transaction_id
+        (letter,) = await until_async(lambda: manager.dead_letters("orders", "prepared"))
+
+        assert letter.properties["dead-letter.transaction"] == transaction_id
+        assert letter.properties["dead-letter.reason"] == "3 checks brought no decision"
+        assert f"{transaction_id} is now a dead letter" in caplog.text
+        with pytest.raises(OMSTransactionException, match="rolled back, or given up"):
+            await manager.end_transaction(transaction_id, commit=True)
+        assert await bodies(access_point) == []
+
+        assert (await manager.redrive("orders", "prepared")).redriven == 1
+        for group in ("reader", "later"):
+            async with access_point.create_pull_consumer("orders", group=group) as consumer:
+                received = await consumer.receive(PATIENCE)
+                assert (received.message_id, received.message_key) == (message.message_id, "k")
+                assert dict(received.properties) == {"order": 7, "dead-letter.redrives": 1}
+        assert await manager.dead_letters("orders", "prepared") == []
+
+
+async def test_a_redrive_does_not_deliver_it_before_its_delay_is_over(memory: str) -> None:
     async with (
         connect(memory) as access_point,
-        access_point.create_producer(transaction_state_check_listener=books, transaction_check=SOON) as producer,
+        checking(access_point, Books(), TransactionCheck(expire=0.01), "shop") as producer,
+    ):
+        manager = access_point.resource_manager()
+        result = await producer.prepare(producer.create_message("orders", b"1", delay=600.0))
+        await until_async(lambda: manager.dead_letters("orders", "prepared"))
+        await manager.redrive("orders", "prepared")
+
+        assert await bodies(access_point) == []
+        assert await producer.reschedule("orders", result.message_id, delay=0)
+        assert await until_async(lambda: bodies(access_point)) == [b"1"]
+
+
+async def test_no_check_rolls_back_or_uses_up_work_that_still_runs(url: str) -> None:
+    own, colleague = Books(*["rollback"] * 6), Books("rollback")
+    times = TransactionCheck(first=1, interval=0.02, limit=2)
+    async with (
+        connect(url) as access_point,
+        connect(url) as other,
+        checking(access_point, own, times, "shop") as producer,
+        checking(other, colleague, times, "shop"),
     ):
         result = await producer.prepare(producer.create_message("orders", b"1"))
+        assert await own.done.wait_within(PATIENCE)
+        await result.commit()
+        assert colleague.asked == []
+        assert await until_async(lambda: bodies(access_point)) == [b"1"]
+
+
+async def test_a_slow_listener_does_not_end_the_holds_of_its_producer(memory: str) -> None:
+    reached, go = Event(), Event()
+
+    async def slow(message, context) -> None:
+        reached.set()
+        await go.wait_within(PATIENCE)
+
+    async with connect(memory) as access_point, checking(access_point, slow, OFTEN, "shop") as producer:
+        result = await producer.prepare(producer.create_message("orders", b"1"))
+        assert await reached.wait_within(PATIENCE)
+        with calls_of(PreparedMessages, "hold") as holds:
+            await until_async(lambda: holds.called)
+        go.set()
+        assert holds.call_args.args[3] == [result.transaction_id]
+
+
+@pytest.mark.parametrize("producer_id", ["shop", None])
+async def test_its_listener_rolls_back_what_the_program_has_let_go_of(memory: str, producer_id: str | None) -> None:
+    async with (
+        connect(memory) as access_point,
+        checking(access_point, lambda _, context: context.rollback(), OFTEN, producer_id) as producer,
+    ):
+        await producer.prepare(producer.create_message("orders", b"1"))
         await until_decided(access_point)
-        assert len(books.asked) == 3
-        with pytest.raises(OMSTransactionException, match="rolled back"):
-            await result.commit()
+        assert await access_point.resource_manager().dead_letters("orders", "prepared") == []
         assert await bodies(access_point) == []
+
+
+async def test_without_an_id_no_other_program_rolls_it_back(url: str, caplog) -> None:
+    async with connect(url) as access_point:
+        async with checking(access_point, Books(), OFTEN) as shop:
+            await shop.prepare(shop.create_message("orders", b"1"))
+        assert "no producer id" in caplog.text
+
+        stranger = Books("rollback", "rollback")
+        async with checking(access_point, stranger, OFTEN) as newsletter:
+            await (await newsletter.prepare(newsletter.create_message("orders", b"2"))).commit()
+            assert await stranger.done.wait_within(PATIENCE)
+            async with checking(access_point, Books("commit"), OFTEN):
+                await until_decided(access_point)
+        assert [message.data async for message in access_point.resource_manager().browse("orders")] == [b"2", b"1"]
 
 
 async def test_another_producer_of_the_id_may_be_asked_and_no_other(memory: str) -> None:

@@ -3,6 +3,7 @@
 
 import pytest
 
+from openmessaging.broker.atomic.prepared_partition import PreparedMessages
 from openmessaging.model.driver.transaction import TransactionCheck
 from openmessaging.model.errors import OMSRuntimeException, OMSTransactionException, OMSUnsupportException
 from openmessaging.model.spi import Capability
@@ -10,7 +11,7 @@ from openmessaging.runtime.interceptor import InterceptContext, ProducerIntercep
 from openmessaging.runtime.threads.primitives import Event, sleep
 from tests.runtime.limited_driver import hide
 from tests.runtime.threads.quick import connect
-from tests.waiting import PATIENCE, until
+from tests.waiting import PATIENCE, calls_of, until
 
 SOON = TransactionCheck(first=0.02, interval=0.02, limit=3)
 OFTEN = TransactionCheck(first=0.02, interval=0.02, limit=10_000)
@@ -146,18 +147,109 @@ def test_unknown_an_exception_and_no_answer_are_asked_again(memory: str) -> None
         result.commit()
 
 
-def test_at_the_limit_it_is_rolled_back(memory: str) -> None:
-    books = Books()
+def checking(access_point, listener, times: TransactionCheck, producer_id: str | None = None):
+    return access_point.create_producer(
+        producer_id=producer_id, transaction_state_check_listener=listener, transaction_check=times
+    )
+
+
+def test_at_the_limit_it_is_a_dead_letter_that_a_redrive_delivers_to_every_group(url: str, caplog) -> None:
+    books = Books("raise", "unknown", "silence")
+    with connect(url) as access_point, checking(access_point, books, SOON, "shop") as producer:
+        manager = access_point.resource_manager()
+        assert bodies(access_point) == []
+        message = producer.create_message("orders", b"1", message_key="k", properties={"order": 7}, ttl=0.05)
+        transaction_id = (producer.prepare(message)).transaction_id
+        (letter,) = until(lambda: manager.dead_letters("orders", "prepared"))
+
+        assert letter.properties["dead-letter.transaction"] == transaction_id
+        assert letter.properties["dead-letter.reason"] == "3 checks brought no decision"
+        assert f"{transaction_id} is now a dead letter" in caplog.text
+        with pytest.raises(OMSTransactionException, match="rolled back, or given up"):
+            manager.end_transaction(transaction_id, commit=True)
+        assert bodies(access_point) == []
+
+        assert (manager.redrive("orders", "prepared")).redriven == 1
+        for group in ("reader", "later"):
+            with access_point.create_pull_consumer("orders", group=group) as consumer:
+                received = consumer.receive(PATIENCE)
+                assert (received.message_id, received.message_key) == (message.message_id, "k")
+                assert dict(received.properties) == {"order": 7, "dead-letter.redrives": 1}
+        assert manager.dead_letters("orders", "prepared") == []
+
+
+def test_a_redrive_does_not_deliver_it_before_its_delay_is_over(memory: str) -> None:
     with (
         connect(memory) as access_point,
-        access_point.create_producer(transaction_state_check_listener=books, transaction_check=SOON) as producer,
+        checking(access_point, Books(), TransactionCheck(expire=0.01), "shop") as producer,
+    ):
+        manager = access_point.resource_manager()
+        result = producer.prepare(producer.create_message("orders", b"1", delay=600.0))
+        until(lambda: manager.dead_letters("orders", "prepared"))
+        manager.redrive("orders", "prepared")
+
+        assert bodies(access_point) == []
+        assert producer.reschedule("orders", result.message_id, delay=0)
+        assert until(lambda: bodies(access_point)) == [b"1"]
+
+
+def test_no_check_rolls_back_or_uses_up_work_that_still_runs(url: str) -> None:
+    own, colleague = Books(*["rollback"] * 6), Books("rollback")
+    times = TransactionCheck(first=1, interval=0.02, limit=2)
+    with (
+        connect(url) as access_point,
+        connect(url) as other,
+        checking(access_point, own, times, "shop") as producer,
+        checking(other, colleague, times, "shop"),
     ):
         result = producer.prepare(producer.create_message("orders", b"1"))
+        assert own.done.wait_within(PATIENCE)
+        result.commit()
+        assert colleague.asked == []
+        assert until(lambda: bodies(access_point)) == [b"1"]
+
+
+def test_a_slow_listener_does_not_end_the_holds_of_its_producer(memory: str) -> None:
+    reached, go = Event(), Event()
+
+    def slow(message, context) -> None:
+        reached.set()
+        go.wait_within(PATIENCE)
+
+    with connect(memory) as access_point, checking(access_point, slow, OFTEN, "shop") as producer:
+        result = producer.prepare(producer.create_message("orders", b"1"))
+        assert reached.wait_within(PATIENCE)
+        with calls_of(PreparedMessages, "hold") as holds:
+            until(lambda: holds.called)
+        go.set()
+        assert holds.call_args.args[3] == [result.transaction_id]
+
+
+@pytest.mark.parametrize("producer_id", ["shop", None])
+def test_its_listener_rolls_back_what_the_program_has_let_go_of(memory: str, producer_id: str | None) -> None:
+    with (
+        connect(memory) as access_point,
+        checking(access_point, lambda _, context: context.rollback(), OFTEN, producer_id) as producer,
+    ):
+        producer.prepare(producer.create_message("orders", b"1"))
         until_decided(access_point)
-        assert len(books.asked) == 3
-        with pytest.raises(OMSTransactionException, match="rolled back"):
-            result.commit()
+        assert access_point.resource_manager().dead_letters("orders", "prepared") == []
         assert bodies(access_point) == []
+
+
+def test_without_an_id_no_other_program_rolls_it_back(url: str, caplog) -> None:
+    with connect(url) as access_point:
+        with checking(access_point, Books(), OFTEN) as shop:
+            shop.prepare(shop.create_message("orders", b"1"))
+        assert "no producer id" in caplog.text
+
+        stranger = Books("rollback", "rollback")
+        with checking(access_point, stranger, OFTEN) as newsletter:
+            (newsletter.prepare(newsletter.create_message("orders", b"2"))).commit()
+            assert stranger.done.wait_within(PATIENCE)
+            with checking(access_point, Books("commit"), OFTEN):
+                until_decided(access_point)
+        assert [message.data for message in access_point.resource_manager().browse("orders")] == [b"2", b"1"]
 
 
 def test_another_producer_of_the_id_may_be_asked_and_no_other(memory: str) -> None:
