@@ -35,7 +35,7 @@ type ProducerConfig struct {
 	// BufferBytes limits the memory of unanswered sends. When it is used up, sends wait. The default is 32 MiB.
 	BufferBytes int
 	// ProducerID is shared by the producers that can decide each other's prepared messages. The default is the
-	// attribute PRODUCER_ID, or "default".
+	// attribute PRODUCER_ID, or "default", with which CheckListener can roll back only what this producer has prepared.
 	ProducerID string
 	// CheckListener decides prepared messages that were left in doubt. [Producer.Prepare] needs it.
 	CheckListener TransactionStateCheckListener
@@ -52,6 +52,7 @@ type Producer struct {
 	codec         uint8
 	interceptors  interceptors
 	requester     requester
+	own           *ownTransactions
 	failures      failureLog
 	warnedOfDelay atomic.Bool
 	line          turn // of the senders that wait for room, so that a broadcast wakes only the first
@@ -95,7 +96,7 @@ func (r SendResult) MessageID() string { return r.id.Text(0) }
 // CreateProducer returns a producer that is not started yet.
 func (a *AccessPoint) CreateProducer(config ProducerConfig) (*Producer, error) {
 	config.BufferBytes = cmp.Or(config.BufferBytes, 32<<20)
-	config.ProducerID = cmp.Or(config.ProducerID, a.attributes["PRODUCER_ID"], "default")
+	config.ProducerID = cmp.Or(config.ProducerID, a.attributes["PRODUCER_ID"], sharedProducerID)
 	codec, known := map[Compression]uint8{"": 0, Zstd: batch.Zstd, LZ4: batch.LZ4}[config.Compression]
 	switch {
 	case !known:
@@ -112,6 +113,7 @@ func (a *AccessPoint) CreateProducer(config ProducerConfig) (*Producer, error) {
 	}
 	p := &Producer{config: config, codec: codec, live: map[*send]struct{}{}, id: rand.Uint64N(batch.MaxSequence + 1)}
 	p.failures.log = a.log
+	p.own = newOwnTransactions()
 	p.init(a, "producer", p.open, p.close)
 	p.sends, p.requester.turn, p.line = true, make(turn, 1), make(turn, 1)
 	return p, nil

@@ -3,8 +3,10 @@ package oms
 import (
 	"cmp"
 	"context"
+	"errors"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"openmessaging/oms/internal/batch"
@@ -143,15 +145,17 @@ const (
 )
 
 // TransactionStateCheckListener decides a prepared message that was neither committed nor rolled back in time. Any
-// started producer with the same ProducerID may be asked. An error counts as [TransactionUnknown].
+// started producer with the same ProducerID may be asked. An error counts as [TransactionUnknown], and so does a
+// rollback of a message whose [TransactionalResult] is still open. Roll back only what is known to have failed: a
+// message that no check decides becomes a dead letter.
 type TransactionStateCheckListener func(ctx context.Context, m *Message) (TransactionState, error)
 
 // TransactionCheck says when a listener is asked about a prepared message. Fields that are zero have their defaults.
 type TransactionCheck struct {
 	First    time.Duration // until the first check: 6 seconds
 	Interval time.Duration // between checks: 30 seconds
-	Limit    int           // checks before it is rolled back: 15
-	Expire   time.Duration // until it is rolled back in any case: a day
+	Limit    int           // checks before it becomes a dead letter: 15
+	Expire   time.Duration // until it becomes a dead letter in any case: a day
 }
 
 func (c TransactionCheck) wire() wire.TransactionCheck {
@@ -162,11 +166,13 @@ func (c TransactionCheck) wire() wire.TransactionCheck {
 	}
 }
 
-// TransactionalResult is a prepared message: it is stored, and no consumer gets it before Commit.
+// TransactionalResult is a prepared message: it is stored, and no consumer gets it before Commit. No check rolls
+// it back until Commit or Rollback is called, the result is garbage collected, or the producer stops.
 type TransactionalResult struct {
 	MessageID, TransactionID string
 
 	point *AccessPoint
+	hold  *transactionHold
 }
 
 // Prepare stores a message that awaits a decision. If none comes, the producer's CheckListener is asked.
@@ -174,24 +180,28 @@ func (p *Producer) Prepare(ctx context.Context, m *Message) (*TransactionalResul
 	if p.config.CheckListener == nil {
 		return nil, badTransaction("the producer has no check listener").advise("Set ProducerConfig.CheckListener")
 	}
-	id := link.RandomID()
+	hold := p.own.begin()
+	id := hold.id
 	result, err := first(p.sendAndWait(ctx, &send{transactionID: id}, []*Message{m}))
 	if err != nil {
+		hold.release()
 		return nil, err
 	}
 	if !m.from().received {
 		m.ownHeaders().transactionID = id
 	}
-	return &TransactionalResult{result.MessageID(), id, p.point}, nil
+	return &TransactionalResult{result.MessageID(), id, p.point, hold}, nil
 }
 
 // Commit lets consumers get the message. Committing again does nothing.
 func (r *TransactionalResult) Commit(ctx context.Context) error {
+	defer r.hold.release() // If the decision is lost, a check has to find it out.
 	return r.point.call(ctx, &wire.EndTransactionCall{TransactionID: r.TransactionID, Commit: true})
 }
 
 // Rollback drops the message. Rolling back again does nothing.
 func (r *TransactionalResult) Rollback(ctx context.Context) error {
+	defer r.hold.release()
 	return r.point.call(ctx, &wire.EndTransactionCall{TransactionID: r.TransactionID})
 }
 
@@ -213,13 +223,28 @@ func (p *Producer) answerChecks(run *producerRun) {
 		return
 	}
 	ctx, times := p.mark(run.ctx), p.config.Check.wire()
-	ticker := time.NewTicker(max(durationOf(min(times.First, times.Interval, 2)/2), 10*time.Millisecond))
+	if p.config.ProducerID == sharedProducerID {
+		p.point.log.Warn("oms: a producer has a check listener but no ProducerID. It may be asked about the prepared " +
+			"messages of other programs, so its listener can roll back only those that it has prepared itself")
+	}
+
+	pause := max(durationOf(min(times.First, times.Interval, 2)/2), 10*time.Millisecond)
+	var asking atomic.Bool
+	holding := make(chan struct{})
+	go func() {
+		defer close(holding)
+		p.keepHolds(ctx, pause, &asking)
+	}()
+	defer func() { <-holding }()
+
+	ticker := time.NewTicker(pause)
 	defer ticker.Stop()
 	for ctx.Err() == nil {
-		call := &wire.CheckTransactionsCall{Producer: p.config.ProducerID, MaxMessages: 16}
-		err := p.point.call(ctx, call)
-		if err == nil && len(call.Result) > 0 {
-			for _, doubt := range call.Result {
+		asking.Store(false)
+		doubts, err := p.pollChecks(ctx, 16)
+		if err == nil && len(doubts) > 0 {
+			asking.Store(true)
+			for _, doubt := range doubts {
 				if err := p.answerCheck(ctx, doubt); err != nil && ctx.Err() == nil {
 					p.point.log.Warn("oms: a prepared message stays in doubt", "transaction", doubt.TransactionID, "error", err)
 				}
@@ -236,6 +261,37 @@ func (p *Producer) answerChecks(run *producerRun) {
 	}
 }
 
+// keepHolds renews the holds while a slow listener keeps answerChecks from polling.
+func (p *Producer) keepHolds(ctx context.Context, pause time.Duration, asking *atomic.Bool) {
+	ticker := time.NewTicker(pause)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-ticker.C:
+		case <-ctx.Done():
+			return
+		}
+		if asking.Load() && len(p.own.held()) > 0 {
+			_, _ = p.pollChecks(ctx, 0) // The next poll of answerChecks reports a failure.
+		}
+	}
+}
+
+// pollChecks tells the server which transactions are open here, and returns up to count checks.
+func (p *Producer) pollChecks(ctx context.Context, count int64) ([]wire.InDoubt, error) {
+	poll := &wire.PollChecksCall{Producer: p.config.ProducerID, MaxMessages: count, Asker: p.own.asker, Held: p.own.held()}
+	err := p.point.call(ctx, poll)
+	var refusal *Error
+	if !errors.As(err, &refusal) || refusal.Field != "operation" {
+		return poll.Result, err
+	}
+
+	// Servers up to 0.5.0 know no holds.
+	call := &wire.CheckTransactionsCall{Producer: p.config.ProducerID, MaxMessages: count}
+	err = p.point.call(ctx, call)
+	return call.Result, err
+}
+
 func (p *Producer) answerCheck(ctx context.Context, doubt wire.InDoubt) error {
 	m, err := first(decodeDelivery(nil, wire.Delivery{
 		Destination: doubt.Destination, Partition: -1, BaseOffset: -1, Data: doubt.Data, Last: wholeBatch,
@@ -244,13 +300,19 @@ func (p *Producer) answerCheck(ctx context.Context, doubt wire.InDoubt) error {
 		return err
 	}
 	m.ownHeaders().transactionID = doubt.TransactionID
+
+	// This is settled first, because the work may end between the listener's lookup and its answer.
+	mayRollBack := p.own.mayRollBack(doubt.TransactionID, p.config.ProducerID)
 	var state TransactionState
 	err = contain(p.point.log, "the check listener", func() (err error) {
 		state, err = p.config.CheckListener(ctx, m)
 		return err
 	})
-	if err != nil || state != TransactionCommit && state != TransactionRollback {
+	isDecided := state == TransactionCommit || state == TransactionRollback && mayRollBack
+	if err != nil || !isDecided {
 		return err
 	}
+
+	p.own.release(doubt.TransactionID)
 	return p.point.call(ctx, &wire.EndTransactionCall{TransactionID: doubt.TransactionID, Commit: state == TransactionCommit})
 }

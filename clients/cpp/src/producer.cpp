@@ -114,7 +114,9 @@ void SendInterception::after(const std::exception_ptr& error) noexcept {
 using detail::state_of;
 
 Producer::State::State(std::shared_ptr<detail::Client> connection, ProducerOptions given)
-    : client(std::move(connection)), options(detail::checked_producer_options(*client, std::move(given))) {}
+    : client(std::move(connection)),
+      options(detail::checked_producer_options(*client, std::move(given))),
+      own(std::make_shared<detail::OwnTransactions>(detail::random_hex(16))) {}
 
 void Producer::State::start() {
     detail::Deadline limits = client->deadline();
@@ -138,8 +140,8 @@ void Producer::State::start() {
         auto opened = std::make_shared<detail::Outbox>(client, options, std::move(named));
         client->attach(opened);
         // The thread has copies, since its listener may destroy the producer.
-        auto check = [connection = client, copy = options](const std::stop_token& stop) {
-            detail::answer_checks(connection, copy, stop);
+        auto check = [connection = client, copy = options, transactions = own](const std::stop_token& stop) {
+            detail::answer_checks(connection, copy, *transactions, stop);
         };
         lock.lock();
         if (limits.stop.stop_requested()) throw Cancelled{};

@@ -4,6 +4,7 @@
 #include <thread>
 
 #include "outbox.hpp"
+#include "own_transactions.hpp"
 #include "send_failures.hpp"
 
 namespace oms {
@@ -30,7 +31,8 @@ private:
 };
 
 /// Shows the prepared messages in doubt to the listener of `options`, until it is asked to stop.
-void answer_checks(const std::shared_ptr<Client>& client, const ProducerOptions& options, const std::stop_token& stop);
+void answer_checks(const std::shared_ptr<Client>& client, const ProducerOptions& options, OwnTransactions& own,
+                   const std::stop_token& stop);
 
 }  // namespace detail
 
@@ -75,6 +77,7 @@ struct Producer::State final : detail::Member {
     const std::shared_ptr<detail::Client> client;
     const ProducerOptions options;
     const std::shared_ptr<detail::SendFailures> failures = std::make_shared<detail::SendFailures>(client);
+    const std::shared_ptr<detail::OwnTransactions> own;
     mutable std::atomic<bool> warned_of_delay = false;
 
     std::mutex mutex;

@@ -6,6 +6,7 @@
 #include "lease.hpp"
 #include "names.hpp"
 #include "producer_state.hpp"
+#include "threads.hpp"
 
 namespace oms {
 namespace detail {
@@ -18,7 +19,7 @@ constexpr std::int64_t checks_per_call = 32;
 }
 
 /// A failure means unknown, and so another check.
-void answer_check(Client& client, const ProducerOptions& options, const wire::InDoubt& doubt,
+void answer_check(Client& client, const ProducerOptions& options, OwnTransactions& own, const wire::InDoubt& doubt,
                   const std::stop_token& stop) {
     try {
         std::vector<Message> messages;
@@ -30,8 +31,13 @@ void answer_check(Client& client, const ProducerOptions& options, const wire::In
                          .first = 0,
                          .last = 1},
                         nullptr, messages);
+
+        // This is settled first, because the work may end between the listener's lookup and its answer.
+        const bool may_roll_back = own.may_roll_back(doubt.transaction_id, options.producer_id);
         const Decision decision = options.transaction_state_check_listener(messages.at(0));
-        if (decision == Decision::unknown) return;
+        if (decision == Decision::unknown || (decision == Decision::rollback && !may_roll_back)) return;
+
+        own.release(doubt.transaction_id);
         client.call(wire::op::EndTransaction{doubt.transaction_id, decision == Decision::commit},
                     client.deadline({.stop = stop}));
     } catch (...) {
@@ -41,21 +47,63 @@ void answer_check(Client& client, const ProducerOptions& options, const wire::In
     }
 }
 
-}  // namespace
+/// Tells the server which transactions are open here, and returns up to `count` checks.
+std::vector<wire::InDoubt> poll_checks(Client& client, const std::string& producer_id, const OwnTransactions& own,
+                                       std::int64_t count, const std::stop_token& stop) {
+    try {
+        return client.call(wire::op::PollChecks{producer_id, count, own.asker(), own.held()},
+                           client.deadline({.stop = stop}));
+    } catch (const RuntimeException& refusal) {
+        if (refusal.field() != "operation") throw;
+    }
+    // Servers up to 0.5.0 know no holds.
+    return client.call(wire::op::CheckTransactions{producer_id, count}, client.deadline({.stop = stop}));
+}
 
-void answer_checks(const std::shared_ptr<Client>& client, const ProducerOptions& options, const std::stop_token& stop) {
-    const TransactionCheck& times = options.transaction_check;
-    const std::chrono::duration<double> pause{std::max(std::min({times.first, times.interval, 2.0}) / 2, 0.01)};
+void wait_unless_stopped(Duration pause, const std::stop_token& stop) {
     std::mutex mutex;
     std::condition_variable_any stopped;
+    std::unique_lock lock{mutex};
+    stopped.wait_for(lock, stop, pause, [] { return false; });
+}
+
+/// Renews the holds while a slow listener keeps `answer_checks` from polling.
+void keep_holds(Client& client, const std::string& producer_id, const OwnTransactions& own, Duration pause,
+                const std::stop_token& stop) {
+    for (wait_unless_stopped(pause, stop); !stop.stop_requested(); wait_unless_stopped(pause, stop)) {
+        try {
+            if (!own.held().empty()) poll_checks(client, producer_id, own, 0, stop);
+        } catch (...) {  // NOLINT(bugprone-empty-catch): the next poll of `answer_checks` reports it
+        }
+    }
+}
+
+}  // namespace
+
+void answer_checks(const std::shared_ptr<Client>& client, const ProducerOptions& options, OwnTransactions& own,
+                   const std::stop_token& stop) {
+    if (options.producer_id == shared_producer_id) {
+        client->log(LogLevel::warning,
+                    "a producer has a check listener but no producer_id. It may be asked about the prepared messages "
+                    "of other programs, so its listener can roll back only those that it has prepared itself");
+    }
+
+    const TransactionCheck& times = options.transaction_check;
+    const std::chrono::duration<double> seconds{std::max(std::min({times.first, times.interval, 2.0}) / 2, 0.01)};
+    const auto pause = std::chrono::duration_cast<Duration>(seconds);
     bool failing = false;
     while (!stop.stop_requested()) {
         try {
-            const auto doubts = client->call(wire::op::CheckTransactions{options.producer_id, checks_per_call},
-                                             client->deadline({.stop = stop}));
+            const auto doubts = poll_checks(*client, options.producer_id, own, checks_per_call, stop);
             failing = false;
+            std::jthread holder;
+            if (!doubts.empty()) {
+                holder = start_thread<std::jthread>([&](const std::stop_token& answered) {
+                    keep_holds(*client, options.producer_id, own, pause, answered);
+                });
+            }
             for (const wire::InDoubt& doubt : doubts) {
-                if (!stop.stop_requested()) answer_check(*client, options, doubt, stop);
+                if (!stop.stop_requested()) answer_check(*client, options, own, doubt, stop);
             }
             if (!doubts.empty()) continue;
         } catch (...) {
@@ -64,8 +112,7 @@ void answer_checks(const std::shared_ptr<Client>& client, const ProducerOptions&
                             "prepared messages are not checked: " + text_of(std::current_exception()));
             }
         }
-        std::unique_lock lock{mutex};
-        stopped.wait_for(lock, stop, std::chrono::duration_cast<Duration>(pause), [] { return false; });
+        wait_unless_stopped(pause, stop);
     }
 }
 
@@ -155,6 +202,14 @@ struct TransactionalResult::State {
     std::shared_ptr<detail::Client> client;
     std::string message_id, transaction_id;
     std::atomic<Decision> decision = Decision::unknown;
+    std::shared_ptr<detail::OwnTransactions> own;
+
+    State() = default;
+    State(const State&) = delete;
+    State& operator=(const State&) = delete;
+    ~State() {
+        if (own) own->release(transaction_id);
+    }
 
     void end(Decision wanted, const Wait& wait) {
         const Decision made = decision;
@@ -164,6 +219,8 @@ struct TransactionalResult::State {
                 "the transaction " + transaction_id + (made == Decision::commit ? " is committed" : " is rolled back"),
                 "Prepare a new message.");
         }
+
+        own->release(transaction_id);  // The work is over. If the decision is lost, a check has to find it out.
         client->call(wire::op::EndTransaction{transaction_id, wanted == Decision::commit}, client->deadline(wait));
         decision = wanted;
     }
@@ -194,7 +251,9 @@ TransactionalResult Producer::prepare(const Message& message, const Wait& wait) 
         self.check(one, false);
         auto prepared = std::make_shared<TransactionalResult::State>();
         prepared->client = self.client;
-        prepared->transaction_id = detail::random_hex(32);
+        prepared->transaction_id = self.own->asker() + detail::random_hex(16);
+        prepared->own = self.own;
+        self.own->hold(prepared->transaction_id);
         Message marked = one.front();
         marked.header().transaction_id = prepared->transaction_id;
 

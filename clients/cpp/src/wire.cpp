@@ -1014,8 +1014,9 @@ void get(Reader& in, Done& value) {
 }
 
 void put(Writer& out, const Started& value) {
-    out.array(1);
+    out.array(2);
     put(out, value.leases);
+    put(out, value.skipped);
 }
 
 void get(Reader& in, Started& value) {
@@ -1023,6 +1024,7 @@ void get(Reader& in, Started& value) {
     while (fields.next()) {
         switch (fields.place()) {
             case 0: get(in, value.leases); break;
+            case 1: get(in, value.skipped); break;
             default: in.skip();
         }
     }
@@ -1595,6 +1597,18 @@ Bytes op::CheckTransactions::arguments() const {
 }
 
 op::CheckTransactions::Result op::CheckTransactions::read(const Blob& value) { return decode<Result>(value); }
+
+Bytes op::PollChecks::arguments() const {
+    Writer out;
+    out.array(4);
+    put(out, producer);
+    put(out, max_messages);
+    put(out, asker);
+    put(out, held);
+    return out.take();
+}
+
+op::PollChecks::Result op::PollChecks::read(const Blob& value) { return decode<Result>(value); }
 
 Bytes op::ListTransactions::arguments() const {
     Writer out;

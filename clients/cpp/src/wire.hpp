@@ -324,6 +324,8 @@ struct Done {
 struct Started {
     /// (lease id, first offset, end offset exclusive) of the messages in flight. Earlier ones are finished.
     std::vector<std::tuple<std::int64_t, std::int64_t, std::int64_t>> leases{};
+    /// (lease id, offsets) for each of these leases whose range has messages that were not started.
+    std::vector<std::tuple<std::int64_t, std::vector<std::int64_t>>> skipped{};
 };
 
 /// Messages that were read by offset, and what a reader must know to go on.
@@ -741,6 +743,18 @@ struct CheckTransactions {
     std::int64_t max_messages{};
     using Result = std::vector<InDoubt>;
     static constexpr Declared declared{"check_transactions", true, 0, ""};
+    [[nodiscard]] Bytes arguments() const;
+    static Result read(const Blob& value);
+};
+
+/// As `check_transactions`, for a producer that names itself and the transactions that it holds open.
+struct PollChecks {
+    std::string producer{};
+    std::int64_t max_messages{};
+    std::string asker{};
+    std::vector<std::string> held{};
+    using Result = std::vector<InDoubt>;
+    static constexpr Declared declared{"poll_checks", true, 0, ""};
     [[nodiscard]] Bytes arguments() const;
     static Result read(const Blob& value);
 };

@@ -289,6 +289,43 @@ TEST_F(Producing, CheckListenerMayStopItsProducer) {
     EXPECT_TRUE(testing::until([&] { return producer->current_state() == ServiceState::stopped; }));
 }
 
+TEST_F(Producing, CheckRollsBackOnlyWhatIsNoLongerHeld) {
+    std::atomic<int> asked = 0;
+    const auto never_paid = [&](const Message&) {
+        ++asked;
+        return Decision::rollback;
+    };
+    Producer producer{point,
+                      {.producer_id = "shop",
+                       .transaction_state_check_listener = never_paid,
+                       .transaction_check = {.first = 1, .interval = 0.02, .limit = 2}}};
+    auto prepared = producer.prepare({"q", "0"});
+    static_cast<void>(producer.prepare({"q", "abandoned"}));
+    EXPECT_TRUE(testing::until([&] { return asked > 10; }));
+    prepared.commit();
+    EXPECT_EQ(stored("q"), numbers(1));
+}
+
+TEST_F(Producing, ProducerWithoutIdDoesNotRollBackWhatOthersPrepared) {
+    const auto options = [](Decision answer) {
+        return ProducerOptions{.transaction_state_check_listener = [answer](const Message&) { return answer; },
+                               .transaction_check = {.first = 0.02, .interval = 0.02, .limit = 100'000}};
+    };
+    static_cast<void>(Producer{point, options(Decision::unknown)}.prepare({"q", "0"}));
+
+    std::atomic<int> asked = 0;
+    ProducerOptions unrelated = options(Decision::rollback);
+    unrelated.transaction_state_check_listener = [&](const Message&) {
+        ++asked;
+        return Decision::rollback;
+    };
+    const Producer newsletter{point, unrelated};
+    EXPECT_TRUE(testing::until([&] { return asked > 1; }));
+
+    const Producer shop{point, options(Decision::commit)};
+    EXPECT_TRUE(testing::until([&] { return stored("q") == numbers(1); }));
+}
+
 TEST_F(Producing, ResultsOfAListFollowItsOrderAcrossBatches) {
     Producer producer{point};
     std::vector<Message> list;

@@ -21,7 +21,8 @@ struct ProducerOptions {
     Compression compression = Compression::none;
     /// Numbers its sends, so that they are stored once across restarts. A later producer of this name fences this one.
     std::string name{};
-    /// Producers with one id answer the checks of each other's prepared messages.
+    /// Producers with one id answer the checks of each other's prepared messages. Without one, the listener can roll
+    /// back only what this producer has prepared.
     std::string producer_id{};
     /// Decides a prepared message that is in doubt; `prepare` needs it. It runs in a thread of the producer.
     std::function<Decision(const Message&)> transaction_state_check_listener{};
@@ -59,7 +60,8 @@ private:
     std::unique_ptr<State> state_;
 };
 
-/// A prepared message. If neither `commit` nor `rollback` is called, a check decides.
+/// A prepared message. If neither `commit` nor `rollback` is called, a check decides; it rolls back only after the last
+/// copy of this object is gone. A message that no check decides becomes a dead letter.
 class TransactionalResult {
 public:
     [[nodiscard]] const std::string& message_id() const noexcept;

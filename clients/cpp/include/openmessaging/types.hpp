@@ -30,9 +30,9 @@ struct TransactionCheck {
     double first{6.0};
     /// Seconds between checks, and to wait after the last one. Default: 30.
     double interval{30.0};
-    /// The message is rolled back after this many unanswered checks. Default: 15.
+    /// The message becomes a dead letter after this many checks without a decision. Default: 15.
     std::int64_t limit{15};
-    /// The message is rolled back after this many seconds, even if no producer could be asked. Default: 86,400.
+    /// The message becomes a dead letter after this many seconds, even if nobody was asked. Default: 86,400.
     double expire{86400.0};
 };
 

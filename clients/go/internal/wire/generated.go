@@ -2175,13 +2175,15 @@ func (v *Settled) Decode(r *Reader) {
 
 // Started: The messages the application is processing. Their delivery attempts count if the client dies.
 type Started struct {
-	Leases []Triple[int64, int64, int64]
+	Leases  []Triple[int64, int64, int64]
+	Skipped []Pair[int64, []int64]
 }
 
 // Encode writes v.
 func (v Started) Encode(w *Writer) {
-	w.Array(1)
+	w.Array(2)
 	writeList(writeTriple((*Writer).Int, (*Writer).Int, (*Writer).Int))(w, v.Leases)
+	writeList(writePair((*Writer).Int, writeList((*Writer).Int)))(w, v.Skipped)
 }
 
 // Decode reads v.
@@ -2191,6 +2193,8 @@ func (v *Started) Decode(r *Reader) {
 		switch i {
 		case 0:
 			v.Leases = readList(readTriple((*Reader).Int, (*Reader).Int, (*Reader).Int))(r)
+		case 1:
+			v.Skipped = readList(readPair((*Reader).Int, readList((*Reader).Int)))(r)
 		default:
 			r.Skip(1)
 		}
@@ -3865,4 +3869,33 @@ func (v *ResumeLeasesCall) Encode(w *Writer) {
 // DecodeResult reads the result.
 func (v *ResumeLeasesCall) DecodeResult(r *Reader) {
 	v.Result = readList((*Reader).Int)(r)
+}
+
+// PollChecksCall: As check_transactions, for a producer that names itself and the transactions that it holds
+// open.
+type PollChecksCall struct {
+	Producer    string
+	MaxMessages int64
+	Asker       string
+	Held        []string
+	Result      []InDoubt
+}
+
+// Traits describes the operation.
+func (*PollChecksCall) Traits() Traits {
+	return Traits{"poll_checks", true, 0, ""}
+}
+
+// Encode writes the arguments.
+func (v *PollChecksCall) Encode(w *Writer) {
+	w.Array(4)
+	w.Text(v.Producer)
+	w.Int(v.MaxMessages)
+	w.Text(v.Asker)
+	writeList((*Writer).Text)(w, v.Held)
+}
+
+// DecodeResult reads the result.
+func (v *PollChecksCall) DecodeResult(r *Reader) {
+	v.Result = readList(readStruct[InDoubt])(r)
 }

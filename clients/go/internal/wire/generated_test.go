@@ -1105,6 +1105,30 @@ func (v *ResumeLeasesCall) EncodeResult(w *Writer) {
 	writeList((*Writer).Int)(w, v.Result)
 }
 
+// Decode reads the arguments.
+func (v *PollChecksCall) Decode(r *Reader) {
+	*v = PollChecksCall{}
+	for i := range r.fields(4) {
+		switch i {
+		case 0:
+			v.Producer = r.Text()
+		case 1:
+			v.MaxMessages = r.Int()
+		case 2:
+			v.Asker = r.Text()
+		case 3:
+			v.Held = readList((*Reader).Text)(r)
+		default:
+			r.Skip(1)
+		}
+	}
+}
+
+// EncodeResult writes the result.
+func (v *PollChecksCall) EncodeResult(w *Writer) {
+	writeList(writeStruct[InDoubt])(w, v.Result)
+}
+
 // newCall returns an empty call.
 func newCall(name string) call {
 	switch name {
@@ -1214,6 +1238,8 @@ func newCall(name string) call {
 		return new(CancelJobCall)
 	case "resume_leases":
 		return new(ResumeLeasesCall)
+	case "poll_checks":
+		return new(PollChecksCall)
 	}
 	return nil
 }
