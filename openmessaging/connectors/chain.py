@@ -25,28 +25,36 @@ from openmessaging.connectors.captured import (
     write_added,
 )
 from openmessaging.connectors.following.doubts import Doubts
-from openmessaging.connectors.following.hidden import HiddenColumns
 from openmessaging.connectors.following.memory import Memory
-from openmessaging.connectors.following.migrated import transformed_note
+from openmessaging.connectors.following.migrated import misled_steps, transformed_note
 from openmessaging.connectors.following.rows import Copy, as_plain
 from openmessaging.connectors.following.stages import Stages
+from openmessaging.connectors.hiding.guard import Guard
+from openmessaging.connectors.pipeline.copies import Ends
 from openmessaging.connectors.step import Step, apply_all
 from openmessaging.records.inference import per_schema
 from openmessaging.records.record import Record, Schema
+from openmessaging.system.logs import get_logger
+
+log = get_logger(__name__)
 
 
 class Chain:
     """Steps that are applied in order. An empty chain is false.
 
     With a `copy`, the changes of a table's rows become the changes of that copy. Without, each is just a record.
+    `ends` tell where a hidden value could get to.
     """
 
-    def __init__(self, steps: Iterable[Step] = (), copy: Copy | None = None) -> None:
+    def __init__(self, steps: Iterable[Step] = (), copy: Copy | None = None, ends: Ends | None = None) -> None:
         self.steps = list(steps)
         self.memory = Memory()
         self.doubts = Doubts()
         self._copy = copy
-        self._hidden = HiddenColumns(self.steps)
+        self._ends = ends or Ends()
+        self._migrations: dict[str, str] = {}
+        """The last note `MIGRATIONS` of each table."""
+        self._warnings: set[str] = set()
         self._begun: dict[str, set[tuple[str | None, str]]] = {}
         """For each table whose snapshot has begun, the queues and tables that have got a row of it."""
 
@@ -54,15 +62,31 @@ class Chain:
         return bool(self.steps)
 
     def __call__(self, record: Record) -> list[Record]:
-        """Return the records that one becomes, each with its partition and offset. Raises TransformError."""
+        """Return the records that one becomes, each with its partition and offset.
+
+        Raises TransformError, or ConnectException if a value that the steps hide might pass.
+        """
         partition, offset, queue = record.partition, record.offset, record.queue
+        guard = None if record.operation == "truncate" else self.guard
+        if guard:
+            guard.check(record)
+
         is_row = record.operation is not None or self._is_polled_row(record)
         records = self._apply_to_row(record) if is_row else apply_all(self.steps, record)
+        if guard:
+            guard.confirm(records)
 
         for index, made in enumerate(records):
             if made.offset is not offset or made.partition is not partition:
                 records[index] = replace(made, partition=partition, offset=offset, queue=made.queue or queue)
         return records
+
+    @cached_property
+    def guard(self) -> Guard | None:
+        """What checks that hidden values stay hidden; None if no step hides any."""
+        if not any(step.hides or step.selects_fields for step in self.steps):
+            return None
+        return Guard(self.steps, self._ends)
 
     @cached_property
     def _stages(self) -> Stages | None:
@@ -86,7 +110,10 @@ class Chain:
         change = as_plain(record)
         notes = take_notes(change)
         table = table_of(change.extensions)
-        self._hidden.check(table, change, notes.get(MIGRATIONS))
+        if (ADDED in notes or MIGRATIONS in notes) and self.guard:
+            notes |= self.guard.without_defaults(change, notes)
+        if MIGRATIONS in notes:
+            self._warn_of_renames(table, notes[MIGRATIONS])
         before = shallow_copy(change.data) if ADDED in notes else None
 
         records = apply_all(self.steps, change) if self._stages is None else self._stages.follow(record, change, notes)
@@ -104,6 +131,16 @@ class Chain:
         if SNAPSHOT in notes and record.operation != "truncate":
             self._mark_ends(table, records)
         return records
+
+    def _warn_of_renames(self, table: str, note: str) -> None:
+        if self._migrations.get(table) == note:
+            return
+
+        self._migrations[table] = note
+        for text in misled_steps(table, note, self.steps):
+            if text not in self._warnings:
+                self._warnings.add(text)
+                log.warning("%s", text)
 
     def _mark_ends(self, table: str, records: list[Record]) -> None:
         """Mark the first and the last record that each destination gets of a snapshot, and no others."""

@@ -20,7 +20,7 @@ Constructors do no I/O, and raise ValueError for settings that cannot work.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Annotated, Any
 
@@ -78,6 +78,8 @@ class Context:
     """The tables that a capture is about to copy, each with a truncate that shows its columns, for their manifests."""
     _places_by: Callable[[str], bool] | None = field(default=None, init=False, repr=False, compare=False)
     """Tells whether the transforms of a source may select or route rows by a column."""
+    _withheld: Callable[[Record], Collection[str]] | None = field(default=None, init=False, repr=False, compare=False)
+    """Returns the columns of a record's table that the transforms of a source hide, and that no offset should have."""
     _changed: asyncio.Event = field(default_factory=asyncio.Event, init=False, repr=False, compare=False)
 
     def commit(self, offsets: Mapping[str, Any]) -> None:

@@ -53,8 +53,21 @@ class Step:
         self.settings_text = None if self.is_custom else f"{list(settings.values())} {when or ''}"
         """A text with the names of the columns that it reads. None for a user's function, which may read any."""
 
-        self.hidden_fields: Collection[str] = () if self.is_custom else getattr(transform, "_hidden", ())
-        """The paths of the fields that it masks or excludes."""
+        # `Transform` of the built-in transforms explains these.
+        built_in = None if self.is_custom else transform
+        self.hidden_fields: Collection[str] = getattr(built_in, "_hidden", ())
+        self.kept_fields: Collection[str] = getattr(built_in, "_kept", ())
+        self.masks: bool = getattr(built_in, "_is_mask", False)
+        self.selects_fields: bool = getattr(built_in, "_selects_fields", False)
+        self.keeps_fields: bool = getattr(built_in, "_keeps_fields", False)
+        self.unpacks_values: bool = getattr(built_in, "_unpacks_values", self.is_custom)
+        self.works_on_key: bool = getattr(built_in, "_on_key", False)
+
+        self.hides = bool(self.hidden_fields or self.kept_fields)
+        """Whether it masks or removes fields that its settings name, or fail to name."""
+        self.hides_data = self.hides and not self.works_on_key
+        self.check_result: Callable[[Record], None] | None = None
+        """Is called with each record that it makes, and raises ConnectException if that must not go on."""
 
         self._when = None
         if when is not None:
@@ -89,6 +102,11 @@ class Step:
     def mentions(self, column: str) -> bool:
         """Return whether its settings or its condition have the name of a column."""
         return bool(re.search(rf"(?<!\w){re.escape(column)}(?!\w)", self.settings_text or ""))
+
+    def excuse(self, missing: Collection[str]) -> None:
+        """Keep a step that hides fields from warning that its first record lacks some."""
+        if self.hides:
+            self.transform._excuse(missing)  # type: ignore[attr-defined]
 
     @classmethod
     def of_condition(cls, when: str) -> Step:
@@ -164,6 +182,10 @@ class Step:
             raise
         except Exception as cause:
             raise TransformError(self.name, cause) from cause
+
+        if self.check_result is not None:
+            for made in records:
+                self.check_result(made)
         return records
 
     def _check(self, record: object, partial: bool) -> None:

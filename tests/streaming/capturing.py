@@ -36,7 +36,9 @@ class Table:
             format=self.form, order=[], estimate=0, read=lambda _: ([row] for row in rows), mark=lambda _: None
         )
         snapshot = nullcontext(Snapshot(1, {self.name: reader}))
-        batches = take_snapshots(SimpleNamespace(offsets={}, dry_run=True), [self.name], lambda _: snapshot)
+        batches = take_snapshots(
+            SimpleNamespace(offsets={}, dry_run=True, _withheld=None), [self.name], lambda _: snapshot
+        )
         return [each for batch in batches for each in batch if isinstance(each, Record)]
 
     def change(self, old, new):

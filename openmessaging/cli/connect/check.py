@@ -87,14 +87,14 @@ def dry_run(file: str, count: int, timeout: float, url: str | None, as_json: boo
         records = asyncio.run(preview.read_source(pipeline, count, timeout))
     else:
         records = asyncio.run(preview.read_messages(pipeline, _oldest(pipeline, count, url)))
-    outcomes = [
-        preview.Outcome(redact_values(each.arrived), each.error) for each in preview.transform(pipeline, records)
-    ]
+    errors = preview.check_hiding(pipeline)
+    transformed = preview.transform(pipeline, [] if errors else records)  # they would show what is to be hidden
+    outcomes = [preview.Outcome(redact_values(each.arrived), each.error) for each in transformed]
     if not as_json:
         for number, outcome in enumerate(outcomes, 1):
             for line in _lines(outcome, pipeline):
                 print(f"{number:>{len(str(len(outcomes)))}}  {escape_controls(line)}")
-    errors = asyncio.run(preview.try_sinks(pipeline, timeout))
+    errors += asyncio.run(preview.try_sinks(pipeline, timeout))
     if as_json:
         print_json({"records": outcomes, "errors": errors})
     else:

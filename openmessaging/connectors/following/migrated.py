@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from functools import lru_cache
 
 from msgspec.structs import replace
@@ -22,6 +22,18 @@ def transformed_note(note: str, steps: Sequence[Step], before: object, after: ob
     """Return the new `MIGRATIONS` extension of a change whose data the steps have turned from `before` into `after`."""
     changed = frozenset(name for name in _names(note) if _is_changed(name, before, after))
     return _marked(note, tuple(step.settings_text for step in steps), changed)
+
+
+def misled_steps(table: str, note: str, steps: Sequence[Step]) -> Iterator[str]:
+    """Yield a warning for each function, filter or condition that may hide something by a column that was renamed."""
+    for new, old in (pair for each in read_migrations(note) for pair in each.renamed.items()):
+        for step in steps:
+            knows_both = not step.is_custom and {old, new} <= {*step.tested_fields, *step.hidden_fields}
+            if may_read(step.settings_text, Migration(0, dropped=[old])) and not knows_both:
+                yield (
+                    f"The column {old!r} of {table} was renamed to {new!r}. If the transform {step.name} hides "
+                    "values or rows by the old name, it needs the new one too"
+                )
 
 
 def _is_changed(name: str, before: object, after: object) -> bool:

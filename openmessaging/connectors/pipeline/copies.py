@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 from openmessaging.connectors.captured import INFERRED, MOVED, Inferred
 from openmessaging.connectors.following.rows import Copy
 from openmessaging.connectors.pipeline.definition import Pipeline, Sink, Step
@@ -12,6 +14,37 @@ CDC = ("postgres_cdc", "mysql_cdc")
 TABLE_SINKS = ("sql", "dlt")
 _WITHOUT_OPERATIONS = ("http", "stdout", "null")
 """The sinks in whose output a delete looks like a row."""
+_WITHOUT_KEYS = (*_WITHOUT_OPERATIONS, "file")
+"""The sinks that write neither the key nor the headers of a record that has data."""
+
+
+class Ends(NamedTuple):
+    """Where the records of a chain come from and go to."""
+
+    source: str = ""
+    """The type of the pipeline's source, if it has one."""
+    passes_keys: bool = False
+    """Whether the key and the headers of a record are written anywhere."""
+    writes_tables: bool = False
+    """Whether a sink makes columns of the key's fields."""
+
+    @property
+    def reads_tables(self) -> bool:
+        """Whether the source is a database."""
+        return self.source in (*CDC, "sql")
+
+
+def ends_of(pipeline: Pipeline, sink: Sink | None = None) -> Ends:
+    """Return the ends of a sink's chain, by default those of the chain before the queue."""
+    types = set()
+    pending = [sink] if sink else list(pipeline.sinks.values())
+    while pending:
+        each = pending.pop()
+        types.add(each.type)
+        pending += [each.fallback] if each.fallback else []
+
+    passes_keys = sink is None or not types.issubset(_WITHOUT_KEYS)
+    return Ends(pipeline.source.type if pipeline.source else "", passes_keys, not types.isdisjoint(TABLE_SINKS))
 
 
 def copy_of(pipeline: Pipeline, sink: Sink | None = None) -> Copy | None:

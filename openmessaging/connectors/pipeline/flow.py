@@ -10,7 +10,7 @@ from typing import Any, Self
 from openmessaging.connectors import chain, plugins
 from openmessaging.connectors.captured import take_notes
 from openmessaging.connectors.pipeline import Pipeline, Sink, Step
-from openmessaging.connectors.pipeline.copies import copy_of, reads, wants
+from openmessaging.connectors.pipeline.copies import copy_of, ends_of, reads, wants
 from openmessaging.connectors.step import Step as BoundStep
 from openmessaging.records.record import Record
 from openmessaging.records.typed_json import plain
@@ -72,7 +72,7 @@ class Flow:
             steps += [BoundStep.of_condition(sink.when)] if sink.when else []
             steps += self._bind(sink.transforms)
 
-        made = chain.Chain(steps, copy_of(self._pipeline, sink))
+        made = chain.Chain(steps, copy_of(self._pipeline, sink), ends_of(self._pipeline, sink))
         self._chains.callback(made.close)
         return made
 

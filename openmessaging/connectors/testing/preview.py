@@ -11,6 +11,7 @@ import msgspec
 
 from openmessaging.connectors import plugins
 from openmessaging.connectors.converters import SchemaNeeded
+from openmessaging.connectors.hiding.start import check_tables
 from openmessaging.connectors.interface import BadRecord, Checkpoint, ConnectException, Context
 from openmessaging.connectors.pipeline import SINK, Pipeline
 from openmessaging.connectors.pipeline.flow import Flow, as_json
@@ -19,6 +20,9 @@ from openmessaging.connectors.worker import Sink, Source
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.message import Message
 from openmessaging.records.record import Record
+from openmessaging.system.logs import get_logger
+
+log = get_logger(__name__)
 
 
 class Outcome(msgspec.Struct):
@@ -75,8 +79,18 @@ def transform(pipeline: Pipeline, records: Iterable[Record | BadRecord]) -> Iter
                 continue
             try:
                 yield Outcome({sink: list(map(as_json, each)) for sink, each in flow.process(record).items()})
-            except ValueError as cause:
+            except (ValueError, ConnectException) as cause:
                 yield Outcome(error=redact(str(cause)))
+
+
+def check_hiding(pipeline: Pipeline) -> list[str]:
+    """Return the reasons why the transforms that hide columns would keep a pipeline from its first start."""
+    with _naming_failures("source"):
+        verdicts = check_tables(pipeline).values()
+
+    for text in (text for verdict in verdicts for text in verdict.warnings):
+        log.warning("%s", text)
+    return [text for verdict in verdicts for text in verdict.faults]
 
 
 async def try_sinks(pipeline: Pipeline, timeout: float) -> list[str]:

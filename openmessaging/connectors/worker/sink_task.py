@@ -12,6 +12,7 @@ from openmessaging.connectors.interface import ConnectException
 from openmessaging.connectors.pipeline.copies import CDC, keeps_table
 from openmessaging.connectors.worker import queues
 from openmessaging.connectors.worker.batching import Batcher
+from openmessaging.connectors.worker.definitions import check_sink
 from openmessaging.connectors.worker.errors import Stopped, logger, wait_for
 from openmessaging.connectors.worker.readers import GroupReader, PartitionReader, Reader
 from openmessaging.connectors.worker.sender import Sender
@@ -54,6 +55,7 @@ class SinkTask(Task):
             if self.production is not None:
                 return
         self.reading = True
+        await self.errors.persist(lambda: check_sink(self.member.store, self.pipeline, self.name))
         await self._warn_of_edits()
         await self.writer.start()
         sender = Sender(self.mq)

@@ -6,6 +6,7 @@ import asyncio
 import json
 from collections import ChainMap, Counter
 from collections.abc import Awaitable, Callable, Mapping, MutableMapping
+from copy import copy
 from functools import partial
 from time import monotonic
 from typing import Any
@@ -19,6 +20,8 @@ from openmessaging.connectors.chain import Chain
 from openmessaging.connectors.converters import JsonConverter
 from openmessaging.connectors.following.checks import check_start
 from openmessaging.connectors.following.rules import depends_on
+from openmessaging.connectors.hiding.letters import redact_source_error, without_hidden, without_hidden_row
+from openmessaging.connectors.hiding.trace import withheld
 from openmessaging.connectors.interface import BadChange, BadRecord, ConnectException
 from openmessaging.connectors.manifest import CaughtUp
 from openmessaging.connectors.pipeline.copies import CDC, copy_of
@@ -28,6 +31,7 @@ from openmessaging.connectors.worker import compacted, findings
 from openmessaging.connectors.worker.adapters import Item, Source
 from openmessaging.connectors.worker.dead_letters import INCOMPLETE, STAGES, Original, queue_of
 from openmessaging.connectors.worker.dead_rows import Change, Outcome, is_unknown
+from openmessaging.connectors.worker.definitions import check_source
 from openmessaging.connectors.worker.errors import (
     RecordError,
     Stopped,
@@ -64,6 +68,7 @@ _QUIET = 2.0
 """Seconds without an error after which a restarted source counts as running, even if it has no input."""
 _LOOK_AGAIN = 60.0
 """Seconds after which a queue may have become a compacted one."""
+_LACKS_HIDDEN = "it lacks values that a transform hides"
 
 Entry = Message | tuple[str, Any]
 """A message, or the partition and offset that the source has reached with the messages before it."""
@@ -85,6 +90,9 @@ class SourceTask(Task):
         self.context.raw_json = plain_json and not self._transforms.steps
         self.context._places_by = partial(depends_on, self._transforms.steps)
         self._queue = self.pipeline.queues[0]
+        self._hides = any(step.hides_data for step in self._transforms.steps)
+        if self._hides:
+            self.context._withheld = self._withheld
         self._reads_tables = self.step.type in (*CDC, "sql")
         self._full_names: dict[str, str] = {}
         self._committed: dict[str, bytes] = {}
@@ -126,6 +134,7 @@ class SourceTask(Task):
         if self._reads_tables:
             check = partial(check_start, self.pipeline, has_run=bool(self.context.offsets))
             await self.errors.persist(partial(asyncio.to_thread, check))
+            await self.errors.persist(partial(check_source, self.member.store, self.pipeline))
             if withdrawn := findings.withdrawn(self.context.offsets, self._transforms.steps):
                 await self._commit([*withdrawn])
             await self._note_edits()
@@ -139,6 +148,10 @@ class SourceTask(Task):
                     raise failure
                 retried += 1
             await self.errors.wait(failure)
+
+    def _withheld(self, outline: Record) -> set[str]:
+        """Return the hidden columns of a table. The source calls this from its own thread."""
+        return withheld(self._transforms.steps, replace(outline, queue=self._queue))
 
     async def _note_edits(self) -> None:
         """Tell readers if the transforms place rows differently than in the last run."""
@@ -158,7 +171,7 @@ class SourceTask(Task):
                     try:
                         items = await anext(source, None)
                     except Exception as failure:
-                        return failure
+                        return self._redacted(failure)
                     quiet.cancel()
                     if items is None:
                         if not source.has_ended:
@@ -192,8 +205,9 @@ class SourceTask(Task):
                         entries += self._finding(UNLOGGED + table, item, offsets)
                 elif isinstance(item, BadRecord):
                     self.status.read += 1
-                    original = Original(item.body, None, None, self.pipeline.queue, item.partition, item.offset)
-                    entries.append(self._letter(RecordError("poll", item.error), original))
+                    entries.append(
+                        self._letter(RecordError("poll", self._redacted(item.error)), self._unreadable(item))
+                    )
                     if isinstance(item, BadChange):
                         mark = lost_change(item.table)
                         entries.append(mark)
@@ -252,7 +266,7 @@ class SourceTask(Task):
             try:
                 records = await self._transforms.apply(record)
             except RecordError as failure:
-                entries.append(self._letter(failure, self._original(record)))
+                entries.append(self._letter(failure, self._untransformed(record)))
                 return
             self.status.dropped += not records
 
@@ -312,7 +326,7 @@ class SourceTask(Task):
     def _forecast(self, truncate: Record) -> list[Record]:
         """Return what the transforms make of a truncate that is not sent. A user's own get only real records."""
         builtins = plugins.builtins("transform")
-        steps = [step for step in self._transforms.steps if step.name in builtins]
+        steps = [copy(step) for step in self._transforms.steps if step.name in builtins]  # a step has one chain
         if len(steps) < len(self._transforms.steps):
             truncate = replace(truncate, schema=None)  # only a row can show the columns
         try:
@@ -362,6 +376,39 @@ class SourceTask(Task):
         except Exception:
             body, key, properties = storable(repr(record.data)).encode(), None, {INCOMPLETE: "it is not JSON"}
         return Original(body, key, properties, queue, record.partition, record.offset)
+
+    def _untransformed(self, record: Record) -> Original:
+        """Return a record that a transform has failed for, without the values that the transforms hide."""
+        guard = self._transforms.guard
+        if guard is None or not self._hides:
+            return self._original(record)
+
+        cleared, is_enough = without_hidden(self._transforms.steps, record)
+        if record.extensions:
+            cleared.extensions = record.extensions | guard.without_defaults(record, record.extensions)
+        original = self._original(cleared)
+        if is_enough:
+            return original
+        return original._replace(properties={**(original.properties or {}), INCOMPLETE: _LACKS_HIDDEN})
+
+    def _unreadable(self, bad: BadRecord) -> Original:
+        """Return input that the source could not read, as far as it is known to have no hidden value."""
+        body = bad.body
+        if self._hides and self._reads_tables:
+            table = bad.table if isinstance(bad, BadChange) else str(self.step.settings.get("table") or "")
+            body = without_hidden_row(self._transforms.steps, body, table)
+        elif self._hides:
+            body = b""
+
+        properties = None if body == bad.body else {INCOMPLETE: _LACKS_HIDDEN}
+        return Original(body, None, properties, self.pipeline.queue, bad.partition, bad.offset)
+
+    def _redacted(self, failure: Exception) -> Exception:
+        """Return an error of the source, or another in its place if it quotes a hidden value."""
+        text = redact_source_error(self._transforms.steps, str(failure)) if self._hides else None
+        if text is None or text == str(failure):
+            return failure
+        return ConnectException(text) if is_fatal(failure) else ValueError(text)
 
     def _letter(self, failure: RecordError, original: Original) -> Message:
         self.errors.check(failure, original.place())

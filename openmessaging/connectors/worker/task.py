@@ -17,7 +17,7 @@ from openmessaging.connectors import chain, plugins
 from openmessaging.connectors.converters import Converter
 from openmessaging.connectors.interface import Context
 from openmessaging.connectors.pipeline import Kind, Pipeline, Sink, Step
-from openmessaging.connectors.pipeline.copies import copy_of
+from openmessaging.connectors.pipeline.copies import copy_of, ends_of
 from openmessaging.connectors.recopy import running_pipeline
 from openmessaging.connectors.step import Step as BoundStep
 from openmessaging.connectors.worker import queues
@@ -140,15 +140,18 @@ class Task(ABC):
         await asyncio.to_thread(plugins.find, kind, step.type, self.pipeline.directory)
         return plugins.bind(kind, step, self.pipeline.directory)
 
-    async def transforms(self, steps: Sequence[Step], sink: Sink | None = None) -> Transforms:
-        """Construct transforms: `steps`, then a sink's condition, then the sink's own."""
-        made = chain.Chain(copy=copy_of(self.pipeline, sink))
+    async def transforms(self, steps: Sequence[Step], sink: Sink | None = None, fallback: int = 0) -> Transforms:
+        """Construct transforms: `steps`, then a sink's condition, then the sink's own.
+
+        `fallback` is the sink's number among the fallbacks, or 0 for the task's own sink.
+        """
+        made = chain.Chain(copy=copy_of(self.pipeline, sink), ends=ends_of(self.pipeline, sink))
         self.resources.callback(made.close)
         for step in (*steps, *(sink.transforms if sink else ())):
             made.steps.append(BoundStep(step.type, await self.bind("transform", step), step.when, step.settings))
         if sink and sink.when is not None:
             made.steps.insert(len(steps), BoundStep.of_condition(sink.when))
-        return Transforms(made, self.errors, self.member.store, f"{self.pipeline.name}/{self.name}")
+        return Transforms(made, self.errors, self.member.store, f"{self.pipeline.name}/{self.name}", fallback)
 
     async def prepare_queues(self) -> None:
         """Create the pipeline's queues and groups."""

@@ -15,7 +15,10 @@ from msgspec.structs import replace
 from openmessaging.connectors.chain import Chain
 from openmessaging.connectors.following.memory import Fact
 from openmessaging.connectors.following.rules import Rule, edited, rules_of
+from openmessaging.connectors.hiding.letters import redact_failure
+from openmessaging.connectors.step import TransformError
 from openmessaging.connectors.worker.adapters import TIME_SLICE
+from openmessaging.connectors.worker.definitions import Definitions
 from openmessaging.connectors.worker.errors import ErrorHandler
 from openmessaging.connectors.worker.store import Store
 from openmessaging.records.record import Record
@@ -29,11 +32,14 @@ class Transforms:
         errors: retries them.
         store: keeps the chain's memory among the offsets.
         owner: the source or sink whose chain it is, as `PIPELINE/NAME`.
+        fallback: the number of that sink's fallback whose chain it is, if any.
     """
 
-    def __init__(self, chain: Chain, errors: ErrorHandler, store: Store, owner: str) -> None:
+    def __init__(self, chain: Chain, errors: ErrorHandler, store: Store, owner: str, fallback: int = 0) -> None:
         self.steps = chain.steps
         self.doubts = chain.doubts
+        self.guard = chain.guard
+        self._definitions = Definitions(store, f"{owner}:{fallback}" if fallback else owner)
         self._chain = chain
         self._errors = errors
         self._offsets, self._prefix = store.offsets, f"/chain/{owner}/"
@@ -45,7 +51,7 @@ class Transforms:
 
     async def apply(self, record: Record) -> list[Record]:
         """The records that one becomes. Raises RecordError, and then the record is as it was."""
-        call = self._restoring if self._custom else self._chain
+        call = self._redacting if self.guard else self._restoring if self._custom else self._chain
         if self._custom and monotonic() - self._paused_at > TIME_SLICE:  # a whole batch would hold up the heartbeat
             await asyncio.sleep(0)
             self._paused_at = monotonic()
@@ -59,6 +65,9 @@ class Transforms:
             each.born = record.born
         if self._chain.memory.unsaved:
             await self._errors.persist(self._save_memory)
+        if self.guard and self.guard.unsaved:
+            await self._errors.persist(partial(self._definitions.save, self.guard.unsaved.values()))
+            self.guard.unsaved.clear()
         return records
 
     async def edited_rules(self) -> list[Rule]:
@@ -77,12 +86,22 @@ class Transforms:
         await self._offsets.refresh()
         stored = [body for key, body in self._offsets.values.items() if key.startswith(self._prefix)]
         self._chain.memory.load(msgspec.json.decode(body, type=Fact) for body in stored)
+        if self.guard:
+            self.guard.definitions = self._definitions.read() | self.guard.definitions
         self._has_memory = True
 
     async def _save_memory(self) -> None:
         bodies = map(msgspec.json.encode, self._chain.memory.unsaved)
         await self._offsets.put({self._prefix + sha256(body).hexdigest()[:32]: body for body in bodies})
         self._chain.memory.unsaved.clear()
+
+    def _redacting(self, record: Record) -> list[Record]:
+        """Apply the chain, and keep hidden values out of its errors."""
+        try:
+            return self._restoring(record) if self._custom else self._chain(record)
+        except TransformError as caught:
+            failure = redact_failure(self.steps, record, caught)
+        raise failure  # outside the handler, so that the traceback of a new one does not have the old one
 
     def _restoring(self, record: Record) -> list[Record]:
         try:

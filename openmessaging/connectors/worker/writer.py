@@ -151,7 +151,7 @@ class Writer:
             plugin = await task.bind("sink", step)
             if not self._targets and isinstance(limits := getattr(plugin, "batch", None), dict):
                 self.batch = limits
-            transforms = await task.transforms(shared, step)
+            transforms = await task.transforms(shared, step, fallback=len(self._targets))
             self._targets.append(Target(plugin, transforms, context, custom=step.type not in plugins.builtins("sink")))
             task.resources.push_async_callback(self._targets[-1].stop)
 

@@ -496,15 +496,6 @@ def test_a_rename_that_may_mislead_a_filter_or_function_is_logged(mysql, mq, cap
     assert caplog.text.count("hides values or rows by the old name") == 1
 
 
-def test_a_hidden_column_that_postgresql_seems_to_have_renamed_is_logged(postgres, mq, caplog):
-    execute(postgres, "CREATE TABLE t (id int PRIMARY KEY, name text)", "INSERT INTO t VALUES (1, 'x')")
-    task = Capture(postgres)
-    records = task.snapshot()
-    execute(postgres, "ALTER TABLE t RENAME name TO title", "INSERT INTO t VALUES (2, 'y')")
-    capturing.pipe(mq, records + task.run(1), transforms=[mask("name")])
-    assert "has gained 'title', whose values pass" in caplog.text
-
-
 @pytest.mark.parametrize("statement", ["RENAME COLUMN a TO z, RENAME COLUMN id TO nr", f"{SWAP}; CHANGE b z int"])
 def test_an_open_window_follows_a_rename(mysql, mq, statement):
     mq.resource_manager().create_queue("q", 1, retention="keep")

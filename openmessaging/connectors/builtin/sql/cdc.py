@@ -15,7 +15,7 @@ import msgspec
 
 from openmessaging.connectors import captured
 from openmessaging.connectors.builtin.sql.reader import TableReader
-from openmessaging.connectors.builtin.sql.rows import Batch, RowFormat
+from openmessaging.connectors.builtin.sql.rows import Batch, RowFormat, hidden_key
 from openmessaging.connectors.builtin.sql.values import Row
 from openmessaging.connectors.captured import FIRST, POSITION, UNLOGGED, Copied
 from openmessaging.connectors.following.rows import Logged
@@ -139,7 +139,7 @@ def _truncate_copies(
     # All truncates come before any row, and children before their parents: tables may share or refer to a target.
     for name in reversed(names):
         table = snapshot.tables[name].format
-        if _needs_truncate(offsets[name], table.key):
+        if _needs_truncate(offsets[name], () if hidden_key(context, table) else table.key):
             offsets[name] = {"since": snapshot.position, "empty": True, **_recopy(offsets[name])}
             truncate = table.record({}, "truncate", SNAPSHOT + name, offsets[name])
             yield Unlogged(context).clear(name) + _marked([truncate], Copied.MORE)
@@ -199,6 +199,7 @@ def _copy(
     else:
         log.info("Taking a snapshot of %s", name)
         yield from commit(context, partition, state)
+    may_mark = not hidden_key(context, form)  # a mark has the values of a key
     attempt = zlib.crc32(msgspec.json.encode(offset["since"]))
     with closing(table.read(after)) as batches:
         for rows, following in pairwise(chain(batches, [[]])):
@@ -213,7 +214,7 @@ def _copy(
             count += len(rows)
             context.done += len(rows)
             context.total = context.done + max(table.estimate - count, 0) + later
-            if mark := table.mark(rows[-1]):
+            if may_mark and (mark := table.mark(rows[-1])):
                 batch.append(Checkpoint(partition, {**state, "after": mark, "rows": count}))
             yield batch
     yield [Checkpoint(partition, {"since": offset["since"], "done": True})]

@@ -35,14 +35,17 @@ class Rereads:
         self._column: str | None = None
         self._new_above: int | None = None
 
-    def begin_poll(self, table: RowFormat, find_highest: Callable[[str], Any]) -> None:
-        """Prepare for a poll. `find_highest` returns a column's highest value, for an offset that does not tell it."""
+    def begin_poll(self, table: RowFormat, find_highest: Callable[[str], Any], *, hides_key: bool) -> None:
+        """Prepare for a poll. `find_highest` returns a column's highest value, for an offset that does not tell it.
+
+        With `hides_key`, no offset may tell it, and so any row may have been read before.
+        """
         is_possible = self._is_possible and self._timestamp not in table.key
         self._may_reread = is_possible and self._has_polled
         self._has_polled = True
 
         has_integer_key = len(table.key) == 1 and table.columns[table.key[0]][0].field_type in INTEGER_BITS
-        self._column = column = table.key[0] if is_possible and has_integer_key else None
+        self._column = column = table.key[0] if is_possible and has_integer_key and not hides_key else None
         if column and self._may_reread and column not in self._highest:
             self._raise_highest(column, find_highest(column))
         self._new_above = self._highest.get(column) if column else None

@@ -9,7 +9,7 @@ from typing import Any, Literal
 from openmessaging.connectors.builtin.sql.types import struct
 from openmessaging.connectors.builtin.sql.values import Convert, convert_row
 from openmessaging.connectors.captured import table_of
-from openmessaging.connectors.interface import BadChange, BadRecord, Checkpoint, ConnectException
+from openmessaging.connectors.interface import BadChange, BadRecord, Checkpoint, ConnectException, Context
 from openmessaging.records.record import Record, Schema
 
 Batch = list[Record | BadRecord | Checkpoint]
@@ -74,3 +74,10 @@ class RowFormat:
             schema=self._schema,
             key_schema=self._key_schema if key else None,
         )
+
+
+def hidden_key(context: Context, table: RowFormat) -> set[str]:
+    """Return the columns of a table's key that the source's transforms hide. Their values stay out of offsets."""
+    if context._withheld is None:
+        return set()
+    return set(table.key).intersection(context._withheld(table.outline()))

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Generator, Iterator, Sequence
+from collections.abc import Collection, Generator, Iterator, Sequence
 from contextlib import closing
 from datetime import UTC, datetime, timedelta
-from itertools import chain, pairwise
+from itertools import chain, pairwise, takewhile
 from typing import Annotated, Any
 
 import msgspec
@@ -19,7 +19,7 @@ from openmessaging.connectors.builtin.sql.mysql_comparisons import comparison_no
 from openmessaging.connectors.builtin.sql.order import column_named, later_than, parameter, to_json
 from openmessaging.connectors.builtin.sql.reader import fetch
 from openmessaging.connectors.builtin.sql.rereads import Rereads
-from openmessaging.connectors.builtin.sql.rows import Batch, RowFormat
+from openmessaging.connectors.builtin.sql.rows import Batch, RowFormat, hidden_key
 from openmessaging.connectors.interface import Checkpoint, ConnectException, Context, Secret
 from openmessaging.connectors.recopy import RECOPY, command
 from openmessaging.records.record import FieldType, Record
@@ -85,7 +85,7 @@ def query(
                 connection.rollback()
                 yield from _wait(lag)
                 if newest is not None or not tracked:
-                    after = yield from poll.read(after, newest, rereads)
+                    after = yield from poll.read(after, newest, rereads, hidden_key(context, poll.format))
             if not tracked:
                 after = {}
                 yield [Checkpoint(partition, {"done": True})]
@@ -164,8 +164,14 @@ class _Poll:
                 )
         return self._connection.scalar(values.order_by(column.desc()))
 
-    def read(self, after: dict[str, Any], newest: Any, rereads: Rereads) -> Generator[Batch, None, dict[str, Any]]:
-        """Yield the rows after a position and up to `newest`, and return the position of the last."""
+    def read(
+        self, after: dict[str, Any], newest: Any, rereads: Rereads, hidden: Collection[str]
+    ) -> Generator[Batch, None, dict[str, Any]]:
+        """Yield the rows after a position and up to `newest`, and return the position of the last.
+
+        A position ends before the first of the `hidden` columns of the key, unless that is a tracked one.
+        """
+        stored = len(list(takewhile(lambda name: name in self._tracked or name not in hidden, self._order)))
         order = [column_named(name) for name in self._order]
         labelled = [column.label(f"oms_key_{number}") for number, column in enumerate(order)]
         statement = sa.select(*self._expressions, *labelled).select_from(self._source).order_by(*order)
@@ -174,7 +180,7 @@ class _Poll:
         if after:
             statement = statement.where(self._later_than(after))
 
-        rereads.begin_poll(self.format, self._highest)
+        rereads.begin_poll(self.format, self._highest, hides_key=bool(hidden))
         names, width = self.format.columns, len(self._expressions)
         with closing(fetch(self._connection, statement)) as batches:
             for rows, later in pairwise(chain(batches, [[()]])):
@@ -182,8 +188,9 @@ class _Poll:
                 for row, following in pairwise(chain(rows, later[:1])):
                     offset = None
                     # Of rows that tie, only the last has an offset: their order may differ the next time.
-                    if row[width:] != following[width:]:
-                        after = self._position(row[width:])
+                    position = row[width : width + stored]
+                    if position != following[width : width + stored]:
+                        after = self._position(position)
                         offset = {"after": after}
                     record = self.format.record(dict(zip(names, row, strict=False)), None, self._name, offset)
                     if isinstance(record, Record):
@@ -198,7 +205,7 @@ class _Poll:
     def _position(self, values: Sequence[Any]) -> dict[str, Any]:
         if None in values:
             raise self._null_in(self._order[values.index(None)])
-        return dict(zip(self._order, map(to_json, values), strict=True))
+        return dict(zip(self._order, map(to_json, values), strict=False))
 
     def _later_than(self, position: dict[str, Any]) -> sa.ColumnElement[bool]:
         names = self._order[: len(position)]

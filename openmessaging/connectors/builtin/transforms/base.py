@@ -44,7 +44,17 @@ class Transform:
     _inputs: Sequence[Input | Column] = ()
     """What that decision depends on."""
     _hidden: Sequence[str] = ()
-    """The fields of the data that it masks or excludes."""
+    """The fields that it masks or excludes."""
+    _kept: Sequence[str] = ()
+    """The fields to keep, if it removes all others."""
+    _is_mask = False
+    """Whether the hidden fields stay, with other values."""
+    _selects_fields = False
+    """Whether an expression decides which fields the data keeps."""
+    _keeps_fields = False
+    """Whether it only replaces values, so that each field stays where it is."""
+    _unpacks_values = False
+    """Whether its result can have fields that were inside a value."""
 
 
 class PartTransform(Transform, ABC):
@@ -101,6 +111,10 @@ class PartTransform(Transform, ABC):
             plan[0] = schema
         return schema
 
+    def _excuse(self, missing: Collection[str]) -> None:
+        """Do not warn of some fields, which are those of another table. For `Step`."""
+        self._expected = [path for path in self._expected if path not in missing]
+
     def _warn_of_missing(self, value: Any) -> None:
         for path in self._expected:
             if paths.without(value, [path]) == value and paths.get(value, path) is paths.MISSING:
@@ -110,6 +124,8 @@ class PartTransform(Transform, ABC):
 
 class FieldTransform(PartTransform):
     """Replaces the values of some fields, or the whole value if no field is named. Nulls and missing fields stay."""
+
+    _keeps_fields = True
 
     def __init__(self, part: Part, fields: Iterable[str] | None) -> None:
         self._fields = list(dict.fromkeys(fields or ()))

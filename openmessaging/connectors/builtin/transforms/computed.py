@@ -26,11 +26,13 @@ class Map(PartTransform):
     """
 
     infers = True
+    _unpacks_values = True
 
     def __init__(self, *, expression: str, part: Part = "data") -> None:
         super().__init__(part)
         self._text, self._part, self._evaluate = expression, part, _compile(expression)
         self._inputs = [Input(expression)]
+        self._selects_fields = part == "data"
 
     def __call__(self, record: Record) -> Record:
         """The changed copy of a record. One without a key can get one."""
@@ -68,7 +70,7 @@ class InsertField(PartTransform):
         self._values, self._texts, self._part = values or {}, expressions or {}, part
         self._expressions = {path: _compile(text) for path, text in self._texts.items()}
         self._inputs = [Input(text) for text in self._texts.values()]
-        self.infers = bool(expressions)
+        self.infers = self._unpacks_values = bool(expressions)
 
     def change(self, value: Any, record: Record) -> Any:
         """See `PartTransform.change`."""

@@ -52,7 +52,7 @@ class ReplaceField(_Rearrange):
             raise ValueError("give `include`, `exclude` or `rename`")
         self._include, self._exclude, self._rename = dict.fromkeys(include or ()), exclude or [], rename or {}
         super().__init__(part, [*self._include, *self._exclude, *self._rename])
-        self._hidden = self._exclude if part == "data" else ()
+        self._hidden, self._kept = self._exclude, list(self._include)
         named = [*self._include, *self._rename]
         self._parents = {path[:at] for path in named for at, letter in enumerate(path) if letter == "."}
 
@@ -134,6 +134,8 @@ class Flatten(PartTransform):
         part: Whether the transform applies to the record's `data` or to its `key`.
     """
 
+    _unpacks_values = True
+
     def __init__(self, *, delimiter: str = ".", part: Part = "data") -> None:
         super().__init__(part)
         self._delimiter = delimiter
@@ -177,6 +179,8 @@ class ExtractField(PartTransform):
         into: The field to copy it to. With this setting, the rest of the value is kept.
         part: Whether the transform applies to the record's `data` or to its `key`.
     """
+
+    _unpacks_values = True
 
     def __init__(self, *, field: str, into: str | None = None, part: Part = "data") -> None:
         super().__init__(part)
@@ -252,6 +256,7 @@ class Split(Transform):
     """
 
     _effect = Effect.SELECTS
+    _unpacks_values = True
 
     def __init__(self, *, field: str | None = None) -> None:
         self._field = field

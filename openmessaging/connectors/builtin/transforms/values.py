@@ -75,11 +75,13 @@ class MaskField(FieldTransform):
         part: Whether the transform applies to the record's `data` or to its `key`.
     """
 
+    _is_mask = True
+
     def __init__(self, *, fields: list[str], replacement: str | int | float | None = None, part: Part = "data") -> None:
         if not fields:
             raise ValueError("`fields` is empty. Name at least one")
         super().__init__(part, fields)
-        self._hidden = fields if part == "data" else ()
+        self._hidden = fields
         self._replacement = replacement
         self._masks = dict(_BLANKS) if replacement is None else {}
 
@@ -97,6 +99,8 @@ class MaskField(FieldTransform):
 
     def converted(self, schema: Schema, _: str) -> Schema:
         """See `FieldTransform.converted`."""
+        if schema.default_value is not None:  # it is the value of the rows that have set none
+            schema = replace(schema, default_value=None)
         if schema.fields:
             return with_fields(schema, {field.name: nullable(field.schema) for field in schema.fields})
         if self._replacement is not None and schema.field_type != "string":
@@ -113,6 +117,7 @@ class ParseJson(FieldTransform):
     """
 
     infers = True
+    _unpacks_values = True
 
     def __init__(self, *, fields: list[str] | None = None, part: Part = "data") -> None:
         super().__init__(part, fields)

@@ -21,7 +21,7 @@ from openmessaging.records.record import Record
 _CAPTURED = sa.text("""SELECT nspname, relkind = 'r', ARRAY(
         SELECT CAST(attname AS text) FROM pg_attribute WHERE attrelid = c.oid AND attgenerated <> ''
     ), (SELECT to_json(t) FROM pg_publication_tables t
-        WHERE pubname = :publication AND schemaname = nspname AND tablename = relname), relreplident = 'f'
+        WHERE pubname = :publication AND schemaname = nspname AND tablename = relname), CAST(relreplident AS text)
     FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
     WHERE c.oid = to_regclass(concat_ws('.', quote_ident(:schema), quote_ident(:name)))""")
 
@@ -43,6 +43,8 @@ class Origin:
         """Columns that a copy may lack, since the log does."""
         self.logs_old_rows = is_captured
         """Whether the log has the whole old row of an update or delete."""
+        self.is_keyed_as_logged = True
+        """Whether the source's records have this key. PostgreSQL's replica identity can be another one."""
         self.schemas = table.schemas
         self._extensions = {part: value for part, value in zip(("schema", "table"), name, strict=True) if value}
         self.label = ".".join(self._extensions.values()) or "query"
@@ -106,9 +108,10 @@ def _captured(
 
     publication = settings.get("publication") or settings.get("slot") or slot_name(pipeline)
     found = connection.execute(_CAPTURED, {"schema": schema, "name": bare, "publication": publication}).one()
-    schema, is_plain, generated, limits, has_full_identity = found
+    schema, is_plain, generated, limits, identity = found
     table = ExactTable(database, source, utc=True, columns=(limits or {}).get("attnames"))
     table.only, table.condition = is_plain, (limits or {}).get("rowfilter")
     origin = Origin(table, (schema, bare), is_captured=True, generated=generated)
-    origin.logs_old_rows = has_full_identity
+    origin.logs_old_rows = identity == "f"
+    origin.is_keyed_as_logged = identity in ("d", "f")
     return origin

@@ -1,0 +1,212 @@
+"""Checks each new shape of record before it passes through a chain that hides fields."""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Iterator, Mapping, Sequence
+from functools import partial
+from typing import Any
+
+from msgspec.structs import replace
+
+from openmessaging.connectors.captured import ADDED, MIGRATIONS, read_added, table_of, write_added
+from openmessaging.connectors.hiding import renames
+from openmessaging.connectors.hiding.leaks import Leak, Way, find_leaks
+from openmessaging.connectors.hiding.renames import Definition, Doubt
+from openmessaging.connectors.hiding.trace import Trace, merged, surely_skips
+from openmessaging.connectors.interface import ConnectException
+from openmessaging.connectors.migrations import names_in, names_of, note_of, read_migrations, write_migrations
+from openmessaging.connectors.pipeline.copies import Ends
+from openmessaging.connectors.step import Step
+from openmessaging.records.inference import UNKNOWN, fields_of, per_schema
+from openmessaging.records.record import Record
+
+_CACHED = 4096
+_column_names = per_schema(lambda schema: tuple(fields_of(schema)))
+
+
+class Guard:
+    """Raises ConnectException for a record of which a hidden value would pass, or might.
+
+    Args:
+        steps: The transforms of the chain.
+        ends: Where its records come from and go to.
+    """
+
+    def __init__(self, steps: Sequence[Step], ends: Ends) -> None:
+        self.definitions: dict[str, Definition] = {}
+        """The last definition of each table. A task loads those of earlier runs."""
+        self.unsaved: dict[str, Definition] = {}
+        """The definitions that a task stores before it passes on their first rows."""
+        self._steps = steps
+        self._ends = ends
+        self._depth = 1 + max((path.count(".") for step in steps for path in step.hidden_fields), default=0)
+        self._leaks: dict[Hashable, list[Leak]] = {}
+        """By the first step and the shape of a record."""
+        self._traces: dict[Hashable, Trace] = {}
+        self._notes: dict[Hashable, dict[str, str]] = {}
+        self._checked: dict[str, Hashable] = {}
+        """The columns and migrations of each table's last row."""
+        self._saved: set[Definition] = set()
+        self._guessed: list[tuple[Leak, str, str]] = []
+        """The leaks that the results of the current record must rule out, each with the table and the value."""
+
+        # No definition shows the fields that a step makes from values, so its results are checked as well.
+        for index, step in enumerate(steps):
+            if step.unpacks_values and any(later.hides for later in steps[index + 1 :]):
+                step.check_result = partial(self._check_result, index + 1)
+
+    def check(self, record: Record) -> None:
+        """Check a record before the steps run."""
+        self._guessed.clear()
+        table = table_of(record.extensions)
+        is_table = record.schema is not None and bool(table or record.operation or self._ends.reads_tables)
+        if is_table or (record.schema is not None and self._ends.source == "file"):
+            self._check_definition(table, record, note_of(record), is_table=is_table)
+        self._check_shape(0, table, record, is_table=is_table)
+
+    def confirm(self, results: Sequence[Record]) -> None:
+        """Check the results of the last record for the values that a user's function had the chance to remove."""
+        for leak, table, value in self._guessed:
+            for made in results:
+                part = {Way.KEY: made.key, Way.HEADER: made.extensions, Way.DATA: made.data}[leak.way]
+                found = part.get(leak.name) if isinstance(part, dict) else part
+                if found is not None and str(found) == value:
+                    raise ConnectException(leak.explain(table))
+
+    def without_defaults(self, row: Record, notes: Mapping[str, str]) -> dict[str, str]:
+        """Return the notes `ADDED` and `MIGRATIONS` of a change, without the values of hidden columns in older rows."""
+        columns = _column_names(row.schema or UNKNOWN)
+        shape = table_of(row.extensions), row.queue, columns, notes.get(ADDED), notes.get(MIGRATIONS)
+        if shape not in self._notes:
+            _remember(self._notes, shape, self._remove_defaults(row, columns, notes))
+        return self._notes[shape]
+
+    def _remove_defaults(self, row: Record, columns: tuple[str, ...], notes: Mapping[str, str]) -> dict[str, str]:
+        migrations = read_migrations(notes.get(MIGRATIONS))
+        former = {old for column in columns for old in names_of(column, migrations)}
+        dropped = sorted(names_in(migrations) - former)
+        trace = self._trace(row, (*columns, *dropped))
+        hidden = {at[0] for visit in trace.visits if not visit.step.works_on_key for at in visit.hidden}
+        hidden = {old for column in (*hidden, *trace.listed) for old in names_of(column, migrations)}
+
+        def cleared(text: str) -> str:
+            values = read_added(text) if text else {}
+            kept = {name: value for name, value in values.items() if value is None or name not in hidden}
+            return text if len(kept) == len(values) else write_added(kept)
+
+        made = {ADDED: cleared(notes[ADDED])} if ADDED in notes else {}
+        if migrations:
+            made[MIGRATIONS] = write_migrations([replace(each, defaults=cleared(each.defaults)) for each in migrations])
+        return made
+
+    def _check_result(self, start: int, record: Record) -> None:
+        if record.operation != "truncate":
+            self._check_shape(start, table_of(record.extensions), replace(record, schema=None), is_table=False)
+
+    def _check_shape(self, start: int, table: str, record: Record, *, is_table: bool) -> None:
+        """Check a record that is about to pass through the steps from the number `start` on."""
+        columns = _column_names(record.schema) if record.schema else ()
+        fields = _shape(record.data, self._depth)
+        shape = start, table, record.queue, columns, fields, _shape(record.key, 1), _shape(record.extensions, 1)
+        leaks = self._leaks.get(shape)
+        if leaks is None:
+            leaks = self._find_leaks(start, record, is_table=is_table)
+            _remember(self._leaks, shape, leaks)
+
+        for leak in leaks:
+            # A table's next row may meet the condition. Other records need not have the same fields.
+            is_for_others = not is_table and leak.way is not Way.CONDITION
+            if is_for_others and surely_skips(self._steps[start:], leak.step, record):
+                continue
+            if not leak.is_guessed:
+                raise ConnectException(leak.explain(table))
+            self._guessed.append((leak, table, str(_value_at(record, leak))))
+
+    def _find_leaks(self, start: int, record: Record, *, is_table: bool) -> list[Leak]:
+        trace = Trace(self._steps[start:], record, self._depth)
+        leaks = find_leaks(trace, self._ends, is_table=is_table)
+        if start:  # the whole chain's trace knows where the key has come from
+            return [leak for leak in leaks if leak.way is not Way.KEY or leak.step.masks]
+
+        for visit in trace.visits if is_table else ():
+            names = [*visit.step.hidden_fields, *visit.step.kept_fields]
+            missing = [path for path in names if not visit.named(path)]
+            # The others may be for another table. With a database as its source, the pipeline's start has checked that.
+            if visit.is_exact and (self._ends.reads_tables or len(missing) < len(names)):
+                visit.step.excuse(missing)
+        return leaks
+
+    def _check_definition(self, table: str, row: Record, note: str | None, *, is_table: bool) -> None:
+        columns = _column_names(row.schema or UNKNOWN)
+        if not columns or self._checked.get(table) == (columns, note):
+            return
+
+        for step, text in self._doubts(table, row, note, is_table=is_table):
+            if is_table or not surely_skips(self._steps, step, row):
+                raise ConnectException(text)
+
+        self._checked[table] = columns, note
+        last = self.definitions.get(table)
+        trace = self._trace(row, columns)
+        if not (is_table or trace.listed):  # a file of another kind
+            return
+
+        definition = self.definitions[table] = Definition.of(table, columns, trace, last)
+        # Conditions before the queue can make a table's columns alternate from row to row.
+        is_recurring = definition in self._saved and last is not None and last.hidden == definition.hidden
+        if definition != last and not is_recurring:
+            self._saved.add(definition)
+            self.unsaved[table] = definition
+
+    def _doubts(self, table: str, row: Record, note: str | None, *, is_table: bool) -> Iterator[Doubt]:
+        columns = _column_names(row.schema or UNKNOWN)
+        migrations = read_migrations(note)
+        tracer = partial(self._trace, row)
+        label = table or ("the query" if is_table else "the next file")
+        yield from renames.reported_renames(label, columns, migrations, tracer)
+
+        last = self.definitions.get(table)
+        if last is None or not (is_table or renames.is_same_layout(last.columns, columns, last.hidden)):
+            return
+
+        yield from renames.possible_renames(label, last.columns, columns, migrations, tracer)
+        if self._ends.source == "postgres_cdc":
+            yield from renames.reused_names(label, last.columns, columns, tracer)
+        if is_table:
+            known = {name for each in self.definitions.values() for name in (*each.columns, *each.matched)}
+            yield from renames.early_edits(label, last, tracer(columns), known)
+
+    def _trace(self, row: Record, columns: tuple[str, ...]) -> Trace:
+        """Return the trace of a row's table, as if it had some columns."""
+        shape = table_of(row.extensions), row.queue, columns
+        if shape not in self._traces:
+            outline = replace(row, data=dict.fromkeys(columns), key=None, schema=None)
+            _remember(self._traces, shape, Trace(self._steps, outline))
+        return self._traces[shape]
+
+
+def _shape(value: Any, depth: int) -> Hashable:
+    """Return the names of a value's fields, down to some depth."""
+    if isinstance(value, list):
+        value = merged([item for item in value if isinstance(item, dict)])
+    if not isinstance(value, dict):
+        return None
+    if depth == 1:
+        return tuple(value)
+    return tuple([(name, _shape(item, depth - 1)) for name, item in value.items()])
+
+
+def _value_at(record: Record, leak: Leak) -> Any:
+    """Return the value that a leak is about. A delete may have it only in its key."""
+    column, *inner = leak.origin
+    parts = [each for each in (record.data, record.key) if isinstance(each, dict) and column in each]
+    value = parts[0][column] if parts else None
+    for name in inner:
+        value = value.get(name) if isinstance(value, dict) else None
+    return value
+
+
+def _remember(cache: dict[Hashable, Any], key: Hashable, value: Any) -> None:
+    if len(cache) >= _CACHED:
+        cache.clear()
+    cache[key] = value

@@ -1,0 +1,149 @@
+"""Takes hidden values out of the dead letters and errors of records that have not passed the transforms."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+from msgspec.structs import replace
+
+from openmessaging.connectors.hiding.trace import Origin, Trace, Visit, surely_skips
+from openmessaging.connectors.step import Step, TransformError
+from openmessaging.records.record import Record
+
+_ALL_LEVELS = 64
+_SHORTEST = 4
+"""A shorter value is too likely to be in the text of an error by chance."""
+_TEXT = r"""'(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*\""""
+_CELL = re.compile(rf"column (?P<column>.+?): (?:{_TEXT})(?: is not written like (?:{_TEXT}))?")
+_COLUMN = re.compile(r"column '(?P<column>.+?)' cannot hold .*", re.DOTALL)
+"""These are how the sources of files and of databases quote a value that they cannot read."""
+
+
+class Cleared(NamedTuple):
+    """A record without its hidden values."""
+
+    record: Record
+    is_enough: bool
+    """Whether the steps make the same of it as of the whole record."""
+
+
+def without_hidden(steps: Sequence[Step], record: Record) -> Cleared:
+    """Return a record in which the values that the steps would have hidden are masked or null."""
+    data, key = record.data, record.key
+    is_enough = True
+    for visit in _hiding_visits(steps, record):
+        if _is_out_of_reach(visit, record):
+            return Cleared(replace(record, data={}, key=None), False)
+
+        for origin in visit.hidden:
+            data = _blanked(data, origin, visit.step)
+            key = _blanked(key, origin, visit.step)
+        if visit.hidden and _may_be_needed(steps, visit):
+            is_enough = False
+
+    return Cleared(replace(record, data=data, key=key), is_enough and key == record.key)
+
+
+def without_hidden_row(steps: Sequence[Step], body: bytes, table: str) -> bytes:
+    """Return the JSON of a table's row that the source could not read, without its hidden values."""
+    schema, _, name = table.rpartition(".")
+    extensions = {part: text for part, text in (("schema", schema), ("table", name)) if text}
+    try:
+        row = Record(json.loads(body), extensions=extensions)
+    except ValueError:
+        return b""
+
+    # Its values are not typed yet, so they cannot decide a condition.
+    for visit in Trace(steps, row).visits:
+        if visit.step.hides_data:
+            if _is_out_of_reach(visit, row):
+                return b""
+            named = {origin for path in visit.step.hidden_fields for origin in visit.named(path)}
+            row.data = row.data | {origin[0]: None for origin in visit.hidden | named}
+    return json.dumps(row.data).encode()
+
+
+def redact_failure(steps: Sequence[Step], record: Record, failure: TransformError) -> TransformError:
+    """Return the failure of a transform, or another in its place if it quotes a hidden value of the record."""
+    origins = {origin for visit in _hiding_visits(steps, record) for origin in visit.hidden}
+    values = {str(value) for origin in origins for value in _values_at(record.data, origin)}
+    secrets = sorted((each for each in values if len(each) >= _SHORTEST), key=len, reverse=True)
+
+    causes: list[BaseException] = [failure]
+    while (cause := causes[-1].__cause__ or causes[-1].__context__) and cause not in causes:
+        causes.append(cause)
+    if not any(secret in str(cause) for secret in secrets for cause in causes):
+        return failure
+
+    reason = str(failure).removeprefix(f"transform {failure.name}: ")
+    for secret in secrets:
+        reason = reason.replace(secret, "***")
+    return TransformError(failure.name, ValueError(reason))
+
+
+def redact_source_error(steps: Sequence[Step], text: str) -> str:
+    """Return the text of a source's error without the value that it quotes, if a step may hide its column."""
+
+    def redacted(match: re.Match[str]) -> str:
+        column = match["column"]
+        visits = Trace(steps, Record({column: None})).visits
+        is_named = any(step.hides and step.mentions(column) for step in steps)  # perhaps for one table only
+        if not is_named and not any(visit.hidden for visit in visits if visit.step.hides):
+            return match[0]
+        return (
+            f"column {column}: a hidden value" if match.re is _CELL else f"column {column!r} cannot hold a hidden value"
+        )
+
+    return _CELL.sub(redacted, _COLUMN.sub(redacted, text))
+
+
+def _hiding_visits(steps: Sequence[Step], record: Record) -> Iterator[Visit]:
+    for visit in Trace(steps, record, _ALL_LEVELS).visits:
+        if visit.step.hides_data and not surely_skips(steps, visit.step, record):
+            yield visit
+
+
+def _is_out_of_reach(visit: Visit, record: Record) -> bool:
+    """Return whether a step may hide a value that is still packed in another, such as a string of JSON."""
+    if not isinstance(record.data, dict):
+        return record.data is not None and not visit.hidden - {("",)}
+
+    paths = [*visit.step.hidden_fields, *visit.step.kept_fields]
+    return visit.follows_parsing and any(path not in visit.fields for path in paths)
+
+
+def _may_be_needed(steps: Sequence[Step], visit: Visit) -> bool:
+    """Return whether a step may read a value before it is hidden."""
+    step = visit.step
+    names = {origin[0] for origin in visit.hidden}
+    names.update(path for path, origins in visit.fields.items() if origins & visit.hidden)
+    is_read = any(each.may_read_any or any(map(each.mentions, names)) for each in steps[: steps.index(step)])
+    return is_read or not names.isdisjoint(step.tested_fields)
+
+
+def _blanked(value: Any, origin: Origin, step: Step) -> Any:
+    """Return a copy of a value in which a field is masked as by a step, or else null."""
+    if not origin:
+        if step.masks and value is not None:
+            with suppress(ValueError):
+                return step.transform.convert(value, "")  # type: ignore[attr-defined]
+        return None
+    if isinstance(value, list):
+        return [_blanked(item, origin, step) for item in value]
+    if isinstance(value, dict) and origin[0] in value:
+        return {**value, origin[0]: _blanked(value[origin[0]], origin[1:], step)}
+    return value
+
+
+def _values_at(value: Any, origin: Origin) -> Iterator[Any]:
+    if isinstance(value, list):
+        for item in value:
+            yield from _values_at(item, origin)
+    elif origin and isinstance(value, dict):
+        yield from _values_at(value.get(origin[0]), origin[1:])
+    elif not origin and value is not None:
+        yield value

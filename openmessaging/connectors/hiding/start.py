@@ -1,0 +1,159 @@
+"""Checks the transforms that hide against all tables of a pipeline's database, before it reads a row."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import suppress
+from difflib import get_close_matches
+from typing import NamedTuple
+
+from openmessaging.connectors import plugins
+from openmessaging.connectors.captured import table_of
+from openmessaging.connectors.hiding.leaks import find_leaks, folded
+from openmessaging.connectors.hiding.renames import Definition
+from openmessaging.connectors.hiding.trace import Trace
+from openmessaging.connectors.interface import ConnectException, RetriableException
+from openmessaging.connectors.pipeline import Pipeline, Sink
+from openmessaging.connectors.pipeline.copies import Ends, ends_of
+from openmessaging.connectors.step import Step
+from openmessaging.connectors.validation import InvalidPipeline
+from openmessaging.records.record import Record
+
+_TYPO = 0.8
+"""How alike two names must be for one to count as a mistake for the other, as `emial` and `email` are."""
+
+
+class Verdict(NamedTuple):
+    """What the tables' definitions mean for the transforms of the source or of one sink."""
+
+    faults: list[str]
+    warnings: list[str]
+    definitions: list[Definition]
+    """The tables as they come to those transforms today."""
+
+
+class _Table(NamedTuple):
+    row: Record
+    generated: Collection[str]
+    """The columns that changes may lack."""
+
+
+def check_tables(
+    pipeline: Pipeline, known: Mapping[str | None, Mapping[str, Definition]] = {}
+) -> dict[str | None, Verdict]:
+    """Return a verdict for each sink that hides columns, and under None for the source. This queries the database.
+
+    `known` has the definitions that earlier runs have stored for each of them, by table.
+    """
+    chains: list[tuple[str | None, Sink | None]] = [(None, None), *pipeline.sinks.items()]
+    chains = [(name, sink) for name, sink in chains if hides_columns(pipeline, sink)]
+    tables = _read_tables(pipeline) if chains else []
+    if not tables:
+        return {}
+
+    verdicts = {}
+    for name, sink in chains:
+        earlier = _bind(pipeline, None) if sink else []
+        steps = _bind(pipeline, sink)
+        verdicts[name] = _judge(earlier, steps, ends_of(pipeline, sink), tables, known.get(name, {}).values())
+    return verdicts
+
+
+def hides_columns(pipeline: Pipeline, sink: Sink | None) -> bool:
+    """Return whether the transforms of a sink, or else those before the queue, may hide columns of a database."""
+    return ends_of(pipeline).reads_tables and any(step.hides or step.selects_fields for step in _bind(pipeline, sink))
+
+
+def _judge(
+    earlier: list[Step], steps: list[Step], ends: Ends, tables: list[_Table], known: Collection[Definition]
+) -> Verdict:
+    """Judge the steps of one chain. The rows come to them through `earlier`."""
+    verdict = Verdict([], [], [])
+    traces = {table_of(table.row.extensions): Trace([*earlier, *steps], table.row) for table in tables}
+    for name, trace in traces.items():
+        leaks = [leak for leak in find_leaks(trace, ends, is_table=True) if leak.step in steps and not leak.is_guessed]
+        verdict.faults.extend(dict.fromkeys(leak.explain(name or "the query") for leak in leaks))
+
+    matched = {name for definition in known for name in definition.matched}
+    for step in steps if not verdict.faults else ():
+        if step.hides:
+            _check_names(step, traces, matched, verdict)
+
+    for table in tables:
+        verdict.definitions.extend(_definitions(earlier, steps, table))
+    return verdict
+
+
+def _check_names(step: Step, traces: Mapping[str, Trace], matched: Collection[str], verdict: Verdict) -> None:
+    """Add to a verdict what follows from the names in a step that no table has, or has had."""
+    visits = [(name, visit) for name, trace in traces.items() for visit in trace.visits if visit.step is step]
+    if not all(visit.is_exact for _, visit in visits):
+        return
+
+    paths = [*step.hidden_fields, *step.kept_fields]
+    missing = [path for path in paths if path not in matched and not any(visit.named(path) for _, visit in visits)]
+    tables = ", ".join(dict.fromkeys(name or "the query" for name, _ in visits)) or "any table that its `when` selects"
+    exposed = {folded(column): column for name, _ in visits for column in traces[name].exposed}
+    hides_nothing = not step.kept_fields and set(missing) == set(paths)
+
+    for path in missing:
+        cause = f"The transform {step.name} names {path!r}, but there is no such column in {tables}"
+        similar = get_close_matches(folded(path), exposed, 1, _TYPO) if path in step.hidden_fields else []
+        if similar:
+            column = exposed[similar[0]]
+            verdict.faults.append(f"{cause}, and {column!r} would pass. Correct the name, or remove it")
+        elif hides_nothing:
+            verdict.faults.append(f"{cause}, so it hides nothing. Correct the name, or remove the transform")
+        else:
+            verdict.warnings.append(f"{cause}. Check its spelling, unless a migration is about to bring the column")
+
+
+def _definitions(earlier: list[Step], steps: list[Step], table: _Table) -> Iterator[Definition]:
+    """Yield the definition with which a table's rows come to some steps, if that can be known."""
+    name = table_of(table.row.extensions)
+    logged = Record({each: None for each in table.row.data if each not in table.generated})
+    logged.extensions, logged.queue = table.row.extensions, table.row.queue
+
+    results = {tuple(run.data) for run in Trace(earlier, logged).runs}
+    is_known = not any(step.unpacks_values for step in earlier)
+    if is_known and len(results) == 1:
+        columns = results.pop()
+        logged.data = dict.fromkeys(columns)
+        yield Definition.of(name, columns, Trace(steps, logged))
+
+
+def _read_tables(pipeline: Pipeline) -> list[_Table]:
+    """Return the source's tables; none if they cannot be read, which the source itself explains best."""
+    from openmessaging.connectors.builtin.verify.origins import find_origins  # it needs SQLAlchemy
+
+    tables = []
+    try:
+        with find_origins(pipeline) as origins:
+            for origin in origins:
+                row = origin.record(dict.fromkeys(origin.schemas))
+                row.queue = pipeline.queues[0]
+                if not origin.is_keyed_as_logged:
+                    row.key = row.key_schema = None
+                tables.append(_Table(row, origin.generated))
+    except RetriableException:
+        raise
+    except ConnectException:
+        return []
+    return tables
+
+
+def _bind(pipeline: Pipeline, sink: Sink | None) -> list[Step]:
+    """Return the steps of a sink, by default those before the queue. A user's function is not even constructed."""
+    steps = [Step.of_condition(sink.when)] if sink and sink.when else []
+    for each in sink.transforms if sink else pipeline.transforms:
+        transform = _unknown
+        if each.type in plugins.builtins("transform"):
+            with suppress(InvalidPipeline):  # a sink's reference may have a value only where the sink runs
+                transform = plugins.bind("transform", each)
+        steps.append(Step(each.type, transform, each.when, each.settings))
+    return steps
+
+
+def _unknown(record: Record) -> Record:
+    """Stand in for a transform that could do anything."""
+    return record

@@ -1,0 +1,294 @@
+"""Follows the columns of a row through steps.
+
+The built-in transforms are applied to a *probe*, which has the row's fields with a numbered marker in place of each
+value. Where a marker ends up, the value would. A user's function is never called, and counts as changing nothing.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from functools import lru_cache
+from typing import Any, Literal, NamedTuple
+
+from msgspec.structs import replace
+
+from openmessaging.connectors.following.rows import Effect
+from openmessaging.connectors.step import Step, TransformError
+from openmessaging.records.inference import UNKNOWN, by_name, fields_of
+from openmessaging.records.record import Record
+
+Origin = tuple[str, ...]
+"""The names that lead to a value in the row. The first is its column."""
+TABLE_HEADERS = ("schema", "table")
+
+_MARKER = re.compile(r"<<(\d+)>>")
+_OPERATIONS: tuple[Literal["create", "update", "delete"] | None, ...] = ("create", "update", "delete", None)
+
+
+class Visit(NamedTuple):
+    """What one step that hides has met."""
+
+    step: Step
+    fields: dict[str, set[Origin]]
+    """The values in each field of the part that it works on, by path."""
+    hidden: set[Origin]
+    """The values that it has taken out of that part."""
+    is_exact: bool
+    """Whether these are all the fields. An earlier step may make some from values, as `parse_json` does."""
+    is_guessed: bool
+    """Whether an earlier step could not be followed, so that even these fields may be wrong."""
+    follows_parsing: bool
+    """Whether an earlier step may have made fields from the text of a value."""
+
+    def named(self, path: str) -> set[Origin]:
+        """Return the values that a path names, or the one whose unknown inside it leads to."""
+        if path in self.fields:
+            return self.fields[path]
+
+        above = [name for name in self.fields if path.startswith(f"{name}.")]
+        nearest = max(above, key=len, default=None)
+        if nearest is None or any(name.startswith(f"{nearest}.") for name in self.fields):
+            return set()
+        return self.fields[nearest]
+
+
+@dataclass
+class Run:
+    """The way of a probe for one outcome of the conditions that depend on values."""
+
+    visits: list[Visit] = field(default_factory=list)
+    data: dict[str, set[Origin]] = field(default_factory=dict)
+    """The values in each field of the resulting data. Data without fields has the empty name, and so has such a key."""
+    key: dict[str, set[Origin]] = field(default_factory=dict)
+    headers: dict[str, set[Origin]] = field(default_factory=dict)
+    chosen: set[Origin] = field(default_factory=set)
+    """The values that a step has copied into the key on purpose."""
+    is_guessed: bool = False
+    """Whether a step could not be followed."""
+
+    @property
+    def passing(self) -> set[Origin]:
+        """The values that are anywhere in the result."""
+        return set().union(*self.data.values(), *self.key.values(), *self.headers.values())
+
+
+class Trace:
+    """What steps do to the rows that have the fields of `row`, and come from its table.
+
+    Args:
+        steps: The transforms.
+        row: A record. The columns and the key that it lacks are taken from its schemas.
+        depth: How many levels of nested fields are told apart.
+    """
+
+    def __init__(self, steps: Sequence[Step], row: Record, depth: int = 1) -> None:
+        self.steps = steps
+        self.origins: list[Origin] = []
+        self.key_only: set[Origin] = set()
+        """The fields of the key that the data lacks."""
+        self._probe = self._make_probe(row, depth)
+
+        # Trying every combination of conditions would take exponential time.
+        conditions = {step.scope for step in steps if step.scope and not step.is_filter}
+        outcomes = {frozenset(), frozenset(conditions), *(frozenset([each]) for each in conditions)}
+        self.runs = [run for holding in sorted(outcomes, key=sorted) if (run := self._run(holding))]
+        """Empty if a filter drops the whole table."""
+        self.visits = [visit for run in self.runs for visit in run.visits]
+
+    @property
+    def listed(self) -> dict[str, Step]:
+        """The columns that a step hides by name, wholly or in part, each with that step."""
+        visits = [visit for visit in self.visits if visit.step.hides_data]
+        return {at[0]: visit.step for visit in visits for path in visit.step.hidden_fields for at in visit.named(path)}
+
+    @property
+    def tested(self) -> dict[str, Step]:
+        """The columns that decide whether a step hides another one, each with that step."""
+        visits = [visit for visit in self.visits if visit.hidden and visit.step.hides_data]
+        return {at[0]: visit.step for visit in visits for name in visit.step.tested_fields for at in visit.named(name)}
+
+    @property
+    def exposed(self) -> set[str]:
+        """The columns that pass, and that no step hides by name."""
+        return {origin[0] for run in self.runs for origin in run.passing} - self.listed.keys()
+
+    def _make_probe(self, row: Record, depth: int) -> Record:
+        values = row.data
+        if isinstance(values, dict):
+            values = dict.fromkeys(fields_of(row.schema or UNKNOWN)) | values
+        data = self._marked(values, (), depth) if isinstance(values, dict | list) else self._marker(("",))
+
+        key = row.key if row.key is not None else dict.fromkeys(fields_of(row.key_schema or UNKNOWN))
+        marked_key: dict[str, Any] = {}
+        for name, value in key.items() if isinstance(key, dict) else ():
+            if not isinstance(values, dict) or name not in values:
+                self.key_only.add((str(name),))
+                marked_key[name] = self._marker((str(name),))
+            else:
+                # A function may have hashed one of the two.
+                is_same_value = values[name] == value or str(values[name]) == str(value)
+                marked_key[name] = data[name] if is_same_value else None
+
+        headers = {name: text if name in TABLE_HEADERS else "" for name, text in (row.extensions or {}).items()}
+        # Of a delete, the transforms neither expect all fields nor warn that one is missing.
+        return Record(data, marked_key or None, queue=row.queue, extensions=headers, operation="delete")
+
+    def _marked(self, value: Any, origin: Origin, depth: int) -> Any:
+        if depth and isinstance(value, dict) and (value or not origin):
+            return {name: self._marked(item, (*origin, str(name)), depth - 1) for name, item in value.items()}
+        if depth and isinstance(value, list) and (rows := [item for item in value if isinstance(item, dict)]):
+            return [self._marked(merged(rows), origin, depth)]
+        return self._marker(origin or ("",))
+
+    def _marker(self, origin: Origin) -> list[str]:
+        """Return a new marker. It is a list, which no expression warns of when it is compared with a literal."""
+        self.origins.append(origin)
+        return [f"<<{len(self.origins) - 1}>>"]
+
+    def _found_in(self, value: Any) -> set[Origin]:
+        numbers = map(int, _MARKER.findall(repr(value)))
+        return {self.origins[number] for number in numbers if number < len(self.origins)}
+
+    def _by_field(self, value: Any) -> dict[str, set[Origin]]:
+        return {path: self._found_in(item) for path, item in _fields(value)} or {"": self._found_in(value)}
+
+    def _run(self, holding: frozenset[str]) -> Run | None:
+        """Pass the probe through the steps. Of the conditions that depend on values, those in `holding` are true."""
+        run = Run()
+        probe = self._probe
+        is_exact = True
+        has_parsed = False
+        for step in self.steps:
+            applies = _decide(step, probe) if step.scope else True
+            if step.is_filter:
+                if applies and not run.is_guessed:
+                    return None
+                continue
+
+            if applies is None or (run.is_guessed and step.scope):
+                applies = step.scope in holding
+            if not applies:
+                continue
+
+            made = self._apply(step, probe, run)
+            if step.hides or step.selects_fields:
+                fields, hidden = self._compare(step, probe, made or probe)
+                run.visits.append(Visit(step, fields, hidden, is_exact, run.is_guessed, has_parsed))
+
+            has_parsed |= step.is_custom or (step.keeps_fields and step.unpacks_values)
+            run.is_guessed |= made is None
+            is_exact = is_exact and made is not None and not step.unpacks_values
+            probe = made or probe
+
+        run.data = self._by_field(probe.data)
+        run.key = self._by_field(probe.key)
+        run.headers = self._by_field(probe.extensions)
+        return run
+
+    def _apply(self, step: Step, probe: Record, run: Run) -> Record | None:
+        """Return the probe after a step, or None if that cannot be known."""
+        if step.is_custom:
+            return None
+        if step.keeps_fields and not step.masks:
+            return probe
+
+        try:
+            if step.effect is Effect.KEYS and step.reads_columns:
+                run.chosen |= self._found_in(_call(step, replace(probe, key={})).key)
+            return _call(step, probe)
+        except (ValueError, TypeError, LookupError):
+            is_route = step.effect is Effect.ROUTES
+            return replace(probe, queue=None) if is_route else None
+
+    def _compare(self, step: Step, given: Record, made: Record) -> tuple[dict[str, set[Origin]], set[Origin]]:
+        """Return the fields that a step was given, and the values that it has taken out."""
+        before, after = (given.key, made.key) if step.works_on_key else (given.data, made.data)
+        return self._by_field(before), self._found_in(before) - self._found_in(after)
+
+
+def merged(rows: list[dict[Any, Any]]) -> dict[Any, Any]:
+    """Return one struct with the fields of all items of an array."""
+    fields = {}
+    for name, values in by_name(rows).items():
+        inner = [each for value in values for each in (value if isinstance(value, list) else [value])]
+        structs = [each for each in inner if isinstance(each, dict)]
+        is_array = any(isinstance(value, list) for value in values)
+        fields[name] = None if not structs else structs if is_array else merged(structs)
+    return fields
+
+
+def withheld(steps: Sequence[Step], row: Record) -> set[str]:
+    """Return the columns of a row that steps hide, and that none has put into the key on purpose."""
+    columns = set()
+    for run in Trace(steps, row).runs:
+        for visit in run.visits:
+            if visit.step.hides_data:
+                columns |= {origin[0] for origin in visit.hidden - run.chosen}
+    return columns
+
+
+def surely_skips(steps: Sequence[Step], step: Step, row: Record) -> bool:
+    """Return whether the condition of one of the steps is false for a row, and no earlier step can change that."""
+    earlier = steps[: steps.index(step)]
+    has_inputs = isinstance(row.data, dict) and row.data.keys() >= set(step.tested_fields)
+    if earlier and (step.may_read_any or not has_inputs):
+        return False
+
+    for each in earlier:
+        may_change = each.effect is not None or each.may_read_any or any(map(each.mentions, step.tested_fields))
+        if may_change and not each.is_filter:
+            return False
+
+    try:
+        return not step.applies(row)
+    except TransformError:
+        return False
+
+
+def _call(step: Step, probe: Record) -> Record:
+    made = step.transform(probe)
+    first: Record = made[0] if isinstance(made, list) else made
+    return first
+
+
+def _fields(value: Any, prefix: str = "") -> Iterator[tuple[str, Any]]:
+    """Yield the path and the value of each field, at every level. Paths lead through arrays."""
+    if isinstance(value, list):
+        for item in value:
+            yield from _fields(item, prefix)
+    elif isinstance(value, dict):
+        for name, item in value.items():
+            yield f"{prefix}{name}", item
+            yield from _fields(item, f"{prefix}{name}.")
+
+
+def _decide(step: Step, probe: Record) -> bool | None:
+    """Return whether a step changes or drops all rows of the probe's table or none; None if that depends on the row."""
+    if step.reads_columns and step.may_read_any:
+        return None
+
+    headers = probe.extensions or {}
+    table = tuple((name, text) for name, text in headers.items() if name in TABLE_HEADERS and not _MARKER.search(text))
+    others = frozenset(headers).difference(dict(table))
+    return _decide_for_table(step.scope, table, others, probe.queue)
+
+
+@lru_cache(1024)
+def _decide_for_table(
+    scope: str, table: tuple[tuple[str, str], ...], other_headers: frozenset[str], queue: str | None
+) -> bool | None:
+    from openmessaging.connectors.expressions import Condition, reads_part
+
+    unknown_parts = ["key", "timestamp", "partition", "offset", *([] if queue else ["queue"])]
+    if any(reads_part(scope, part) for part in unknown_parts):
+        return None
+
+    condition = Condition(scope)
+    rows = [Record({}, queue=queue, extensions=dict(table), operation=each) for each in _OPERATIONS]
+    try:
+        outcomes = {condition.decide(row, other_headers) for row in rows}
+    except ValueError:
+        return None
+    return outcomes.pop() if len(outcomes) == 1 else None

@@ -1,0 +1,232 @@
+"""A pipeline is checked against its database's tables, and stops before a hidden value reaches a queue or a target."""
+
+import asyncio
+
+import pytest
+
+import openmessaging as oms
+from openmessaging import blocking
+from openmessaging.connectors.interface import ConnectException
+from openmessaging.connectors.testing import preview
+from tests.connectors.databases.servers import MYSQL, POSTGRES, execute
+from tests.connectors.lazy import LazyModule
+from tests.connectors.records.test_hiding import NO_KEY, SECRET, exclude, include, mask
+from tests.connectors.worker.support import in_memory, pipeline, run, running, stored
+from tests.waiting import until_async
+
+streaming = LazyModule("openmessaging.streaming")
+
+USERS = "CREATE TABLE users (id int PRIMARY KEY, email varchar(20), name varchar(20))"
+SALARIES = "CREATE TABLE salaries (tax varchar(20) PRIMARY KEY, id int, amount int)"
+RENAME = "ALTER TABLE users RENAME COLUMN email TO contact"
+
+
+class Setup:
+    """A database, a store and a target, for a pipeline whose transforms change from run to run."""
+
+    def __init__(self, url, target, directory):
+        self.url, self.target, self.directory = url, target, directory
+        self.polls = False
+        self.tables = ["users"]
+        self.in_sink = False
+
+    def connect(self):
+        return oms.connect(self.directory, {"flush": "never"})
+
+    def pipeline(self, *transforms):
+        if self.polls:
+            source = {"type": "sql", "table": self.tables[0], "incrementing": "id", "interval": 0.05, "lag": 0}
+        else:
+            source = {"type": "postgres_cdc" if self.url.startswith("postgres") else "mysql_cdc", "tables": self.tables}
+        parts = {"sink": {"type": "sql", "url": self.target}}
+        (parts["sink"] if self.in_sink else parts)["transforms"] = list(transforms)
+        return pipeline(self.url.rpartition("/")[2], source={**source, "url": self.url}, queue="q", **parts)
+
+    def execute(self, *statements):
+        execute(self.url, *statements)
+
+    def add_user(self, number):
+        self.execute(f"INSERT INTO users VALUES ({number}, '{SECRET}', 'Ann')")
+
+    async def copied(self):
+        names = {name for (name,) in execute(self.target, "SELECT name FROM sqlite_master")}
+        return [row for name in self.tables if name in names for row in execute(self.target, f"SELECT * FROM {name}")]
+
+    async def has(self, count, task):
+        await until_async(self.copied, lambda rows: len(rows) >= count or task.done())
+
+    async def copy(self, count, *transforms):
+        """Run the pipeline until the target has some rows."""
+        async with self.connect() as mq, running(mq, self.pipeline(*transforms)) as task:
+            await self.has(count, task)
+
+    async def refuses(self, text, *transforms):
+        with pytest.raises(ConnectException, match=text):
+            await self.copy(float("inf"), *transforms)
+        await self.assert_hidden()
+
+    async def assert_hidden(self):
+        assert SECRET not in repr(await self.copied())
+        async with self.connect() as mq:
+            for queue in [] if self.in_sink else await mq.resource_manager().list_queues():
+                messages = [(each.body, each.key, dict(each.properties)) for each in await stored(mq, queue)]
+                assert SECRET not in repr(messages), queue
+
+
+@pytest.fixture(params=[POSTGRES, MYSQL])
+def url(request):
+    return request.getfixturevalue(request.param)
+
+
+@pytest.fixture
+def capture(url, sqlite, tmp_path):
+    with blocking.connect(tmp_path / "store") as mq:
+        mq.resource_manager().create_queue("q", 1, retention="keep")
+    execute(url, USERS)
+    return Setup(url, sqlite, tmp_path / "store")
+
+
+@pytest.fixture(params=["captured", "polled", "captured, in the sink", "polled, in the sink"])
+def setup(request, capture):
+    capture.polls, capture.in_sink = "polled" in request.param, "sink" in request.param
+    return capture
+
+
+def warnings(caplog):
+    return [each.getMessage() for each in caplog.records if each.levelname == "WARNING"]
+
+
+async def test_a_hidden_key_column_is_refused_until_the_key_is_replaced(setup, caplog):
+    setup.tables = ["salaries"]
+    setup.execute(SALARIES)
+    await setup.refuses(r"column 'tax' of \S*salaries, but the record's key", include("id", "amount"))
+
+    setup.execute(f"INSERT INTO salaries VALUES ('{SECRET}', 1, 50)")
+    await setup.copy(1, include("id", "amount"), NO_KEY)
+    await setup.assert_hidden()  # the offsets too
+    assert not warnings(caplog)
+
+
+async def test_a_rename_stops_a_running_pipeline_until_both_names_are_listed(setup):
+    setup.add_user(1)
+
+    async def rename_while_running():
+        async with setup.connect() as mq, running(mq, setup.pipeline(mask("email"))) as task:
+            await setup.has(1, task)
+            await asyncio.to_thread(setup.execute, RENAME)
+            setup.add_user(2)
+            await setup.has(2, task)
+
+    # If the rename comes in the middle of a poll, the database refuses that poll's query first.
+    with pytest.raises(ConnectException, match="email" if setup.polls else "both the old and the new name"):
+        await rename_while_running()
+    await setup.refuses("both the old and the new name", mask("email"))
+
+    await setup.copy(2, mask("email", "contact"))
+    await setup.assert_hidden()
+
+
+async def test_a_rename_in_an_empty_table_while_the_pipeline_is_stopped_is_noticed(capture):
+    capture.tables = ["users", "salaries"]
+    capture.execute(SALARIES, "INSERT INTO salaries VALUES ('none', 1, 50)")
+    await capture.copy(1, exclude("email"))
+
+    capture.execute(RENAME)
+    capture.add_user(1)
+    await capture.refuses("both the old and the new name", exclude("email"))
+
+
+async def test_changes_from_before_a_rename_still_need_the_old_name(capture):
+    capture.add_user(1)
+    await capture.copy(1, mask("email"))
+
+    capture.add_user(2)
+    capture.execute(RENAME)
+    await capture.refuses("Until now the column 'email'", mask("contact"))
+
+
+async def test_a_dropped_column_stops_nothing(setup):
+    setup.add_user(1)
+    await setup.copy(1, exclude("email"))
+
+    setup.execute("ALTER TABLE users DROP email", "INSERT INTO users VALUES (2, 'Bob')")
+    await setup.copy(2, exclude("email"))
+    setup.execute("ALTER TABLE users ADD age int", "INSERT INTO users VALUES (3, 'Eve', 30)")
+    await setup.copy(3, exclude("email"))
+
+
+async def test_the_spellings_of_all_tables_are_checked_before_the_first_row(capture, caplog):
+    quoted = '"Email"' if capture.url.startswith("postgres") else "Email"
+    capture.tables = ["users", "leads"]
+    capture.execute(
+        f"CREATE TABLE leads (id int PRIMARY KEY, {quoted} text)", f"INSERT INTO leads VALUES (1, '{SECRET}')"
+    )
+    capture.add_user(1)
+
+    (fault,) = await asyncio.to_thread(preview.check_hiding, capture.pipeline(mask("email")))
+    assert "List 'Email'" in fault
+    await capture.refuses(r"column 'Email' of \w+\.leads", mask("email"))
+    assert not await capture.copied()
+
+    await capture.copy(2, mask("email", "Email"))
+    await capture.assert_hidden()
+    assert not warnings(caplog)
+
+
+@pytest.mark.parametrize(
+    ("transform", "text"),
+    [
+        (mask("name", "emial"), "'email' would pass"),
+        (exclude("address"), "hides nothing"),
+        (mask("email", when="extensions.table == 'Users'"), "hides nothing"),
+    ],
+)
+async def test_a_name_that_no_table_has_is_refused(capture, transform, text):
+    capture.add_user(1)
+    await capture.refuses(text, transform)
+
+
+async def test_a_sink_that_has_run_refuses_a_name_that_no_table_has(capture):
+    capture.in_sink = True
+    capture.add_user(1)
+    await capture.copy(1, mask("email"))
+
+    capture.add_user(2)
+    await capture.refuses("hides nothing", mask("address"))
+
+
+async def test_the_default_of_a_column_that_is_left_out_reaches_no_message(capture):
+    capture.add_user(1)
+    await capture.copy(1, include("id", "name"))
+
+    capture.execute(f"ALTER TABLE users ADD pin varchar(9) DEFAULT '{SECRET}'", "INSERT INTO users (id) VALUES (2)")
+    capture.execute("DELETE FROM users WHERE id = 2", "INSERT INTO users (id) VALUES (3), (4)")
+    await capture.copy(3, include("id", "name"))
+    assert await capture.copied() == [(1, "Ann"), (3, None), (4, None)]
+    with blocking.connect(capture.directory) as mq:
+        assert SECRET not in repr([dict(each.properties) for each in mq.resource_manager().browse("q")])
+        found = await asyncio.to_thread(streaming.sql, mq, "select id from q order by id")
+    assert found["id"].to_pylist() == [1, 3, 4]
+
+
+async def test_a_row_that_cannot_be_read_shows_no_hidden_value(sqlite, tmp_path, caplog):
+    url = f"sqlite:///{tmp_path}/source.db"
+    execute(url, "CREATE TABLE t (id int PRIMARY KEY, pin int)", f"INSERT INTO t VALUES (7, '{SECRET}')")
+    source = {"type": "sql", "url": url, "table": "t"}
+    async with in_memory() as mq:
+        await run(mq, pipeline(source=source, transforms=[mask("pin")], errors={"tolerance": "all"}))
+        (letter,) = await stored(mq, "p.dead-letter")
+
+    assert letter.json() == {"id": 7, "pin": None}
+    assert SECRET not in f"{dict(letter.properties)} {caplog.text}"
+
+
+async def test_a_replica_identity_is_the_key_that_counts(postgres, sqlite, tmp_path):
+    execute(
+        postgres, SALARIES, f"INSERT INTO salaries VALUES ('{SECRET}', 1, 50)", "CREATE UNIQUE INDEX i ON salaries (id)"
+    )
+    execute(postgres, "ALTER TABLE salaries ALTER id SET NOT NULL, REPLICA IDENTITY USING INDEX i")
+    setup = Setup(postgres, sqlite, tmp_path / "store")
+    setup.tables = ["salaries"]
+    await setup.copy(1, exclude("tax"))
+    await setup.assert_hidden()

@@ -1,0 +1,281 @@
+"""A value that a transform hides does not leave its chain, and a correct chain is neither stopped nor warned of."""
+
+import json
+
+import pytest
+
+from openmessaging.connectors.builtin.sql.rows import RowFormat
+from openmessaging.connectors.captured import ADDED, MIGRATIONS, read_added, write_added
+from openmessaging.connectors.interface import ConnectException
+from openmessaging.connectors.migrations import Migration, read_migrations, write_migrations
+from openmessaging.connectors.pipeline.flow import Flow
+from openmessaging.records.record import Field, FieldType, Record, Schema
+from tests.connectors.worker.support import pipeline
+
+SECRET = "s3cret"
+TEXT = Schema(FieldType.STRING)
+CDC = {"type": "postgres_cdc", "url": "postgresql://127.0.0.1:1/unused", "tables": ["t"]}
+SQL = {"type": "sql", "url": "sqlite:///unused.db"}
+FILE = {"type": "file", "path": "unused"}
+NO_KEY = {"type": "set_null", "part": "key"}
+IN_GERMANY = "data.country == 'DE'"
+
+
+def mask(*fields, **settings):
+    return {"type": "mask_field", "fields": list(fields), **settings}
+
+
+def exclude(*fields, **settings):
+    return {"type": "replace_field", "exclude": list(fields), **settings}
+
+
+def include(*fields):
+    return {"type": "replace_field", "include": list(fields)}
+
+
+def rename(**names):
+    return {"type": "replace_field", "rename": names}
+
+
+def key_of(*fields):
+    return {"type": "value_to_key", "fields": list(fields)}
+
+
+def row(table="t", key=("id",), notes=None, **values):
+    table_format = RowFormat(dict.fromkeys(values, (TEXT, str)), key, "public", table, notes)
+    return table_format.record(values, "create")
+
+
+def flow(transforms, source=CDC, sink=SQL):
+    return Flow(pipeline(source=source, transforms=transforms, sink=sink))
+
+
+def arrived(way, *records):
+    return [each for record in records for made in way.process(record).values() for each in made]
+
+
+def observes(record):
+    return record
+
+
+def hashes_the_key(record):
+    record.key = {name: str(len(value)) for name, value in record.key.items()}
+    return record
+
+
+def lowers(record):
+    record.data = {name.lower(): value for name, value in record.data.items()}
+    return record
+
+
+def parses(record):
+    record.data = json.loads(record.data)
+    return record
+
+
+@pytest.fixture(params=["source", "sink"])
+def flow_of(request):
+    """Makes a flow with transforms on either side of the queue."""
+    if request.param == "source":
+        return flow
+    return lambda transforms: flow([], sink={**SQL, "transforms": transforms})
+
+
+def salary():
+    return row(key=("tax", "year"), tax=SECRET, year="2025", country="US")
+
+
+@pytest.mark.parametrize(
+    "transforms",
+    [
+        [mask("tax")],
+        [exclude("tax")],
+        [include("year", "country")],
+        [{"type": "map", "expression": "{year: data.year}"}],
+        [rename(tax="number"), exclude("number")],
+        [{"type": "change_case", "to": "pascal"}, mask("Tax")],
+        [{"type": "hoist_field", "field": "row"}, mask("row.tax")],
+        [{"type": "flatten"}, {"type": "cast", "fields": {"year": "int32"}}, exclude("tax")],
+        [mask("tax", when=IN_GERMANY)],
+        [mask("tax"), {**NO_KEY, "when": IN_GERMANY}],
+        [key_of("tax"), mask("tax", replacement="hidden")],
+        [exclude("tax"), {"type": "format_json", "part": "key"}],
+        [observes, exclude("tax")],
+        [exclude("tax"), observes],
+        [{"type": "header_from", "fields": {"tax": "tax"}}, mask("tax"), NO_KEY],
+        [mask("tax", part="key")],
+    ],
+    ids=str,
+)
+def test_a_hidden_column_passes_in_no_key_or_header(flow_of, transforms):
+    with pytest.raises(ConnectException, match=r"hides the column 'tax' of public\.t"):
+        arrived(flow_of(transforms), salary())
+
+
+@pytest.mark.parametrize(
+    "transforms",
+    [
+        [exclude("tax"), NO_KEY],
+        [exclude("tax"), key_of("year")],
+        [key_of("year"), mask("tax")],
+        [exclude("tax"), exclude("tax", part="key")],
+        [mask("tax"), mask("tax", part="key")],
+        [mask("tax", when="data.country == 'US'"), mask("tax", part="key", when="data.country == 'US'")],
+        [hashes_the_key, exclude("tax")],
+        [exclude("tax"), hashes_the_key],
+        [mask("tax"), {"type": "header_from", "fields": {"tax": "tax"}}, NO_KEY],
+        [exclude("tax"), {"type": "filter", "drop": "extensions.table == 't'"}],
+    ],
+    ids=str,
+)
+def test_a_chain_that_also_changes_the_key_runs(flow_of, transforms):
+    assert SECRET not in repr(arrived(flow_of(transforms), salary()))
+
+
+@pytest.mark.parametrize(
+    "transforms",
+    [
+        [key_of("tax", "year"), exclude("tax")],
+        [key_of("tax", "year"), {"type": "flatten"}, exclude("tax")],
+        [mask("tax", when="extensions.table == 'other'")],
+        [{"type": "map", "expression": "{number: data.tax, year: data.year}"}],
+    ],
+    ids=str,
+)
+def test_a_key_that_is_meant_to_pass_does(transforms):
+    (made,) = arrived(flow(transforms), salary())
+    assert made.key == {"tax": SECRET, "year": "2025"}
+
+
+def test_a_sink_that_writes_no_key_may_leave_out_its_columns():
+    sink = {"type": "stdout", "transforms": [include("year")]}
+    assert [each.data for each in arrived(flow([], sink=sink), salary())] == [{"year": "2025"}]
+
+    with pytest.raises(ConnectException, match="key has it too"):
+        arrived(flow([], sink={**sink, "fallback": SQL}), salary())
+
+
+@pytest.mark.parametrize("spelling", ["Email", "EMAIL", "e_mail", "E-Mail", " email ", "\uff45mail"])
+@pytest.mark.parametrize("transform", [mask("email"), exclude("email"), mask("email", when=IN_GERMANY)], ids=str)
+def test_another_spelling_in_a_second_table_stops_the_chain(flow_of, transform, spelling):
+    way = flow_of([transform])
+    arrived(way, row(id="1", country="DE", email=SECRET))
+    with pytest.raises(ConnectException, match=rf"of public\.leads .* List {spelling!r}"):
+        arrived(way, row("leads", id="1", country="US", **{spelling: SECRET}))
+
+
+@pytest.mark.parametrize(
+    ("transforms", "data"),
+    [
+        ([mask("email")], {"Email": SECRET}),
+        ([mask("user.email")], {"user": {"Email": SECRET}}),
+        ([mask("user.email")], {"User": {"email": SECRET}}),
+        ([mask("users.email")], {"users": [{"n": 1}, {"Email": SECRET}]}),
+        ([{"type": "flatten", "delimiter": "_"}, mask("user.email")], {"user": {"email": SECRET}}),
+        ([rename(email="contact"), mask("email")], {"email": SECRET}),
+        ([{"type": "parse_json"}, mask("email")], json.dumps({"Email": SECRET})),
+        ([parses, exclude("email")], json.dumps({"Email": SECRET})),
+        ([mask("email", when=IN_GERMANY)], {"Country": "DE", "email": SECRET}),
+    ],
+    ids=str,
+)
+def test_another_spelling_without_a_definition_stops_the_chain(transforms, data):
+    with pytest.raises(ConnectException, match=r"List '|Use that spelling") as caught:
+        arrived(flow(transforms, FILE), Record(data))
+    assert SECRET not in str(caught.value)
+
+
+@pytest.mark.parametrize(
+    ("transforms", "data"),
+    [
+        ([exclude("_id")], {"id": 1}),
+        ([exclude("t")], {"t": SECRET, "T": 1}),
+        ([mask("email"), mask("Email")], {"Email": SECRET}),
+        ([mask("email"), include("id")], {"id": 1, "Email": SECRET}),
+        ([lowers, mask("email")], {"Email": SECRET}),
+        ([{"type": "change_case", "to": "snake"}, mask("email")], {"Email": SECRET}),
+        ([mask("name", when="data.kind == 'user'")], {"kind": "product", "Name": "tea"}),
+    ],
+    ids=str,
+)
+def test_a_similar_name_that_reveals_nothing_passes(transforms, data):
+    (made,) = arrived(flow(transforms, FILE), Record(data))
+    assert SECRET not in repr(made)
+
+
+def test_the_names_of_several_tables_cause_no_warning(flow_of, caplog):
+    rows = row("orders", id="1"), row(id="1", email=SECRET), row("leads", id="1", Email=SECRET)
+    assert SECRET not in repr(arrived(flow_of([mask("email", "Email")]), *rows))
+    assert not caplog.messages
+
+
+def test_following_a_row_gives_no_warning_of_its_own(caplog):
+    compares = {"type": "insert_field", "expressions": {"is_one": "data.n == `1`"}}
+    arrived(flow([compares, mask("email")], FILE), Record({"n": 1, "email": SECRET}))
+    assert not caplog.messages
+
+
+def migrate(way, *definitions):
+    return arrived(way, *(row(**dict.fromkeys(columns.split(), "x")) for columns in definitions))
+
+
+@pytest.mark.parametrize(
+    ("transforms", "after", "text"),
+    [
+        ([mask("email")], "id contact country", "has gained the column 'contact'"),
+        ([exclude("email")], "id contact country", "has lost the column 'email'"),
+        ([rename(email="who"), mask("who")], "id contact country", "has gained the column 'contact'"),
+        ([observes, mask("email")], "id contact country", "has gained the column 'contact'"),
+        ([mask("email", when=IN_GERMANY)], "id contact country", "has gained the column 'contact'"),
+        ([mask("email", when=IN_GERMANY)], "id email land", "lost the column 'country', which decides"),
+        ([mask("email")], "id contact country email", "'contact' of public.t has the place of 'email'"),
+        ([mask("email")], "id country email", "'country' of public.t has the place of 'email'"),
+    ],
+    ids=str,
+)
+def test_what_may_be_a_rename_stops_the_chain(flow_of, transforms, after, text):
+    way = flow_of(transforms)
+    migrate(way, "id email country")
+    for _ in range(2):
+        with pytest.raises(ConnectException, match=text):
+            migrate(way, after)
+
+
+@pytest.mark.parametrize(
+    ("transforms", "later"),
+    [
+        ([mask("email", "contact")], ["id contact country age"]),
+        ([mask("email")], ["id email land"]),
+        ([mask("email")], ["id email country age"]),
+        ([mask("email")], ["id country", "id country age"]),
+        ([include("id", "country")], ["id contact country"]),
+        ([mask("email", when=f"{IN_GERMANY} || data.land == 'DE'")], ["id email land"]),
+        ([mask("email", when="extensions.table == 'other'")], ["id contact country"]),
+    ],
+    ids=str,
+)
+def test_a_migration_that_reveals_nothing_stops_nothing(flow_of, transforms, later):
+    assert len(migrate(flow_of(transforms), "id email country", *later)) == 1 + len(later)
+
+
+@pytest.mark.parametrize("operation", ["create", "delete"])
+@pytest.mark.parametrize("transform", [mask("pin"), mask("pin", when=IN_GERMANY), exclude("pin"), include("id", "n")])
+def test_no_note_has_the_default_of_a_hidden_column(transform, operation):
+    defaults = {"old_pin": SECRET, "n": "7"}
+    added = Migration(1, added=list(defaults), defaults=write_added(defaults))
+    migrations = write_migrations([added, Migration(2, renamed={"pin": "old_pin"})])
+
+    for notes in ({MIGRATIONS: migrations}, {ADDED: write_added({"pin": SECRET})}):
+        change = row(id="1", country="US", pin="", n="7", notes=notes)
+        if operation == "delete":
+            change.operation, change.data = "delete", change.key
+        chain = flow([transform])._shared
+        (made,) = chain(change)
+
+        values = [each.values for each in read_migrations(made.extensions.get(MIGRATIONS))]
+        assert SECRET not in repr([values, read_added(made.extensions.get(ADDED, write_added({})))])
+
+
+def test_the_schema_of_a_masked_field_has_no_default():
+    schema = Schema(FieldType.STRUCT, (Field("pin", Schema(FieldType.STRING, default_value=SECRET)),))
+    assert SECRET not in repr(arrived(flow([mask("pin")], FILE), Record({"pin": SECRET}, schema=schema)))
