@@ -108,7 +108,7 @@ def test_released_programs_run(then: Path, pages: str, tmp_path: Path) -> None:
         run_blocks(then, page, directory)
 
 
-# Those of 0.4.0 stay in CI, because only they use the calls that 0.5.0 has given other names.
+# Those of 0.4.0 stay in CI, because 0.5.0 has rewritten these guides with other programs.
 @pytest.mark.parametrize("then", since(FOURTH), indirect=True)
 @pytest.mark.parametrize("guide", [pytest.param(guide, marks=tier(guide), id=guide.stem) for guide in TASK_GUIDES])
 def test_released_guides_to_tasks_run(then: Path, guide: Path, tmp_path: Path, request: pytest.FixtureRequest) -> None:
