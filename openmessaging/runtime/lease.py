@@ -21,6 +21,7 @@ from typing import Any, Protocol, TypeVar, overload
 import msgspec
 
 from openmessaging.model.batch import AT_MOST_ONCE, OWN_IDS, SINGLE_BYTES, BatchHeader, damaged, decode_one, opened
+from openmessaging.model.driver.in_flight import LeaseProgress
 from openmessaging.model.driver.replay import DecodedDelivery, VerifiedDelivery, contents
 from openmessaging.model.errors import Code, OMSRuntimeException, bad_receipt
 from openmessaging.model.message import Record
@@ -31,6 +32,7 @@ ALL = (1 << 63) - 1
 """A number that is greater than any offset."""
 _FEW = 4
 """A delivery of less than 1/N of its batch, as after a filter, is decoded record by record."""
+_NO_OFFSETS: frozenset[int] = frozenset()
 _decode = msgspec.msgpack.Decoder(Record).decode
 _SAFE = bytes.maketrans(b"+/", b"-_")
 _encode = msgspec.msgpack.Encoder().encode
@@ -154,7 +156,18 @@ class DeliveryOrigin:
 class Lease:
     """The messages that were fetched under one lease, and which of them are settled. It is thread-safe."""
 
-    __slots__ = ("_failed", "_first", "_mutex", "_report_in_flight", "id", "pending", "per_message", "settler")
+    __slots__ = (
+        "_behind",
+        "_failed",
+        "_first",
+        "_mutex",
+        "_report_in_flight",
+        "_skipped",
+        "id",
+        "pending",
+        "per_message",
+        "settler",
+    )
 
     def __init__(
         self,
@@ -177,6 +190,10 @@ class Lease:
         self._report_in_flight = report_in_flight
         self._first = first
         """No offset below this one is pending, so `begin` starts its search here."""
+        self._behind = first
+        """The offset after the highest that has started."""
+        self._skipped: frozenset[int] = _NO_OFFSETS
+        """The offsets below `_behind` that have not started."""
 
     def decode(self, delivery: Delivery, kind: Callable[..., M], before: DeliveryOrigin | None = None) -> list[M]:
         """Decode the messages of a delivery under this lease. `kind` is the `ReceivedMessage` class of either API.
@@ -193,10 +210,40 @@ class Lease:
         return list(map(kind, origin.members, destinations, origins, positions, repeat(self), offsets, origins))
 
     def begin(self, behind: int) -> None:
-        """Mark the unsettled messages before the offset `behind` as in flight."""
+        """Mark the unsettled messages before the offset `behind` as in flight, for a consumer that starts in order."""
         report_in_flight = self._report_in_flight
         if report_in_flight is None:
             return
+
+        with self._mutex:
+            self._report_up_to(behind, report_in_flight)
+
+    def begin_only(self, offsets: Sequence[int]) -> None:
+        """Mark these messages as in flight, and not the earlier ones that are still to start."""
+        report_in_flight = self._report_in_flight
+        if report_in_flight is None:
+            return
+
+        behind = max(offsets) + 1
+        with self._mutex:
+            may_have_gaps = self._skipped or behind - self._behind > len(offsets) or min(offsets) < self._behind
+            if may_have_gaps and isinstance(report_in_flight, LeaseProgress):
+                passed = [each for each in range(self._behind, behind) if each in self.pending or each in self._failed]
+                self._skipped = self._skipped.union(passed).difference(offsets)
+                report_in_flight.skip(self._skipped)
+
+            self._report_up_to(behind, report_in_flight)
+
+    def announce_reports(self) -> None:
+        """Report the lease before any message has started. Until a consumer's first report, a server counts all."""
+        self.begin(0)
+
+    def _report_up_to(self, behind: int, report_in_flight: Callable[[int, int], None]) -> None:
+        """Report the range of offsets in flight, whose end never moves back. Called under the mutex."""
+        if behind > self._behind:
+            self._behind = behind
+        else:
+            behind = self._behind
 
         first = self._first
         pending = self.pending
@@ -353,6 +400,8 @@ def leased(settler: Settler, deliveries: Sequence[Delivery]) -> list[tuple[Lease
             per_message = (
                 report_in_flight is not None and tracker is not None and (tracker.reports_each or delivery.attempt > 1)
             )
+            if isinstance(report_in_flight, LeaseProgress):
+                per_message |= report_in_flight.reports_each
             lease = leases[delivery.lease_id] = Lease(
                 settler, delivery.lease_id, report_in_flight, first, per_message=per_message
             )
@@ -384,6 +433,7 @@ def leased_one(settler: Settler, delivery: Delivery, kind: Callable[..., M]) -> 
     lease = Lease(settler, delivery.lease_id, report_in_flight, offset)
     lease.pending.add(offset)
     if report_in_flight is not None:
+        lease._behind = offset + 1
         report_in_flight(offset, offset + 1)
 
     origin = DeliveryOrigin(delivery, None, decoded)

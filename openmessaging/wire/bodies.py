@@ -226,6 +226,8 @@ class Started(Body):
 
     leases: list[tuple[int, int, int]]
     """(lease id, first offset, end offset exclusive) of the messages in flight. Earlier ones are finished."""
+    skipped: list[tuple[int, list[int]]] = []
+    """(lease id, offsets) for each of these leases whose range has messages that were not started."""
 
 
 class Call(Body):

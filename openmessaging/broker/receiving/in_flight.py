@@ -14,8 +14,9 @@ Python threads. So a file on disk is only the fallback where shared memory has b
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Collection, Iterator
 from contextlib import closing, suppress
+from itertools import cycle
 from os.path import join
 from stat import S_IFREG
 from struct import Struct
@@ -23,6 +24,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from openmessaging.broker import ranges
 from openmessaging.broker.entry import AnyOperation, Entry, Extend, Lease, Retry
+from openmessaging.model.driver.in_flight import LeaseProgress
 from openmessaging.system import Disk, SystemDisk
 from openmessaging.system.ownership import hand_over
 
@@ -32,15 +34,18 @@ if TYPE_CHECKING:
 
 NAME = "in-hand"
 _SLOTS = 2_048
-"""Slots in the ring, indexed by lease id."""
+"""The slots of the file. They are taken in turn, but never from a lease that is still held."""
 _LEASE = Struct("<8Q")
 _BOUNDS = Struct("<2Q")
 _BOUNDS_AT = _LEASE.size - _BOUNDS.size
 _BYTES = _SLOTS * _LEASE.size
+_EMPTY = bytes(_LEASE.size)
+_GAP = 0
+"""The `attempt` of a slot whose `[first, behind)` has not started. Releases before 0.6.0 take it for an empty slot."""
 
 
 class _Slot(NamedTuple):
-    """The record of one lease, which covers the offsets `[start, end)`."""
+    """The record of one lease, which covers the offsets `[start, end)`, or of a gap among its started messages."""
 
     lease_id: int
     group_id: int
@@ -77,6 +82,9 @@ class InFlightTracker:
         self._engine = engine
         self._memory = self._map(memory)
         self._memory[:] = bytes(len(self._memory))
+        self._places = cycle(range(_SLOTS))
+        self._owners: list[_Progress | None] = [None] * _SLOTS
+        self._by_lease: dict[int, _Progress] = {}
 
     def _map(self, memory: str | None) -> memoryview:
         """Map the file in shared memory, or the one in the store's directory if that fails."""
@@ -89,29 +97,95 @@ class InFlightTracker:
                 return mapped
         return self._disk.map(join(self._directory, NAME), _BYTES)
 
-    def fetched(self, lease_id: int) -> Callable[[int, int], None] | None:
-        """Record a new lease, of which no message has been started. Return None if the lease has ended.
+    def fetched(self, lease_id: int) -> LeaseProgress | None:
+        """Record a lease, of which no message has been started. Return None if it has ended, or the file is full.
 
         The returned callback takes the offsets `[first, end)` that are being handled. Earlier offsets are done.
         """
         lease = self._engine.leases.get(lease_id)
         if lease is None:
             return None
+
+        progress = self._by_lease.get(lease_id)
+        if progress is None:
+            progress = _Progress(self, lease_id)
+            place = self._take_slot(progress)
+            if place is None:
+                return None
+            progress.place = place
+            self._by_lease[lease_id] = progress
+
+        # A message that is charged for its last attempt without having started would never be handled.
+        progress.reports_each = lease.attempt >= lease.group.config.backoff.max_delivery
+
         first, end = lease.left[0], lease.left[-1]
         slot = _Slot(lease_id, lease.group.id, lease.cursor.partition.id, first, end, lease.attempt, first, first)
-        at = lease_id % _SLOTS * _LEASE.size
-        _LEASE.pack_into(self._memory, at, *slot)
-        return lambda first, behind: _BOUNDS.pack_into(self._memory, at + _BOUNDS_AT, first, behind)
+        _LEASE.pack_into(self._memory, progress.place * _LEASE.size, *slot)
+        return progress
+
+    def _take_slot(self, owner: _Progress) -> int | None:
+        """Give a lease the next slot whose own lease has ended. Return its number, or None if there is none."""
+        for _ in range(_SLOTS):
+            place = next(self._places)
+            before = self._owners[place]
+            if before is not None and before.lease_id in self._engine.leases:
+                continue
+
+            if before is not None:
+                self._by_lease.pop(before.lease_id, None)
+            self._owners[place] = owner
+            return place
+        return None
 
     def close(self) -> None:
         """Save the active leases to the store's directory, when the process closes the store or exits."""
         self._memory = memoryview(bytearray(self._memory))  # unmaps the file, or Windows could not delete it
+        self._owners = [None] * _SLOTS
+        self._by_lease.clear()
+
         slots = (slot for slot in _slots(bytes(self._memory)) if slot.lease_id in self._engine.leases)
         left = b"".join(_LEASE.pack(*slot) for slot in slots)
         forget(self._disk, self._directory)
         if left:
             with suppress(OSError):
                 _write(self._disk, self._directory, left)
+
+
+class _Progress(LeaseProgress):
+    """Writes the slots of one lease: one for its range, and one for each gap."""
+
+    __slots__ = ("_gaps", "_tracker", "lease_id", "place", "reports_each")
+
+    def __init__(self, tracker: InFlightTracker, lease_id: int) -> None:
+        self._tracker = tracker
+        self._gaps: dict[ranges.Range, int] = {}
+        self.lease_id = lease_id
+        self.place = 0
+
+    def __call__(self, first: int, behind: int) -> None:
+        tracker = self._tracker
+        if tracker._owners[self.place] is self:  # After the lease's end, the slot may be another's.
+            _BOUNDS.pack_into(tracker._memory, self.place * _LEASE.size + _BOUNDS_AT, first, behind)
+
+    def skip(self, offsets: Collection[int]) -> None:
+        """See `LeaseProgress.skip`. New gaps are written before old ones are erased, so that a crash loses none."""
+        tracker = self._tracker
+        if tracker._owners[self.place] is not self:
+            return
+
+        gaps = set(ranges.from_offsets(list(offsets)))
+        for gap in gaps - self._gaps.keys():
+            place = tracker._take_slot(self)
+            if place is None:
+                break
+            self._gaps[gap] = place
+            _LEASE.pack_into(tracker._memory, place * _LEASE.size, self.lease_id, 0, 0, 0, 0, _GAP, *gap)
+
+        for gap in self._gaps.keys() - gaps:
+            place = self._gaps.pop(gap)
+            if tracker._owners[place] is self:
+                tracker._memory[place * _LEASE.size : (place + 1) * _LEASE.size] = _EMPTY
+                tracker._owners[place] = None
 
 
 def left_behind(disk: Disk, directory: str) -> tuple[bytes, bool]:
@@ -169,20 +243,28 @@ def decide_counted(engine: Engine, now_ms: int, left: bytes) -> Entry:
     `left` has the records that the previous owner left behind. Messages that it had not started are released without
     counting the attempt. Messages that it had started are leased, if their lease was never logged.
     """
+    slots: list[_Slot] = []
+    gaps: dict[int, list[ranges.Range]] = {}
+    for slot in _slots(left):
+        if slot.attempt == _GAP:
+            gaps.setdefault(slot.lease_id, []).append((slot.first, slot.behind))
+        else:
+            slots.append(slot)
+
     operations: list[AnyOperation] = []
     unlogged: list[_Slot] = []
-    for slot in _slots(left):
+    for slot in slots:
         lease = engine.leases.get(slot.lease_id)
         if lease is not None:
-            operations += _release_unstarted(lease, slot, now_ms)
+            operations += _release_unstarted(lease, slot, gaps.get(slot.lease_id, []), now_ms)
         elif slot.lease_id >= engine.next_lease_id:
             unlogged.append(slot)
 
-    operations += _lease_started(engine, unlogged, now_ms)
+    operations += _lease_started(engine, unlogged, gaps, now_ms)
     return Entry(now_ms, operations)
 
 
-def _release_unstarted(lease: HeldLease, slot: _Slot, now_ms: int) -> list[AnyOperation]:
+def _release_unstarted(lease: HeldLease, slot: _Slot, gaps: list[ranges.Range], now_ms: int) -> list[AnyOperation]:
     """Return the operations that release the messages of a logged lease whose attempt does not count."""
     may_be_the_owners = lease.holder or not lease.remote
     is_same_lease = slot.group_id == lease.group.id and slot.partition_id == lease.cursor.partition.id
@@ -192,7 +274,8 @@ def _release_unstarted(lease: HeldLease, slot: _Slot, now_ms: int) -> list[AnyOp
     uncounted = list(lease.left)
     counted_from = _counted_from(slot.attempt, slot.start, slot.first, lease.group)
     if counted_from < slot.behind:
-        ranges.subtract(uncounted, counted_from, slot.behind)
+        for start, end in _without((counted_from, slot.behind), gaps):
+            ranges.subtract(uncounted, start, end)
 
     operations: list[AnyOperation] = []
     if uncounted:
@@ -202,22 +285,28 @@ def _release_unstarted(lease: HeldLease, slot: _Slot, now_ms: int) -> list[AnyOp
     return operations
 
 
-def _lease_started(engine: Engine, unlogged: list[_Slot], now_ms: int) -> list[Lease]:
+def _lease_started(
+    engine: Engine, unlogged: list[_Slot], gaps: dict[int, list[ranges.Range]], now_ms: int
+) -> list[Lease]:
     """Return leases for the started messages whose own leases never reached the log."""
     leases: list[Lease] = []
     leased: dict[tuple[int, int], list[tuple[int, int]]] = {}
     for slot in sorted(unlogged, reverse=True):  # The newest first, since released messages reappear in a later lease.
         taken = leased.setdefault((slot.group_id, slot.partition_id), [])
         for span in list(_waiting_ranges(engine, slot)):
-            free = list(span)
-            for start, end in taken:
-                ranges.subtract(free, start, end)
-
-            for start, end in ranges.pairs(free):
+            for start, end in _without(span, taken + gaps.get(slot.lease_id, [])):
                 taken.append((start, end))
                 lease_id = engine.next_lease_id + len(leases)
                 leases.append(Lease(lease_id, slot.group_id, slot.partition_id, start, end, slot.attempt, now_ms))
     return leases
+
+
+def _without(span: ranges.Range, others: list[ranges.Range]) -> list[ranges.Range]:
+    """Return the parts of a range that lie in none of the others."""
+    bounds = list(span)
+    for start, end in others:
+        ranges.subtract(bounds, start, end)
+    return ranges.pairs(bounds)
 
 
 def counted_offsets(lease: HeldLease, first: int, behind: int) -> list[int]:
@@ -231,7 +320,7 @@ def _slots(left: bytes) -> Iterator[_Slot]:
     whole = len(left) // _LEASE.size * _LEASE.size
     for values in _LEASE.iter_unpack(left[:whole]):
         slot = _Slot(*values)
-        if slot.attempt:
+        if slot.attempt or slot.lease_id:
             yield slot
 
 

@@ -8,10 +8,11 @@ crash the process immediately.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING
 from weakref import WeakValueDictionary
 
+from openmessaging.model.driver.in_flight import LeaseProgress
 from openmessaging.system.loops import runs_here
 from openmessaging.transport.connection import MOMENT
 from openmessaging.wire import Kind, Started
@@ -60,6 +61,12 @@ class InFlightTracker:
             return None
         return [(bounds.lease_id, bounds.first, bounds.end) for bounds in self._reported.values()]
 
+    def repeat_gaps(self) -> None:
+        """Report the gaps again after a reconnect, since `started` has only the ranges."""
+        for bounds in list(self._reported.values()):
+            if bounds.skipped:
+                self.note(bounds)
+
     def note(self, bounds: _Bounds) -> None:
         """Schedule a report."""
         self._unreported[bounds.lease_id] = bounds
@@ -103,30 +110,38 @@ class InFlightTracker:
         if link is None:
             return
         leases = []
+        skipped = []
         while self._unreported:  # other threads may add to it
             _, bounds = self._unreported.popitem()
             if not bounds.reported:
                 bounds.reported = True
                 self._reported[bounds.lease_id] = bounds
             leases.append((bounds.lease_id, bounds.first, bounds.end))
+            if offsets := bounds.skipped:  # It is read after the range, since another thread changes it before that.
+                skipped.append((bounds.lease_id, offsets))
         if leases:
             self._has_reported = True
             self._settle()
             link.put_first()  # RECEIVED must arrive first, so the server knows which client has these messages
-            link.send_frame(Kind.STARTED, 0, Started(leases).encoded())
+            link.send_frame(Kind.STARTED, 0, Started(leases, skipped).encoded())
             link.flush()
 
 
-class _Bounds:
+class _Bounds(LeaseProgress):
     """The range of a lease's offsets that is in flight."""
 
-    __slots__ = ("__weakref__", "end", "first", "lease_id", "reported", "tracker")
+    __slots__ = ("__weakref__", "end", "first", "lease_id", "reported", "skipped", "tracker")
 
     def __init__(self, tracker: InFlightTracker, lease_id: int) -> None:
         self.tracker = tracker
         self.lease_id = lease_id
         self.reported = False
         self.first = self.end = 0
+        self.skipped: list[int] = []
+
+    def skip(self, offsets: Collection[int]) -> None:
+        """See `LeaseProgress.skip`."""
+        self.skipped = sorted(offsets)
 
     def __call__(self, first: int, end: int) -> None:
         if first == DONE:

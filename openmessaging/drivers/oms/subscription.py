@@ -162,6 +162,7 @@ class OmsSubscription(SubscriptionDefaults):
         self._steps = resent + self._steps
 
         self._drop_ended(ended)
+        self._tracker.repeat_gaps()
 
     async def _resume_leases(self, number: int) -> frozenset[int]:
         """Tell the server which leases have arrived, and return those of them that have ended."""

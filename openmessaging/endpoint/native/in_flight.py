@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import hashlib
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from functools import partial
 
@@ -17,6 +17,7 @@ from openmessaging.broker.entry import SHARES_DIRECTORY
 from openmessaging.endpoint.native.acknowledgements import ReleasedLeases
 from openmessaging.endpoint.spi import Subscription
 from openmessaging.endpoint.timing import Timing
+from openmessaging.model.driver.in_flight import LeaseProgress
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.system.supervisor import detach
 from openmessaging.wire.bodies import AT_ONCE, SOON
@@ -48,23 +49,30 @@ def holder_id(user: str, named: int, *, shares_directory: bool) -> int:
 class GroupMember:
     """A client's subscription to a consumer group."""
 
-    __slots__ = ("group", "holder", "is_new", "reports_starts", "subscription")
+    __slots__ = ("group", "has_one_attempt", "holder", "is_new", "reports_starts", "subscription")
 
     def __init__(self, subscription: Subscription, queue: str, group: str, holder: int) -> None:
         self.subscription = subscription
         self.group = queue, group
         self.holder = holder
         """What marks its leases in the store; 0 if the client does not resume leases."""
+        self.has_one_attempt = False
+        """Whether a message must not be delivered again once it has started."""
         self.is_new = True
         """Whether nothing was delivered yet. A message that crashed the previous process comes first."""
         self.reports_starts = False
         """Whether the client has ever reported starting a message."""
 
-    def record(self, lease_id: int, begun: tuple[int, int] | None = None) -> None:
+    def record(self, lease_id: int, begun: tuple[int, int] | None = None, skipped: Sequence[int] = ()) -> None:
         """If the client dies with this process, record for the store's next owner which messages it has begun."""
         tracker = self.subscription.in_flight_tracker
-        if tracker is not None and (report := tracker.fetched(lease_id)) is not None and begun is not None:
-            report(*begun)
+        report = None if tracker is None else tracker.fetched(lease_id)
+        if report is None or begun is None:
+            return
+
+        if isinstance(report, LeaseProgress):
+            report.skip(skipped)
+        report(*begun)
 
 
 class RecentCrashes:
@@ -101,6 +109,8 @@ class InFlightTracker:
         self._leases: dict[int, GroupMember] = {}
         self._begun: dict[int, tuple[int, int]] = {}
         """Per lease, the half-open range of offsets being processed."""
+        self._skipped: dict[int, Sequence[int]] = {}
+        """Per lease, the offsets in or before that range that have not started, if there are any."""
         self._unconfirmed: set[int] = set()
         """The leases that were on their way when a connection ended."""
         self._prune_at = _MANY
@@ -159,21 +169,29 @@ class InFlightTracker:
         self._leases = leases
         self._unconfirmed.intersection_update(leases)
         self._begun = {each: bounds for each, bounds in self._begun.items() if each in leases}
+        self._skipped = {each: offsets for each, offsets in self._skipped.items() if each in leases}
 
     def report_mode(self, member: GroupMember) -> int:
         """Return how soon the client must report starting the messages being delivered now."""
-        at_once = member.is_new or member.group in self._crashes
+        at_once = member.is_new or member.has_one_attempt or member.group in self._crashes
         member.is_new = False
         return AT_ONCE if at_once else SOON
 
-    def begun(self, leases: Iterable[tuple[int, int, int]]) -> None:
-        """Record messages about to be processed: lease id, first offset, end offset (exclusive)."""
+    def begun(self, leases: Iterable[tuple[int, int, int]], skipped: Iterable[tuple[int, Sequence[int]]] = ()) -> None:
+        """Record messages about to be processed, as `Started` has them."""
+        gaps = dict(skipped)
         for lease_id, first, end in leases:
             member = self._leases.get(lease_id)
-            if member is not None:
-                member.reports_starts = True
-                self._begun[lease_id] = first, end
-                member.record(lease_id, (first, end))
+            if member is None:
+                continue
+
+            member.reports_starts = True
+            self._begun[lease_id] = first, end
+            if offsets := gaps.get(lease_id, ()):
+                self._skipped[lease_id] = offsets
+            else:
+                self._skipped.pop(lease_id, None)
+            member.record(lease_id, (first, end), offsets)
 
     def enter(self) -> None:
         """Register a connection of the client."""
@@ -206,6 +224,9 @@ class InFlightTracker:
         if lease_id in self._unconfirmed:
             member.subscription.release(lease_id, None)
         elif member.reports_starts:
+            for offset in self._skipped.pop(lease_id, ()):
+                with contextlib.suppress(OMSRuntimeException):  # It was settled without a start.
+                    member.subscription.release(lease_id, (offset,))
             member.subscription.abandon(lease_id, *self._begun.pop(lease_id, (0, 0)), failed)
         else:
             member.subscription.nack(lease_id, None, 0.0, failed)

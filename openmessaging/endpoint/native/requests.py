@@ -274,7 +274,7 @@ class Requests:
 
     def begun(self, body: Started) -> None:
         """Record that the client is about to process messages."""
-        self._tracker.begun(body.leases)
+        self._tracker.begun(body.leases, body.skipped)
 
     def settle(self, request: int, body: Settle) -> None:
         """Settle messages and report the steps that failed."""
@@ -399,8 +399,11 @@ class Requests:
         spec = msgspec.structs.replace(spec, outside=self._written is not None, holder=holder)
         subscription = await self._driver.subscribe(spec)
 
+        member = GroupMember(subscription, spec.destination, spec.group, holder)
+        member.has_one_attempt = spec.config.backoff.max_delivery == 1
+
         self._last_subscription += 1
-        self._members[self._last_subscription] = GroupMember(subscription, spec.destination, spec.group, holder)
+        self._members[self._last_subscription] = member
         return self._last_subscription
 
     async def _resume_leases(

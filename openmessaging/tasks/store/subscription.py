@@ -48,6 +48,7 @@ class QueueSubscription:
         self._claimed: list[ReceivedMessage] = []
         self._reception = Reception(self._subscription, queue.name, queue.group_name, self._intervals)
         self._cancellations = stem_of(queue) + CANCELLATIONS
+        self._has_announced_reports = False
         self._cancellations_end: int | None = None
         self.companion: asyncio.Task[None] | None = None
         """Background work that ends with this subscription."""
@@ -114,6 +115,10 @@ class QueueSubscription:
 
     def _decode(self, _source: None, deliveries: list[Delivery]) -> None:
         for lease, delivery in leased(self._subscription, deliveries):
+            if not self._has_announced_reports:  # The first job may have to wait for a slot or a child process.
+                self._has_announced_reports = True
+                lease.announce_reports()
+
             try:
                 self._claimed += lease.decode(delivery, ReceivedMessage)
             except Exception as failure:  # It may have been damaged in transit.

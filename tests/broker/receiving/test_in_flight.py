@@ -78,6 +78,36 @@ def test_only_what_was_in_hand_was_delivered(memory: str | None, written: bool) 
     assert life.killed() == {0: 1, 1: 1, 2: 1, 3: 0, 4: 0}, "fetched, and nobody began with it"
 
 
+@pytest.mark.parametrize("written", [False, True])
+@pytest.mark.parametrize("closed", [False, True])
+def test_messages_that_were_passed_over_are_not_counted(written: bool, closed: bool) -> None:
+    life = Life()
+    life.fetch()
+    life.begun.skip({0, 1, 2})
+    life.begun(0, 4)
+    life.begun.skip({0, 2})
+    if written:
+        life.store.runner.flush()
+    if closed:
+        life.store.close()
+    assert life.killed() == {0: 0, 1: 1, 2: 0, 3: 1, 4: 0}
+
+
+def test_a_long_lease_keeps_its_record_while_thousands_of_others_come_and_go() -> None:
+    life = Life()
+    runner = life.store.runner
+    life.fetch(3)
+    life.begun(0, 1)
+    for _ in range(5_000):
+        lease_id = life.fetch(1).lease_id
+        runner.update_lease(
+            lambda engine, now_ms, held=lease_id: engine.decide_release(now_ms, life.group.id, held, None)
+        )
+
+    runner.flush()
+    assert life.killed() == {0: 1, 1: 0, 2: 0, 3: 0, 4: 0}
+
+
 def test_what_kills_at_once_is_a_dead_letter_in_the_end() -> None:
     life = Life()
     for count in (1, 2, 3):

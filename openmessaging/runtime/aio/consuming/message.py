@@ -177,7 +177,7 @@ async def begin(messages: Sequence[ReceivedMessage]) -> None:
     settlers: dict[Settler, None] = {}
     try:
         for lease, offsets in by_lease(messages):
-            lease.begin(offsets[-1] + 1)
+            lease.begin_only(offsets)
             settlers[lease.settler] = None
         for settler in settlers:
             if settler.reported is not None:

@@ -307,6 +307,8 @@ class Dispatcher:
             if self._to_report > 0:
                 self._to_report -= len(messages)
                 lease.per_message = True
+                if self._share is not None:  # The messages may have to wait for a slot.
+                    lease.announce_reports()
             before = messages[0].arrival
             self._has_qos_1 |= before.at_most_once and not self._consumer.transacts
             fetched.append(messages)
