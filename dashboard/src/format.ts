@@ -70,6 +70,8 @@ export function bytes(value: number): string {
 /** A time of day here, with the date when it was not within the last 20 hours. */
 export function time(ms: number): string {
   const date = new Date(ms);
+  if (Number.isNaN(date.getTime())) return "beyond the calendar";
+
   const near = Math.abs(Date.now() - ms) < 20 * 3_600_000;
   return near ? clock.format(date) : `${day.format(date)}, ${clock.format(date)}`;
 }

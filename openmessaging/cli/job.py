@@ -216,7 +216,7 @@ def _print_job(job: Job[Any], reasons: list[WaitReason]) -> None:
             print_fields({**lines})
 
     for reason in reasons:
-        until = f", until {_shown(time_of(reason.until_ms))}" if reason.until_ms else ""
+        until = f", until {_shown(time_of(reason.until_ms) or as_time(reason.until_ms))}" if reason.until_ms else ""
         step = f" (job {reason.job.id})" if reason.job else ""
         print(escape_controls(f"waiting for {reason.text}{step}{until}"))
 

@@ -5,10 +5,12 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import msgspec
+
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 def print_json(document: Any) -> None:
@@ -64,10 +66,15 @@ def escape_controls(text: str) -> str:
 
 
 def as_time(ms: int | None) -> str:
-    """A time in UTC."""
+    """A time in UTC. One that no calendar has is described, so that one row does not fail a whole table."""
     if ms is None:
         return ""
-    return datetime.fromtimestamp(ms / 1000, UTC).isoformat(" ", "seconds").replace("+00:00", "Z")
+
+    try:
+        moment = _EPOCH + timedelta(milliseconds=ms)
+    except OverflowError:
+        return "after the year 9999" if ms > 0 else "before the year 1"
+    return moment.isoformat(" ", "seconds").replace("+00:00", "Z")
 
 
 def counted(count: int, noun: str, plural: str = "") -> str:

@@ -13,7 +13,7 @@ from typing import Any, Protocol
 
 from openmessaging.model.arguments.other_words import explains_keywords
 from openmessaging.model.errors import bad_argument, bad_receipt
-from openmessaging.model.timing import Seconds, seconds
+from openmessaging.model.timing import MAX_SECONDS, Seconds, seconds
 from openmessaging.runtime.failures import storable
 from openmessaging.runtime.interceptor import logger
 from openmessaging.runtime.lease import Lease, MessageReceipt
@@ -144,7 +144,8 @@ class Retry(Exception):
     ```
 
     Args:
-        delay: Seconds until the next attempt. Default: the delay that the retry policy (`Backoff`) gives.
+        delay: Seconds until the next attempt. More than a year counts as a year, and less than 0 as 0. Default: the
+            delay that the retry policy (`Backoff`) gives.
         reason: What went wrong. If this was the last attempt, the dead letter has it in its property
             `dead-letter.reason`. Default: a generic reason.
     """
@@ -157,12 +158,13 @@ class Retry(Exception):
 
 
 def retry_delay(delay: float, max_lease: float | None) -> float:
-    """Return the delay of a `Retry`, shortened to the system's limit. There is no call left that could refuse it."""
-    if max_lease is None or delay <= max_lease:
-        return delay
+    """Return the delay of a `Retry`, brought within the system's limits. There is no call left that could refuse it."""
+    limit = MAX_SECONDS if max_lease is None else max_lease
+    if delay <= limit:
+        return max(delay, 0.0)
 
-    logger.warning("Retry asked for a delay of %g s, and gets this system's limit of %g s", delay, max_lease)
-    return max_lease
+    logger.warning("Retry asked for a delay of %g s, and gets this system's limit of %g s", delay, limit)
+    return limit
 
 
 def reason_of(failure: BaseException) -> str:

@@ -15,7 +15,7 @@ from openmessaging.model.headers import NAMES
 from openmessaging.model.message import Message
 from openmessaging.model.timing import Seconds
 from openmessaging.runtime.packer import TIMES, checked_record, new_message
-from openmessaging.runtime.timing import MAX_DELAY_MS, delay_ms_of, ms_of
+from openmessaging.runtime.timing import MAX_DELAY_MS, check_due, delay_ms_of, ms_of
 
 _REFUSED = TIMES | {"delay_time", "delayTime", "expire_time", "expireTime", "partition", "qos"}
 """Fields that a scheduled message cannot have."""
@@ -58,6 +58,9 @@ def spec_of(name: str, queue: str, message: Message, rule: Rule) -> ScheduleSpec
     for field, number in (("count", rule.count), ("catch_up", rule.catch_up)):
         if number is not None and not 1 <= number < _MAX_COUNT:
             raise bad_argument(f"{field}: {number!r} is not from 1 to {_MAX_COUNT:,}", field=field)
+
+    start_ms = _time(rule.start, "start")
+    check_due(start_ms, "start")
     return ScheduleSpec(
         name,
         queue,
@@ -65,7 +68,7 @@ def spec_of(name: str, queue: str, message: Message, rule: Rule) -> ScheduleSpec
         " ".join((rule.cron or "").split()),
         rule.zone,
         _every_ms(rule.every),
-        _time(rule.start, "start"),
+        start_ms,
         _time(rule.end, "end"),
         rule.count or 0,
         rule.catch_up,

@@ -38,6 +38,21 @@ def ms_of(moment: datetime | float, field: str) -> int:
     raise bad_argument(f"{field}: {moment!r} is not a time", next_step=step, field=field)
 
 
+def due_ms_at(moment: datetime | float, field: str) -> int:
+    """Convert a due time as `ms_of` does. Raises `Code.BAD_PARAMETER` also if it is more than a century from now."""
+    at_ms = ms_of(moment, field)
+    check_due(at_ms, field)
+    return at_ms
+
+
+def check_due(at_ms: int, field: str) -> None:
+    """Raise `Code.BAD_PARAMETER` for a due time that is more than a century from now."""
+    if at_ms - clock.time_ns() // 1_000_000 > MAX_DELAY_MS:
+        step = "Give an earlier time. If it is a number, check its unit"
+        text = f"{field}: {at_ms // 1000} seconds since the epoch is more than a century from now"
+        raise bad_argument(text, next_step=step, field=field)
+
+
 def delay_ms_of(delay: Seconds, field: str) -> int:
     """Seconds from 0 to a century as ms. Raises `Code.BAD_PARAMETER`."""
     length = seconds(delay, field)
@@ -49,7 +64,7 @@ def delay_ms_of(delay: Seconds, field: str) -> int:
 def due_from_now(delay: Seconds | None, deliver_at: datetime | float | None) -> int:
     """The due time for `delay` or `deliver_at`, in ms since the epoch. Raises `Code.BAD_PARAMETER`."""
     if delay is None and deliver_at is not None:
-        return ms_of(deliver_at, "deliver_at")
+        return due_ms_at(deliver_at, "deliver_at")
     if delay is not None and deliver_at is None:
         return clock.time_ns() // 1_000_000 + delay_ms_of(delay, "delay")
     raise bad_argument("exactly one of delay and deliver_at is required", next_step="Give one of them", field="delay")
@@ -69,7 +84,7 @@ def set_times(message: Message, wanted: dict[str, Any]) -> None:
         headers["delayTime"] = delay_ms_of(delay, "delay")
         due += headers["delayTime"]
     if at is not None:
-        due = headers[DELIVER_AT] = ms_of(at, "deliver_at")
+        due = headers[DELIVER_AT] = due_ms_at(at, "deliver_at")
     if ttl is not None and ttl is not False:  # False is meant as "never", not as 0
         headers["expireTime"] = max(due, now_ms) + delay_ms_of(ttl, "ttl")
         headers[LIFETIME] = True

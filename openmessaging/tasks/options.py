@@ -7,7 +7,6 @@ docstrings of `App.task` and `Task.using` explain the options to users.
 from __future__ import annotations
 
 import logging
-import math
 import re
 from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime
@@ -27,7 +26,7 @@ from openmessaging.model.jobs.call import DEFAULT_QUEUE
 from openmessaging.model.spi import Backoff
 from openmessaging.model.timing import Seconds, check_nack_delay, seconds
 from openmessaging.runtime.arguments import backoff_of
-from openmessaging.runtime.timing import delay_ms_of, ms_of
+from openmessaging.runtime.timing import MAX_DELAY_MS, delay_ms_of, due_ms_at
 from openmessaging.tasks.limits import Debounce, Limit
 
 logger = logging.getLogger("openmessaging.app")
@@ -74,7 +73,7 @@ class Options(msgspec.Struct, frozen=True):
     queue: Annotated[tuple[str, ...], _queues] = (DEFAULT_QUEUE,)
     """The queues that workers read. Jobs go to the first."""
     delay: Annotated[float | None, _delay] = None
-    deliver_at: Annotated[int | None, ms_of] = None
+    deliver_at: Annotated[int | None, due_ms_at] = None
     """The time at which the job is due, in milliseconds since 1970."""
     ttl: Annotated[float | None, _length] = None
     priority: Annotated[int | None, _priority] = None
@@ -167,7 +166,9 @@ def _queues(given: Any, field: str) -> tuple[str, ...]:
 def _length(given: Any, field: str) -> float | None:
     if isinstance(given, bool) or not (length := seconds(given, field)) > 0:
         raise _wrong(field, given, "more than 0 seconds, or None")
-    return length if length < math.inf else None
+
+    is_endless = length > MAX_DELAY_MS / 1000
+    return None if is_endless else length
 
 
 def _priority(given: Any, field: str) -> int:

@@ -17,7 +17,8 @@ const APART = new Set(["text", "data", "properties", "queue", "receipt"]);
 
 /** A field's value; a time also as one can read it. */
 function told(name: string, value: Value): string {
-  return TIMES.has(name) && Number(value) > 0 ? `${new Date(Number(value)).toISOString()} (${shown(value)})` : shown(value);
+  const date = new Date(TIMES.has(name) ? Number(value) : 0);
+  return date.getTime() > 0 ? `${date.toISOString()} (${shown(value)})` : shown(value);
 }
 
 function header(message: Message): [string, string][] {

@@ -20,6 +20,7 @@ from openmessaging.model.jobs.records import Report, new_record
 from openmessaging.model.jobs.types import JobState
 from openmessaging.model.message import Message
 from openmessaging.model.spi import Capability
+from openmessaging.model.timing import MAX_SECONDS
 from openmessaging.runtime.aio.consuming.message import ReceivedMessage
 from openmessaging.runtime.aio.consuming.results import send_result
 from openmessaging.runtime.aio.primitives import Future
@@ -155,7 +156,7 @@ class Tracker(ConsumerInterceptor):
                 elif isinstance(failure, asyncio.CancelledError) and not context.timed_out:  # released at a stop
                     self._post(self._records([each], JobState.WAITING))
             if isinstance(failure, Retry) and failure.delay:
-                await self._keep_records_for(failure.delay)
+                await self._keep_records_for(min(failure.delay, MAX_SECONDS))
             raise
 
     async def _keep_records_for(self, delay: float) -> None:

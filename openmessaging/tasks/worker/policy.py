@@ -20,7 +20,6 @@ from openmessaging.model.errors import (
 from openmessaging.model.jobs.call import TaskCall, due_ms_of, is_parked, stored_ms, task_name_of
 from openmessaging.model.jobs.types import JobOutcome, JobState
 from openmessaging.model.message import Message
-from openmessaging.model.timing import MAX_SECONDS
 from openmessaging.runtime.failures import class_and_traceback, storable
 from openmessaging.runtime.listener import ASKED, Refusal, Reject, Retry, cause_of, reason_of, retry_delay
 from openmessaging.runtime.sending import is_pending
@@ -70,7 +69,7 @@ def outcome_of_failure(job: ClaimedJob, failure: BaseException, jitter: float, m
 
     delay = min(job.retry.delay(job.attempt, jitter), max_lease or math.inf)
     if isinstance(failure, Retry) and failure.delay is not None:
-        delay = retry_delay(min(failure.delay, MAX_SECONDS), max_lease)
+        delay = retry_delay(failure.delay, max_lease)
     return replace(outcome, state=JobState.RETRYING, delay=max(delay, _SHORTEST_DELAY))
 
 

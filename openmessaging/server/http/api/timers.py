@@ -19,7 +19,7 @@ from openmessaging.model.spi import Capability, Driver
 from openmessaging.runtime.aio.primitives import settled
 from openmessaging.runtime.clock import now_ms
 from openmessaging.runtime.schedule import Rule, scheduled_message, spec_of
-from openmessaging.runtime.timing import due_from_now
+from openmessaging.runtime.timing import check_due, due_from_now
 from openmessaging.server.http.api.messages import NewMessage, to_message
 from openmessaging.server.http.api.names import InNamespace, not_delayed, queue_of, resources_of
 from openmessaging.server.http.api.sends import SentMessage, sent_view
@@ -167,6 +167,7 @@ async def reschedule(request: Request) -> None:
         raise bad_argument("one of dueTimestamp and delay is required", next_step="Give one of them", field="delay")
     message_id = request.params["messageId"]
     moment = due_from_now(due.delay, None) if at is None else at
+    check_due(moment, "dueTimestamp")
     if not await request.driver.reschedule_delayed(queue_of(request), message_id, moment):
         raise not_delayed(f"the message {message_id:.80} is not delayed")
 
