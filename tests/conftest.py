@@ -10,6 +10,7 @@ import shutil
 import signal
 import tempfile
 import time
+import warnings
 from collections.abc import Generator, Iterator
 
 import pytest
@@ -97,6 +98,16 @@ def _no_store_left_open() -> Iterator[None]:
     for shared in left:
         shared.close()
     assert not left, f"the test left stores open: {[shared.key for shared in left]}"
+
+
+@pytest.fixture(autouse=True)
+def _no_warning_past_the_filters() -> Iterator[None]:
+    """Apply our filters to the test kit's warning of a failed job, which bypasses them for the sake of users' tests."""
+    with warnings.catch_warnings(record=True) as shown:
+        yield
+
+    for each in shown:
+        warnings.warn_explicit(each.message, each.category, each.filename, each.lineno)
 
 
 @pytest.fixture
