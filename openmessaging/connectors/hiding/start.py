@@ -76,7 +76,7 @@ def _judge(
 
     matched = {name for definition in known for name in definition.matched}
     for step in steps if not verdict.faults else ():
-        if step.hides:
+        if step.hides_data:  # a wrong name in a step of the key has shown as a leak
             _check_names(step, traces, matched, verdict)
 
     for table in tables:

@@ -228,5 +228,5 @@ async def test_a_replica_identity_is_the_key_that_counts(postgres, sqlite, tmp_p
     execute(postgres, "ALTER TABLE salaries ALTER id SET NOT NULL, REPLICA IDENTITY USING INDEX i")
     setup = Setup(postgres, sqlite, tmp_path / "store")
     setup.tables = ["salaries"]
-    await setup.copy(1, exclude("tax"))
+    await setup.copy(1, exclude("tax"), exclude("tax", part="key"))
     await setup.assert_hidden()
