@@ -15,7 +15,7 @@ from openmessaging.cli.options import connection, load_app, store_options, yes_o
 from openmessaging.model.jobs.types import JobState
 from openmessaging.runtime.aio.access_point import AccessPoint, connect
 from openmessaging.tasks.admin.selection import Selection
-from openmessaging.tasks.catalog import Catalog
+from openmessaging.tasks.catalog import Catalog, Scope
 from openmessaging.tasks.client import JobClient
 from openmessaging.tasks.store.interface import SCAN
 
@@ -27,18 +27,26 @@ STATES = [each.value for each in JobState if each is not JobState.UNKNOWN]
 
 
 class Source:
-    """The system that has the jobs, and the group of the app if one was named."""
+    """The system that has the jobs, and the scope of the app if one was named."""
 
-    def __init__(self, open_access_point: Callable[[], AccessPoint], app_group: str | None = None) -> None:
+    def __init__(self, open_access_point: Callable[[], AccessPoint], scope: Scope | None = None) -> None:
         self._open = open_access_point
-        self._app_group = app_group
+        self._scope = scope
+        self._has_warned = False
 
     def run(self, use: Callable[[Catalog], Awaitable[T]]) -> T:
         """Connect, call a function with the jobs, and disconnect."""
 
         async def connected() -> T:
             async with self._open() as access_point, access_point.create_producer() as producer:
-                return await use(Catalog(JobClient(access_point, producer), self._app_group))
+                catalog = Catalog(JobClient(access_point, producer), self._scope)
+                result = await use(catalog)
+
+            if catalog.has_left_out_jobs and not self._has_warned:
+                self._has_warned = True
+                step = "To reach them, give --url instead of --app"
+                click.echo(f"oms: the jobs of tasks that the app does not declare are left out. {step}", err=True)
+            return result
 
         return asyncio.run(connected())
 
@@ -65,7 +73,7 @@ def source_options(command: Command) -> Command:
     """Add `--app` and `--url`, which become `source`, and `--json`."""
 
     @click.option(
-        "--app", metavar="MODULE[:NAME]", help="Use the connection settings of this app, named as for `oms run`."
+        "--app", metavar="MODULE[:NAME]", help="Connect as this app, named as for `oms run`, and use only its jobs."
     )
     @store_options
     @wraps(command)
@@ -74,10 +82,12 @@ def source_options(command: Command) -> Command:
             where, attributes, emulate = connection(url, create=False)
             return command(source=Source(partial(connect, where, attributes, emulate=emulate)), **others)
 
+        from openmessaging.app.scope import AppScope  # A command without an app need not import that package.
+
         # As with `oms run`, only --url overrides the app's own URL, and OMS_URL does not.
         is_given = click.get_current_context().get_parameter_source("url") is ParameterSource.COMMANDLINE
         loaded = load_app(app, url if is_given else None)
-        return command(source=Source(loaded._connect, loaded.group), **others)
+        return command(source=Source(loaded._connect, AppScope(loaded)), **others)
 
     return with_source
 

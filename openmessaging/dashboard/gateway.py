@@ -7,14 +7,17 @@ from typing import Any, NamedTuple
 from urllib.parse import quote
 
 from openmessaging.app.application import App
+from openmessaging.app.scope import AppScope
 from openmessaging.app.sender import Connection
+from openmessaging.dashboard.confinement import Confinement
 from openmessaging.model.errors import Code, OMSRuntimeException, error
+from openmessaging.model.spi import Driver
 from openmessaging.server.client_app import SAFE_METHODS, ClientApplication
 from openmessaging.server.http.app import FROM_PAGE
 from openmessaging.server.http.origins import Origins
 from openmessaging.server.http.problem import problem
 from openmessaging.server.http.protocol.request import Body, Request, Response
-from openmessaging.server.http.protocol.router import MAX_JSON_BYTES
+from openmessaging.server.http.protocol.router import MAX_JSON_BYTES, Route
 from openmessaging.tasks.catalog import Catalog
 from openmessaging.tasks.client import JobClient
 
@@ -34,6 +37,15 @@ class _Mounted(ClientApplication):
     is_mounted = True
     _site = Origins((), next_step="Open the dashboard on its own site. A proxy must pass the Host header on")
 
+    def __init__(self, app: App, connection: Connection, driver: Driver, *, read_only: bool) -> None:
+        scope = AppScope(app)
+        catalog = Catalog(connection.jobs, scope)
+        self._confinement = Confinement(scope, catalog)
+        super().__init__(catalog, connection.producer, driver, read_only=read_only)
+
+    def _routes(self, has_messages: bool) -> list[Route]:
+        return [self._confinement.confined(route) for route in super()._routes(has_messages)]
+
     def check_visitor(self, request: Request, public: bool) -> None:  # noqa: ARG002 - the site has checked all routes
         """Refuse what another site's page may have sent with the visitor's cookies."""
         self._site.check(request.method, request.path, request.headers, users=True)
@@ -50,7 +62,7 @@ class Gateway:
     def __init__(self, app: App, allow: Check, read_only: Check) -> None:
         self.allow = allow
         self.read_only = read_only
-        self._app = app
+        self.app = app
         self._applications: dict[bool, tuple[JobClient, _Mounted]] = {}
 
     async def respond(self, request: Request, read_only: bool) -> Reply:
@@ -61,20 +73,19 @@ class Gateway:
             return await application.respond(request)
 
         try:
-            return _reply(await self._app._connection().run(on_connection))
+            return _reply(await self.app._connection().run(on_connection))
         except OMSRuntimeException as failure:  # The app cannot connect.
             return _reply(problem(failure))
 
     def respond_sync(self, request: Request, read_only: bool) -> Reply:
         """Answer a request from a thread that may block."""
-        return self._app._block(lambda: self.respond(request, read_only))
+        return self.app._block(lambda: self.respond(request, read_only))
 
     async def _application(self, connection: Connection, read_only: bool) -> _Mounted:
         client, application = self._applications.get(read_only, (None, None))
         if application is None or client is not connection.jobs:  # The app has been started or forked since.
             driver = await connection.access_point.get_driver()
-            catalog = Catalog(connection.jobs, self._app.group)
-            application = _Mounted(catalog, connection.producer, driver, read_only=read_only)
+            application = _Mounted(self.app, connection, driver, read_only=read_only)
             self._applications[read_only] = connection.jobs, application
         return application
 

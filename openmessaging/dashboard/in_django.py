@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Awaitable
 from inspect import isawaitable
 
@@ -22,6 +23,7 @@ def url_patterns(gateway: Gateway) -> list[URLPattern]:
         if not is_allowed(_ask(gateway.allow, request)):
             return _turn_away(request, rest)
 
+        _discover_tasks(gateway)
         read_only = is_read_only(_ask(gateway.read_only, request))
         headers = {**request.headers, "Host": request.get_host()}
         forwarded = new_request(request.method or "", rest, request.META.get("QUERY_STRING", ""), headers, request.body)
@@ -29,6 +31,13 @@ def url_patterns(gateway: Gateway) -> list[URLPattern]:
 
     view = csrf_exempt(dashboard)  # The gateway checks where each request comes from, and needs no token for that.
     return [path("", view, name="index"), path("<path:rest>", view)]
+
+
+def _discover_tasks(gateway: Gateway) -> None:
+    """Declare all tasks of `django.tasks`, as a worker does. The dashboard shows only the jobs of declared tasks."""
+    registries = sys.modules.get("openmessaging.django.registry")  # Older versions of Django cannot import it.
+    if registries is not None:
+        registries.discover_tasks_of(gateway.app)
 
 
 def _ask(check: Check, request: HttpRequest) -> object:

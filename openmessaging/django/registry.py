@@ -111,6 +111,13 @@ class Registry:
         self.is_complete = True
 
 
+def discover_tasks_of(app: App) -> None:
+    """Declare all of the project's tasks in an app, if an entry of TASKS has made it. Raises as `Registry.discover`."""
+    for registry in _registries:
+        if registry.app is app:
+            registry.discover()
+
+
 def registry_of(alias: str, params: Mapping[str, Any]) -> Registry:
     """The registry of an entry. Django makes a backend for each thread and async request, and they share it."""
     with _lock:

@@ -3,6 +3,7 @@ import asyncio
 import pytest
 from pydantic import SecretStr
 
+from openmessaging.app.scope import AppScope
 from openmessaging.tasks.admin.selection import Selection, select
 from openmessaging.tasks.catalog import Catalog
 from tests.waiting import PATIENCE
@@ -31,7 +32,7 @@ class Billing:
 
     @property
     def catalog(self):
-        return Catalog(self.app._job_client(), self.app.group)
+        return Catalog(self.app._job_client(), AppScope(self.app))
 
     def selection(self, **filters):
         return Selection(queue=self.queue, **filters)

@@ -1,0 +1,179 @@
+"""What is given an app does not reach the jobs, queues and schedules of another app on the same system."""
+
+import asyncio
+import json
+import sys
+import uuid
+from contextlib import asynccontextmanager
+from types import SimpleNamespace
+
+import httpx
+import pytest
+from click.testing import CliRunner
+from starlette.applications import Starlette
+from starlette.routing import Mount
+
+import openmessaging as oms
+from openmessaging.cli.job import command
+from openmessaging.dashboard import Dashboard
+from tests.waiting import PATIENCE
+
+LAYOUTS = ["namespace", "queue", "group", "nothing"]
+"""What sets the other team's app apart."""
+
+
+class Team:
+    """An app with one task, which fails if it is told to."""
+
+    def __init__(self, url, name, queue, **settings):
+        self.app = oms.App(url, tasks={"queue": queue, "retry": oms.Backoff(max_delivery=1)}, **settings)
+        self.task = self.app.task(name=f"{name}.work")(self.work)
+        self.queue = f"{self.app.namespace}://{queue}"
+
+    async def work(self, fails=False):
+        if fails:
+            raise ValueError("as told")
+
+    async def fail_one(self):
+        async with self.app:
+            self.failed = await self.task.aenqueue(True)
+            await self.failed.ajob(PATIENCE)
+
+    async def states(self):
+        return [(await handle.ajob()).state for handle in (self.failed, *self.waiting)]
+
+
+@pytest.fixture(params=LAYOUTS)
+def two_teams(request, new_app, monkeypatch):
+    url = new_app()._given_url
+    queue = new_app.queue
+    apart = {"namespace": {"namespace": f"hr{uuid.uuid4().hex[:8]}"}, "group": {"group": "hr"}}.get(request.param, {})
+    shop = Team(url, "shop", queue)
+    hr = Team(url, "hr", f"{queue}-hr" if request.param == "queue" else queue, **apart)
+    monkeypatch.setitem(sys.modules, "the_shop", SimpleNamespace(app=shop.app))
+    return with_jobs(shop, hr, request.param)
+
+
+@asynccontextmanager
+async def with_jobs(shop, hr, layout):
+    """Give each team a failed job and some waiting ones. At the end, those of `hr` must be as they were."""
+    if layout == "namespace":
+        async with shop.app.sending():
+            await shop.app.access_point.resource_manager().create_namespace(hr.app.namespace)
+    await hr.fail_one()
+    await shop.fail_one()
+
+    async with shop.app.sending(), hr.app.sending():
+        shop.waiting = [await shop.task.aenqueue() for _ in range(2)]
+        hr.waiting = [await hr.task.aenqueue() for _ in range(5)]
+        before = await hr.states()
+        yield SimpleNamespace(shop=shop, hr=hr, layout=layout)
+        assert await hr.states() == before
+
+
+async def oms_job(*words):
+    result = await asyncio.to_thread(CliRunner().invoke, command, [*words, "--app", "the_shop:app", "--json"])
+    return json.loads(result.stdout) if result.stdout else result.exception
+
+
+def browser_of(app):
+    site = Starlette(routes=[Mount("/jobs", Dashboard(app, allow=lambda _: True))])
+    transport = httpx.ASGITransport(site)
+    return httpx.AsyncClient(transport=transport, base_url="http://site/jobs/v1", headers={"X-Requested-With": "test"})
+
+
+async def test_commands_see_only_the_jobs_of_their_app(two_teams):
+    async with two_teams as teams:
+        shop, hr = teams.shop, teams.hr
+        newest = await oms_job("list", "--limit", "2")
+        older = await oms_job("list", "--limit", "2", "--before", newest["cursor"])
+        assert {job["id"] for job in newest["jobs"] + older["jobs"]} == {
+            each.id for each in (shop.failed, *shop.waiting)
+        }
+
+        assert [(row["task"], row["waiting"], row["failed"]) for row in await oms_job("count")] == [("shop.work", 2, 1)]
+        assert [group["task"] for group in (await oms_job("errors"))["errors"]] == ["shop.work"]
+        assert (await oms_job("list", "--task", "hr.work"))["jobs"] == []
+        assert (await oms_job("show", hr.failed.id))["state"] == "unknown"
+
+
+async def test_commands_change_only_the_jobs_of_their_app(two_teams):
+    async with two_teams as teams:
+        shop, hr = teams.shop, teams.hr
+        assert not (await oms_job("cancel", hr.waiting[0].id))["cancelled"]
+        assert not (await oms_job("retry", hr.failed.id))["retried"]
+        await oms_job("cancel", hr.queue, hr.waiting[0].id, "--group", hr.app.group)
+
+        assert (await oms_job("cancel", shop.waiting[0].id))["cancelled"]
+        assert (await oms_job("cancel", "--all", "--yes"))["cancelled"] == 1
+        assert (await oms_job("retry", "--all", "--yes"))["retried"] == 1
+
+
+async def test_a_mounted_dashboard_changes_only_the_jobs_of_its_app(two_teams):
+    async with two_teams as teams:
+        hr = teams.hr
+        async with browser_of(teams.shop.app) as browser:
+            assert (await browser.get(f"jobs/{hr.failed.id}")).status_code == 404
+            assert (await browser.delete(f"jobs/{hr.failed.id}")).status_code == 404
+            assert (await browser.post(f"jobs/{hr.waiting[0].id}/cancel")).status_code == 404
+            assert (await browser.post("job-retries", json={"ids": [hr.failed.id]})).json()["changed"] == 0
+
+            assert [each["task"] for each in (await browser.get("job-timeline")).json()["tasks"]] == ["shop.work"]
+            assert (await browser.post("job-cancellations", json={"all": True})).json()["changed"] == 2
+
+
+async def test_a_mounted_dashboard_changes_no_queue_or_schedule_of_another_app(two_teams):
+    async with two_teams as teams:
+        shop, hr = teams.shop, teams.hr
+        own, other = (f"{name}-{uuid.uuid4().hex}" for name in ("shop", "hr"))
+        await shop.app.aadd_schedule(own, shop.task.step(), every=86_400)
+        await hr.app.aadd_schedule(other, hr.task.step(), every=86_400)
+
+        namespace, _, queue = hr.queue.partition("://")
+        place = {"namespace": namespace}
+        group = f"queues/{queue}/groups/{hr.app.group}"
+        async with browser_of(shop.app) as browser:
+            refused = [
+                await browser.post(f"queues/{queue}/purge", params=place),
+                await browser.delete(f"queues/{queue}", params=place),
+                await browser.delete(f"queues/{queue}.{hr.app.group}.dead-letter", params=place),
+                await browser.delete(group, params=place),
+                await browser.post(f"{group}/dead-letters/redrive", params=place),
+                await browser.delete(f"schedules/{other}"),
+                await browser.delete(f"namespaces/{namespace}"),
+            ]
+            assert {answer.status_code for answer in refused} <= {403, 404}
+
+            groups = (await browser.get("groups")).json()["groups"]
+            assert [(each["queue"], each["name"]) for each in groups] == [(shop.queue, "default")]
+            queues = (await browser.get("queues")).json()["queues"]
+            assert {each["name"].partition(".")[0] for each in queues} == {shop.queue}
+            assert (await browser.get("namespaces")).json()["names"] == ["default"]
+
+            assert [each["name"] for each in (await browser.get("schedules")).json()["schedules"]] == [own]
+            assert (await browser.delete(f"schedules/{own}")).status_code == 204
+
+            if teams.layout in ("namespace", "queue"):
+                assert (await browser.post(f"queues/{shop.queue.partition('://')[2]}/purge")).status_code == 200
+
+
+async def test_the_jobs_of_a_removed_task_are_reached_by_its_name(new_app, monkeypatch):
+    shop = Team(new_app()._given_url, "shop", new_app.queue)
+    monkeypatch.setitem(sys.modules, "the_shop", SimpleNamespace(app=shop.app))
+    await shop.fail_one()
+
+    removed = shop.app.task(name="shop.removed")(shop.work)
+    async with shop.app.sending():
+        await removed.aenqueue()
+    del shop.app.tasks.by_name["shop.removed"]
+
+    assert (await oms_job("cancel", "--all", "--yes"))["cancelled"] == 0
+    assert (await oms_job("cancel", "--all", "--yes", "--task", "shop.removed"))["cancelled"] == 1
+
+
+async def test_a_queue_without_a_worker_has_the_jobs_of_its_app(new_app, monkeypatch):
+    shop = Team(new_app()._given_url, "shop", new_app.queue)
+    monkeypatch.setitem(sys.modules, "the_shop", SimpleNamespace(app=shop.app))
+    async with shop.app.sending():
+        await shop.task.aenqueue()
+        assert (await oms_job("cancel", "--all", "--yes"))["cancelled"] == 1
