@@ -70,53 +70,43 @@ async def test_a_failed_cron_run_is_listed_and_can_be_retried(url, skips):
         assert (await app.handle("no-such-job").ajob()).state == "unknown"
 
 
-@pytest.mark.parametrize("catch_up", [1, 3])
-async def test_a_worker_runs_only_the_newest_of_the_jobs_that_it_has_missed(url, catch_up, caplog):
-    caplog.set_level("INFO", "openmessaging.jobs")
+async def store_occurrences(app, url):
+    """Let the schedule `often` send all its jobs while no worker runs, as a server does."""
+    async with oms.connect(url) as mq:
+        await app.provide(mq)
+        return await until_async(lambda: mq.resource_manager().describe_schedule("often"), lambda info: info.over)
+
+
+async def states_when_ended(app, count):
+    def have_ended(jobs):
+        return len(jobs) == count and all(job.state in ("done", "failed", "cancelled") for job in jobs)
+
+    return [job.state for job in await until_async(lambda: jobs_of(app), have_ended)]
+
+
+@pytest.mark.parametrize("is_declared", [True, False])
+async def test_catch_up_cancels_no_stored_job(url, is_declared):
     runs = []
     app, digest = shop_on(url, runs)
-    app.schedule("often", digest.step("ann"), every=0.1, count=6, catch_up=catch_up)
+    app.schedule("often", digest.step("ann"), every=0.2, count=6, catch_up=2)
+    sent = (await store_occurrences(app, url)).sent
 
-    async with oms.connect(url) as mq:  # It keeps the schedule going, as a server does.
-        await app.provide(mq)
-        await until_async(lambda: mq.resource_manager().describe_schedule("often"), lambda info: info.over)
-
+    if not is_declared:  # The worker finds the schedule only in the store, like one that was added at run time.
+        app, _ = shop_on(url, runs)
     async with app:
-        expected = ["cancelled"] * (6 - catch_up) + ["done"] * catch_up
-
-        async def states():
-            return [job.state for job in sorted(await jobs_of(app), key=lambda job: job.id)]
-
-        await until_async(states, lambda found: found == expected)
-    assert len(runs) == catch_up
-    assert caplog.text.count("is cancelled: it was missed") == 6 - catch_up
+        assert await states_when_ended(app, sent) == ["done"] * sent
+    assert len(runs) == sent
 
 
-async def test_the_default_catch_up_drops_no_stored_job(tmp_path, monkeypatch):
-    monkeypatch.setattr("openmessaging.tasks.worker.catch_up.DEFAULT_CATCH_UP", 3)
+async def test_a_ttl_drops_the_stored_jobs_of_a_schedule(url):
     runs = []
-    app, digest = shop_on(tmp_path, runs)
-    app.schedule("often", digest.step("ann"), every=0.1, count=6, catch_up=3)
-    async with oms.connect(tmp_path) as mq:
-        await app.provide(mq)
-        info = await until_async(lambda: mq.resource_manager().describe_schedule("often"), lambda info: info.over)
+    app, digest = shop_on(url, runs)
+    app.schedule("often", digest.using(ttl=0.001).step("ann"), every=0.1, count=3)
+    await store_occurrences(app, url)
 
     async with app:
-        await until_async(lambda: len(runs) == info.sent)
-
-
-async def test_a_worker_that_is_behind_skips_nothing(tmp_path):
-    runs = []
-    app, digest = shop_on(tmp_path, runs)
-
-    async with app:
-        manager = app.access_point.resource_manager()
-        await manager.pause_group("tasks", "default")
-        await app.aadd_schedule("often", digest.step("ann"), every=0.1, count=3, catch_up=1)
-        await until_async(lambda: manager.describe_schedule("often"), lambda info: info.over)
-
-        await manager.resume_group("tasks", "default")
-        await until_async(lambda: len(runs) == 3)
+        assert await states_when_ended(app, 3) == ["failed"] * 3
+    assert runs == []
 
 
 async def test_a_scheduled_job_has_the_key_of_its_limit(tmp_path):

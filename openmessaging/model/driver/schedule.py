@@ -16,9 +16,8 @@ MIN_GROWTH, MAX_GROWTH = 1.1, 1_000.0
 NAME_PROPERTY = "schedule.name"
 TIME_PROPERTY = "schedule.time"
 """The property with the time at which a scheduled message was due, in ms."""
-DEFAULT_CATCH_UP = 1_000
 BORN_HOST = "schedule"
-"""The `bornHost` of an occurrence. The sequence number in its id counts the schedule's earlier occurrences."""
+"""The `bornHost` of an occurrence."""
 
 
 class ScheduleSpec(msgspec.Struct, frozen=True, array_like=True):
@@ -40,7 +39,7 @@ class ScheduleSpec(msgspec.Struct, frozen=True, array_like=True):
     """No occurrence is after it; 0: it has no end."""
     count: int = 0
     """Number of messages after which it ends; 0: no limit."""
-    catch_up: int = DEFAULT_CATCH_UP
+    catch_up: int = 1_000
     """Maximum number of missed occurrences to send late; the newest are chosen."""
     growth: float = 0.0
     """Factor by which the interval grows each time, up to `MAX_STEP_MS` (or `every_ms`, if longer); 0: constant."""

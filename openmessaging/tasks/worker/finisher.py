@@ -76,11 +76,6 @@ class Finisher:
             else:
                 return
 
-    async def cancel(self, job: ClaimedJob, reason: str) -> None:
-        """Cancel a job on the worker's own initiative. The reason goes to the log."""
-        self._report.reason = reason
-        await self.finish(job, JobOutcome(JobState.CANCELLED))
-
     async def finish(self, job: ClaimedJob, outcome: JobOutcome, changes: Changes | None = None) -> None:
         """Store an outcome with `changes`, by default those of the job's next steps. A lost claim stores nothing."""
         # Middleware may have nacked or rejected the message itself, and then the outcome does not end the job.

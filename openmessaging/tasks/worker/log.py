@@ -59,8 +59,6 @@ class JobLog:
             return
 
         level, event = _ENDINGS[report.outcome]
-        if report.outcome == "cancelled" and report.reason:
-            event = f"{event}: {report.reason}"
         self._write(job_logger if level <= logging.INFO else logger, level, job, report, event)
 
     def _failed(self, job: ClaimedJob, report: AttemptReport, failure: BaseException) -> None:

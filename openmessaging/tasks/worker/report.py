@@ -31,8 +31,6 @@ class AttemptReport(msgspec.Struct, gc=False):
     """The same, but only of a first run. Later ones would measure the task's back-off instead of the backlog."""
     run_seconds: float | None = None
     retry_seconds: float = 0.0
-    reason: str = ""
-    """Why the worker itself has cancelled the job, if it has."""
 
     def measure(self, job: ClaimedJob, run_seconds: float, *, is_resumed: bool = False) -> None:
         """Take the times of a run that has just ended."""

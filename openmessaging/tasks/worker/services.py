@@ -8,7 +8,6 @@ from dataclasses import dataclass
 from openmessaging.tasks.client import JobClient
 from openmessaging.tasks.definition import TaskDefinition, TaskRegistry
 from openmessaging.tasks.store.interface import JobQueue, JobStore
-from openmessaging.tasks.worker.catch_up import CatchUp
 from openmessaging.tasks.worker.deadlocks import Deadlocks
 from openmessaging.tasks.worker.execution import Executions, TaskHandler
 from openmessaging.tasks.worker.gathering import Gathering
@@ -35,7 +34,6 @@ class WorkerServices:
     deadlocks: Deadlocks
     heartbeats: Heartbeats
     outages: Outages
-    catch_up: CatchUp
     successors: Successors
     log: JobLog
     metrics: JobMetrics

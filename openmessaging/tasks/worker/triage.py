@@ -63,9 +63,6 @@ class Triage:
             return None
 
         # The job is too old to run.
-        if await self._services.catch_up.skips(job) and not await self._has_state_here(job):
-            await self._finisher.cancel(job, "it was missed, and its schedule's catch_up keeps only newer runs")
-            return None
         if policy.has_expired(job, now_ms()):
             await self._finisher.finish(job, JobOutcome(JobState.FAILED, error=EXPIRED))
             return None
@@ -105,7 +102,7 @@ class Triage:
         return task.parameters.mismatch(job.call)
 
     async def _has_state_here(self, job: ClaimedJob) -> bool:
-        """Return whether a job has a burst or a checkpoint, which would be lost if it were skipped or moved."""
+        """Return whether a job has a burst or a checkpoint, which would be lost if it were moved."""
         if job.call.burst is not None:
             return True
         if job.keep is None:

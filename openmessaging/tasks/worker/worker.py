@@ -33,7 +33,6 @@ from openmessaging.tasks.client import JobClient
 from openmessaging.tasks.definition import GROUP_RETRY, TaskDefinition, TaskRegistry
 from openmessaging.tasks.store.interface import LEASE_SECONDS
 from openmessaging.tasks.worker.attempt import JobAttempt
-from openmessaging.tasks.worker.catch_up import CatchUp
 from openmessaging.tasks.worker.deadlocks import deadlocks_of
 from openmessaging.tasks.worker.execution import Executions, TaskHandler
 from openmessaging.tasks.worker.gathering import Gathering
@@ -326,7 +325,6 @@ class Worker(Consumer):
             deadlocks=deadlocks_of(self._slots),
             heartbeats=Heartbeats(store, self._queue, self._subscription, self._executions),
             outages=Outages(self._queue, intervals.retry),
-            catch_up=CatchUp(self._access_point),
             successors=Successors(),
             log=JobLog(self._queue, intervals.log_summary),
             metrics=self._metrics,
