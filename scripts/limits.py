@@ -16,7 +16,7 @@ from openmessaging.model.errors import Code
 from openmessaging.routing.validation import MAX_OPERATORS, MAX_TARGETS
 from openmessaging.server.http.api import messages, sends
 from openmessaging.server.http.settings import HttpLimits
-from openmessaging.tasks.context import MAX_PROGRESS_BYTES
+from openmessaging.tasks.context import MAX_CHECKPOINT_BYTES, MAX_PROGRESS_BYTES
 from openmessaging.tasks.options import MAX_JOB_ID
 from openmessaging.tasks.worker.policy import UNKNOWN_SECONDS
 
@@ -84,6 +84,7 @@ LIMITS = {
         Limit("arguments, with the steps that follow", limits.MAX_BODY_BYTES, "", Code.MESSAGE_BODY_TOO_LARGE, True),
         Limit("result", limits.MAX_BODY_BYTES, "", "the job fails", True),
         Limit("progress", MAX_PROGRESS_BYTES, "", Code.MESSAGE_BODY_TOO_LARGE, True),
+        Limit("checkpoint", MAX_CHECKPOINT_BYTES, "", Code.MESSAGE_BODY_TOO_LARGE, True),
         Limit("characters of a `job_id`", MAX_JOB_ID, "", Code.BAD_PARAMETER),
         Limit(
             "seconds of waiting for a worker that knows the task",

@@ -10,6 +10,7 @@ from openmessaging.app.declare.listener import job_queue, task_queues
 from openmessaging.app.sender import Sender
 from openmessaging.model.errors import OMSRuntimeException, bad_argument
 from openmessaging.model.formats.codec import Codec
+from openmessaging.model.jobs.types import JobRecord
 from openmessaging.model.timing import Seconds, seconds
 from openmessaging.system.loops import runs_here
 from openmessaging.tasks.client import JobClient
@@ -47,7 +48,7 @@ class JobMethods(Sender):
         print(app.handle(job_id).job().state)
         ```
 
-        For an id that comes from a user, prefer `Task.handle`, which finds only the jobs of that task.
+        For an id that comes from a user, prefer `Task.handle`, which finds only that task's jobs, chains and groups.
 
         Args:
             job_id: The job's id: `JobHandle.id` for a task, or the `message_id` of a send for a listener.
@@ -275,6 +276,15 @@ class JobMethods(Sender):
 
     def _run_connected(self, call: Callable[[JobClient], Coroutine[Any, Any, T]]) -> Awaitable[T]:
         return self._connection(reopen=True).run(lambda connection: call(connection.jobs))
+
+    async def _job_record(self, job_id: str, queue: str) -> JobRecord:
+        if history := self._eager_history_for(job_id, queue):
+            _, record = await history.find(job_id, 0.0)
+            return record
+
+        tasks = self._task_registry()
+        _, record = await self._run_connected(lambda client: client.find([client.queue(tasks, queue)], job_id))
+        return record
 
     def _await_job(self, find: Callable[..., Awaitable[T]], wait: float) -> Awaitable[T]:
         return self._connection(reopen=True).await_job(find, wait)

@@ -6,7 +6,7 @@ A handle holds only the job's id and queue. Each call asks the store, through th
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Any, Generic, TypeVar, cast
 
@@ -48,8 +48,8 @@ class JobHandle(Generic[R_co]):
     """Converts a stored result to the task's return type. It is None if the task keeps no results."""
     _earlier: Sequence[tuple[str, str]]
     """The id and queue of each step that was enqueued before this job, in the same chain or group."""
-    _owns: Callable[[Job[Any]], bool] | None = None
-    """Tells whether a job belongs to the handle's task. It is set if the id came from the user."""
+    _check_job: Callable[[Job[Any]], Awaitable[None]] | None = None
+    """Raises an error for a job that the handle must not show or cancel. It is set if the id came from the user."""
     _is_uncommitted: Callable[[], bool] | None = None
     """Tells whether the Django transaction that has stored the job is still open."""
     _awaits_commit = False
@@ -89,10 +89,14 @@ class JobHandle(Generic[R_co]):
 
         if self._is_uncommitted and self._is_uncommitted():  # A lookup could wait for that transaction's connection.
             return Job(self.id, JobState.UNKNOWN)
-        if timeout and await self._is_of_another_task():
-            return Job(self.id, JobState.UNKNOWN)
 
-        return self._own_and_typed(await self._app._await_job(find, timeout))
+        checked = await self._look_and_check() if timeout else None
+        job = await self._app._await_job(find, timeout)
+
+        is_checked = checked is not None and checked.task == job.task
+        if self._check_job is not None and not is_checked:
+            await self._check_job(job)
+        return self._typed(job)
 
     def _find_directly(self, wait: float) -> Job[R_co] | None:
         """Look the job up on this thread, which is faster. Returns None if the lookup needs the event loop."""
@@ -111,16 +115,22 @@ class JobHandle(Generic[R_co]):
         record = client.find_directly(queue, self.id, wait)
         if record is None:
             return None
-        return self._own_and_typed(decode_job(record, queue, PROGRESS))
+        return self._typed(decode_job(record, queue, PROGRESS))
 
-    def _own_and_typed(self, job: Job[Any]) -> Job[R_co]:
-        """Hide a job of another task, and convert the result of a finished job to the task's return type."""
-        if self._owns is not None and not self._owns(job):
-            return Job(self.id, JobState.UNKNOWN)
-        if job.state is JobState.DONE:
-            convert_result = self._require_state()
-            return replace(job, result=convert_result(job.result))
-        return job
+    def _typed(self, job: Job[Any]) -> Job[R_co]:
+        """Convert the result of a finished job to its task's return type."""
+        if job.state is not JobState.DONE:
+            return job
+
+        convert_result = self._require_state()
+        may_be_of_another_task = self._check_job is not None and job.task is not None
+        if may_be_of_another_task:
+            task = self._app._task_registry().by_name.get(job.task or "")
+            if task is None:  # It is a group, or a task that this process has not imported.
+                return job
+            convert_result = task.parameters.result
+
+        return replace(job, result=convert_result(job.result))
 
     def result(self, timeout: Seconds = RESULT_TIMEOUT) -> R_co:
         """Wait for the job to finish, and return what its task returned.
@@ -170,8 +180,7 @@ class JobHandle(Generic[R_co]):
             raise bad_argument(f"the job {self.id} cannot be cancelled before its commit", next_step=step)
 
         self._require_state()
-        if await self._is_of_another_task():
-            return False
+        await self._look_and_check()
 
         cancelled = await self._app.cancel_job(self.id, queue=self._queue)
         # The last step is cancelled first, so that no step starts because an earlier one ends in the meantime.
@@ -179,12 +188,14 @@ class JobHandle(Generic[R_co]):
             await self._app.cancel_job(job_id, queue=queue)
         return cancelled
 
-    async def _is_of_another_task(self) -> bool:
-        if self._owns is None:
-            return False
+    async def _look_and_check(self) -> Job[Any] | None:
+        """Check the job as it is now, and return it. Returns None if it is unknown, or the handle needs no check."""
+        if self._check_job is None:
+            return None
 
         job = await self._app.job(self.id, bytes, queue=self._queue)
-        return job.state is not JobState.UNKNOWN and not self._owns(job)
+        await self._check_job(job)
+        return None if job.state is JobState.UNKNOWN else job
 
     def _require_state(self) -> Callable[[Any], R_co]:
         """Raise `ErrorKind.BAD_ARGUMENT` if the task stores nothing about its jobs. Returns `_convert_result`."""

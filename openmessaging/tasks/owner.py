@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import Any, Protocol, TypeVar
 
+from openmessaging.model.jobs.types import JobRecord
 from openmessaging.model.timing import Seconds
 from openmessaging.tasks.client import JobClient
 from openmessaging.tasks.definition import TaskRegistry
@@ -31,6 +32,9 @@ class TaskOwner(Protocol):
 
     def _run_connected(self, call: Callable[[JobClient], Coroutine[Any, Any, T]]) -> Awaitable[T]:
         """Make a call in the event loop of that connection, which is opened if necessary."""
+
+    async def _job_record(self, job_id: str, queue: str) -> JobRecord:
+        """Return what is stored about a job in one of the tasks' queues."""
 
     def _await_job(self, find: Callable[..., Awaitable[T]], wait: float) -> Awaitable[T]:
         """Call `find(wait=wait)`. A test kit lets its clock run meanwhile."""

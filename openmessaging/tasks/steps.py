@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple, ParamSpec, Protocol, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, ParamSpec, Protocol, TypeAlias, TypeVar, overload
 
 from msgspec.structs import replace
 
@@ -12,6 +12,7 @@ from openmessaging.model.arguments.other_words import explains_attributes
 from openmessaging.model.errors import bad_argument
 from openmessaging.model.jobs.call import GroupStep, Steps, TaskCall, TaskStep
 from openmessaging.tasks.handle import JobHandle, new_handle
+from openmessaging.tasks.membership import mark_members
 from openmessaging.tasks.request import EnqueueRequest, debounced_request, new_id, task_step, unique_digest, with_key
 from openmessaging.tasks.restriction import forbidden_step
 from openmessaging.tasks.submission import Submission
@@ -57,6 +58,10 @@ class Invocation(NamedTuple):
         return replace(step, takes_result=self.takes_result, on_failure=self.on_failure)
 
 
+_Part: TypeAlias = "Invocation | list[Step[Any]]"
+"""One link of a chain: the call of a task, or the members of a group."""
+
+
 @explains_attributes("step")
 class Step(Generic[R_co]):
     """A call of a task, a chain or a group that is not enqueued yet. `Task.step` and `group` make one.
@@ -68,7 +73,8 @@ class Step(Generic[R_co]):
     A step is immutable: `then` and `on_failure` return a new step, and each `enqueue` makes new jobs.
     """
 
-    _parts: tuple[Invocation | list[Step[Any]], ...]
+    _pieces: tuple[_Part | Step[Any], ...]
+    """What runs, in order. A chain refers to the steps that it was made from, as copies would take quadratic time."""
 
     @overload
     def then(self, following: Step[T], /) -> Step[T]: ...
@@ -91,7 +97,7 @@ class Step(Generic[R_co]):
         Raises:
             TypeError: `following` is neither a task nor a step, or the arguments do not fit it.
         """
-        return new_step(*self._parts, *_parts_of(following, args, kwargs, 1))
+        return new_step(self, _next_step(following, args, kwargs, 1))
 
     @overload
     def on_failure(self, handler: Step[Any], /) -> Step[R_co]: ...
@@ -111,10 +117,10 @@ class Step(Generic[R_co]):
         Raises:
             TypeError: `handler` is not a single task, or the arguments do not fit it.
         """
-        first, *more = _parts_of(handler, args, kwargs, 2)
+        first, *more = _next_step(handler, args, kwargs, 2)._parts
         if more or not isinstance(first, Invocation):
             raise TypeError("on_failure() takes a single task. Let that task enqueue further steps")
-        return new_step(*self._parts, first._replace(on_failure=True))
+        return new_step(self, first._replace(on_failure=True))
 
     def enqueue(self) -> JobHandle[R_co]:
         """Enqueue all steps, and block until they are stored.
@@ -124,8 +130,8 @@ class Step(Generic[R_co]):
 
         Raises:
             OMSRuntimeException: The tasks belong to different apps, or one of them cannot be part of a chain or a group
-                because it is unique, is debounced or keeps no results (`ErrorKind.BAD_ARGUMENT`). The errors of
-                `Task.enqueue` can occur too.
+                because it is unique, is debounced or keeps no results, or groups are nested too deeply
+                (`ErrorKind.BAD_ARGUMENT`). The errors of `Task.enqueue` can occur too.
         """
         return self._submission().send()
 
@@ -135,6 +141,13 @@ class Step(Generic[R_co]):
 
     def _submission(self) -> Submission[R_co]:
         """Check the steps, and give their jobs ids."""
+        try:
+            return self._checked_submission()
+        except RecursionError:
+            next_step = "Put the members into one group, or let a task enqueue the inner groups"
+            raise bad_argument("the groups are nested too deeply", next_step=next_step) from None
+
+    def _checked_submission(self) -> Submission[R_co]:
         calls = list(self._invocations())
         if not calls:
             raise bad_argument("an empty group cannot be enqueued by itself", next_step="Add a step with then()")
@@ -149,14 +162,30 @@ class Step(Generic[R_co]):
             _check_steps(calls, steps, is_one_job=not earlier)
 
         unique = unique_digest(first.name, first._parameters, options[0].unique, calls[0].arguments)
-        chosen_ids = [each.job_id for each in options if each.job_id]
-        request = EnqueueRequest(steps, frozenset(chosen_ids), unique)
+        chosen_ids = frozenset(each.job_id for each in options if each.job_id)
+        steps = mark_members(steps, last, chosen_ids)
+        *earlier, last = jobs_in(steps)
+
+        request = EnqueueRequest(steps, chosen_ids, unique)
         if options[0].debounce is not None and isinstance(last, TaskStep):
             request = debounced_request(last, first._parameters, options[0].debounce)
 
         typed = self._typed() if options[0].keep_results else None
         handle = new_handle(first._owner, last.id, last.queue, typed, [(job.id, job.queue) for job in earlier])
         return Submission(first._owner, request, handle, options)
+
+    @property
+    def _parts(self) -> list[_Part]:
+        """The links of this chain, in order."""
+        parts: list[_Part] = []
+        unread: list[_Part | Step[Any]] = [self]
+        while unread:
+            piece = unread.pop()
+            if isinstance(piece, Step):
+                unread += reversed(piece._pieces)
+            else:
+                parts.append(piece)
+        return parts
 
     def _invocations(self) -> Iterator[Invocation]:
         for part in self._parts:
@@ -208,24 +237,24 @@ def group(steps: Iterable[Step[T]]) -> Step[list[T]]:
     return new_step(members)
 
 
-def new_step(*parts: Invocation | list[Step[Any]]) -> Step[Any]:
+def new_step(*pieces: _Part | Step[Any]) -> Step[Any]:
     """Make a step. The class has no constructor, whose parameters would be public."""
     made: Step[Any] = Step()
-    made._parts = parts
+    made._pieces = pieces
     return made
 
 
-def _parts_of(
-    given: Any, args: tuple[Any, ...], kwargs: dict[str, Any], ahead: int
-) -> tuple[Invocation | list[Step[Any]], ...]:
+def _next_step(given: Any, args: tuple[Any, ...], kwargs: dict[str, Any], ahead: int) -> Step[Any]:
+    """Return a step for the arguments of `then` or `on_failure`. A task will get `ahead` more before its own."""
     if isinstance(given, Step) and not args and not kwargs:
-        return given._parts
+        return given
     if not hasattr(given, "_parameters"):
         raise TypeError(
             f"{shown(given)} cannot be the next step. Give a task and its further arguments, or task.step(…) alone"
         )
+
     arguments = given._parameters.write(args, kwargs, ahead)
-    return (Invocation(given, arguments, takes_result=True),)
+    return new_step(Invocation(given, arguments, takes_result=True))
 
 
 def _check_steps(calls: list[Invocation], steps: Steps, *, is_one_job: bool) -> None:

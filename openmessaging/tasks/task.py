@@ -16,11 +16,12 @@ from msgspec.structs import replace
 
 from openmessaging.model.arguments.other_words import explains_attributes
 from openmessaging.model.arguments.signatures import shows_options
-from openmessaging.model.errors import bad_argument
+from openmessaging.model.errors import Code, bad_argument, error
 from openmessaging.tasks.arguments.parameters import Parameters
 from openmessaging.tasks.definition import TaskDefinition, TaskRegistry, check_limits
 from openmessaging.tasks.handle import JobHandle, new_handle
-from openmessaging.tasks.job import Job
+from openmessaging.tasks.job import Job, JobState
+from openmessaging.tasks.membership import is_member
 from openmessaging.tasks.options import Options, SendOptions, checked
 from openmessaging.tasks.owner import TaskOwner
 from openmessaging.tasks.request import single_request
@@ -172,18 +173,20 @@ class Task(Generic[P, R_co]):
         print(report.handle(job_id).job().state)
         ```
 
-        The handle reports a job of another task as `unknown` and cannot cancel it, so this is the method to use for an
-        id that comes from a user.
+        The handle also answers for a chain or a group that this task is part of. For any other job, its methods raise
+        `OMSDestinationException` (`ErrorKind.NOT_FOUND`), so this is the method to use for an id that comes from a
+        user. They also raise it if the task's part cannot be told, as when its own job is no longer kept. `App.handle`
+        finds every job.
 
         Args:
-            job_id: The job's id, from `JobHandle.id`. The id of a chain belongs to its last task.
+            job_id: The id of the job, chain or group, from `JobHandle.id`.
         """
         if isinstance(job_id, UUID):
             job_id = str(job_id)
 
         convert_result = self._parameters.result if self._options.keep_results else None
         handle = new_handle(self._owner, job_id, None, convert_result)
-        handle._owns = self._owns
+        handle._check_job = self._check_job
         return handle
 
     def _submission(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Submission[Any]:
@@ -196,6 +199,17 @@ class Task(Generic[P, R_co]):
         convert_result = self._parameters.result if options.keep_results else None
         handle = new_handle(self._owner, job.id, job.queue, convert_result)
         return Submission(self._owner, request, handle, [options])
+
+    async def _check_job(self, job: Job[Any]) -> None:
+        """Raise `ErrorKind.NOT_FOUND` for a job that is neither this task's, nor known to follow one of its jobs."""
+        if job.state is JobState.UNKNOWN or self._owns(job):
+            return
+        if await is_member(self._owner, self.name, job.id):
+            return
+
+        text = f"the job {job.id} is not one of {self.name}, and it is unknown whether that task is a step before it"
+        step = "Write app.handle(id), which finds the jobs, chains and groups of all tasks"
+        raise error(Code.DESTINATION_NOT_FOUND, text, next_step=step)
 
     def _owns(self, job: Job[Any]) -> bool:
         """Return whether a job belongs to this task."""

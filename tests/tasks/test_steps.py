@@ -153,3 +153,22 @@ async def test_a_group_is_joined_with_the_priority_of_its_members(app):
 def test_a_mistake_is_refused_before_anything_is_sent(app, mistake, advice):
     with pytest.raises((TypeError, oms.OMSRuntimeException), match=advice):
         mistake(app.task(name="one")(lambda n: n))
+
+
+def test_a_long_chain_is_built_without_copying_its_steps(app):
+    count = app.task(lambda number: number + 1, name="count")
+    chain = count.step(0)
+    for _ in range(5_000):
+        chain = count.step(0).then(chain).then(count)
+
+    assert len(chain._pieces) == 2
+    assert len(chain._parts) == 10_001
+
+
+def test_groups_that_are_nested_too_deeply_are_refused(app):
+    steps = app.task(lambda: None, name="idle").step()
+    for _ in range(2_000):
+        steps = group([steps])
+
+    with pytest.raises(oms.OMSRuntimeException, match="nested too deeply"):
+        steps.enqueue()

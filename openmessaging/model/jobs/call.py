@@ -98,6 +98,8 @@ class TaskCall(msgspec.Struct, frozen=True, omit_defaults=True):
     """The key of its task's limit. The message repeats it as a property, where a store reads it."""
     burst: Burst | None = None
     """Set if the job is debounced."""
+    part_of: str = ""
+    """The id of the job's chain or group. One job of each task has it, so that the task's handles can tell."""
 
 
 class TaskStep(msgspec.Struct, frozen=True, omit_defaults=True, tag="run", tag_field="step"):

@@ -1,0 +1,163 @@
+"""`Task.handle` with the id of a chain or a group."""
+
+import asyncio
+from dataclasses import dataclass
+
+import pytest
+
+import openmessaging as oms
+from openmessaging.jobs import group
+from openmessaging.tasks.membership import _marked_id
+from openmessaging.tasks.store.interface import LIST_STEP
+from openmessaging.testing import TestApp
+from tests.waiting import ENDLESS, PATIENCE
+
+
+@dataclass
+class Page:
+    number: int
+
+
+class Press:
+    def __init__(self, app):
+        self.app = app
+        self.published = []
+
+        @app.task(name="fetch")
+        async def fetch(number: int) -> int:
+            if number < 0:
+                raise oms.Reject("no such page")
+            return number
+
+        @app.task(name="edit")
+        async def edit(value):
+            return value
+
+        @app.task(name="publish")
+        async def publish(value) -> Page:
+            self.published.append(value)
+            return Page(len(self.published))
+
+        @app.task(name="unrelated")
+        async def unrelated(*values):
+            return None
+
+        self.fetch, self.edit, self.publish, self.unrelated = fetch, edit, publish, unrelated
+
+    def shapes(self):
+        """Return chains and groups that have both `fetch` and `edit`, each with the type of its result."""
+        fetch, edit, publish = self.fetch, self.edit, self.publish
+        return [
+            (fetch.step(1).then(edit).then(publish), Page),
+            (group([fetch.step(1), edit.step(2)]), list),
+            (group([fetch.step(1), fetch.step(2)]).then(edit).then(publish), Page),
+            (fetch.step(1).then(group([group([edit.step(2)])])).then(publish), Page),
+            (fetch.using(delay=0.1).step(1).then(edit).then(publish).on_failure(self.unrelated), Page),
+        ]
+
+
+async def assert_is_refused(handle):
+    for call in (handle.ajob, handle.aresult, handle.acancel, lambda: handle.ajob(wait=ENDLESS)):
+        with pytest.raises(oms.OMSDestinationException, match=r"app\.handle"):
+            await call()
+
+
+async def test_each_task_of_a_chain_or_group_finds_it(new_app):
+    press = Press(new_app())
+    async with press.app.sending():
+        enqueued = [((await steps.aenqueue()).id, kind) for steps, kind in press.shapes()]
+        for job_id, _ in enqueued:
+            for task in (press.fetch, press.edit):
+                assert (await task.handle(job_id).ajob()).state == "waiting"
+
+    async with press.app:
+        for job_id, kind in enqueued:
+            result = await press.fetch.handle(job_id).aresult(PATIENCE)
+            assert isinstance(result, kind)
+            assert await asyncio.to_thread(press.edit.handle(job_id).result) == result
+            await assert_is_refused(press.unrelated.handle(job_id))
+
+
+async def test_the_first_task_cancels_a_chain(new_app):
+    press = Press(new_app())
+    async with press.app.sending():
+        chain = await press.fetch.step(1).then(press.publish).aenqueue()
+        delayed = await press.fetch.using(delay=3600).step(2).then(press.publish).aenqueue()
+        await assert_is_refused(press.unrelated.handle(chain.id))
+
+        assert await press.fetch.handle(chain.id).acancel()
+        assert await asyncio.to_thread(press.fetch.handle(delayed.id).cancel)
+
+    await press.app.run(once=True)
+    async with press.app.sending():
+        assert (await press.fetch.handle(chain.id).ajob()).state == "cancelled"
+    assert press.published == []
+
+
+async def test_a_failed_chain_and_one_with_a_chosen_id_are_found(new_app):
+    press = Press(new_app())
+    async with press.app:
+        failed = await press.fetch.step(-1).then(press.publish).aenqueue()
+        await press.fetch.step(1).then(press.publish.using(job_id="chosen")).aenqueue()
+
+        assert (await press.fetch.handle(failed.id).ajob(wait=PATIENCE)).state == "failed"
+        assert await press.fetch.handle("chosen").aresult(PATIENCE) == Page(1)
+
+
+async def test_a_chain_is_found_behind_newer_jobs_and_in_another_queue(app):
+    press = Press(app)
+    app.task(lambda: None, name="other", queue="urgent")
+    async with TestApp(app):
+        chain = await press.fetch.using(queue="urgent").step(1).then(press.publish).aenqueue()
+        members = await group([press.fetch.step(2)]).aenqueue()
+        await (await group(map(press.fetch.step, range(LIST_STEP + 1))).aenqueue()).aresult(PATIENCE)
+
+        assert await press.fetch.handle(chain.id).aresult() == Page(1)
+        assert await press.fetch.handle(members.id).aresult() == [2]
+
+
+async def test_the_emulation_finds_chains_with_and_without_marks(emulated_jobs, tmp_path):
+    press = Press(oms.App(tmp_path))
+    async with press.app:
+        chosen = press.fetch.step(1).then(press.edit).then(press.publish.using(job_id="chosen"))
+        for steps, kind in [*press.shapes(), (chosen, Page)]:
+            job_id = (await steps.aenqueue()).id
+
+            assert isinstance(await press.fetch.handle(job_id).aresult(PATIENCE), kind)
+            assert isinstance(await press.edit.handle(job_id).aresult(), kind)
+            await assert_is_refused(press.unrelated.handle(job_id))
+
+
+async def test_the_tasks_of_an_eager_app_find_their_chains():
+    press = Press(oms.App("memory://never-opened", eager=True))
+    for steps, kind in press.shapes():
+        job_id = (await steps.aenqueue()).id
+
+        assert isinstance(await press.fetch.handle(job_id).aresult(), kind)
+        assert isinstance(await press.edit.handle(job_id).aresult(), kind)
+        await assert_is_refused(press.unrelated.handle(job_id))
+
+
+async def test_a_chosen_id_does_not_make_a_task_part_of_a_job(app):
+    press = Press(app)
+    async with TestApp(app) as test:
+        job = await press.publish.using(delay=5).aenqueue("private")
+        fetch = press.fetch.using(job_id=_marked_id(job.id, "fetch", "tasks"))
+        await fetch.step(1).then(press.edit).aenqueue()
+
+        await assert_is_refused(press.fetch.handle(job.id))
+        await test.advance(5)
+        assert await job.aresult() == Page(1)
+
+
+async def test_a_task_whose_job_is_forgotten_names_the_app(app):
+    press = Press(app)
+    brief = app.task(lambda: 1, name="brief", keep_results=1)
+    async with TestApp(app) as test:
+        chain = await brief.step().then(press.publish).aenqueue()
+        await chain.aresult()
+        await test.advance(60)
+
+        await assert_is_refused(brief.handle(chain.id))
+        assert await app.handle(chain.id).aresult() == Page(1)
+        assert (await brief.handle("no-such-id").ajob()).state == "unknown"
