@@ -30,6 +30,7 @@ class RestartCheck:
 
     def __init__(self, app: App, stop: asyncio.Event) -> None:
         self._app = app
+        self._running = app.running
         self._access_point = app.running.access_point
         self._directory = app.running.directory
         self._intervals = self._access_point.intervals
@@ -71,6 +72,8 @@ class RestartCheck:
 
             problems = receiving.update(self._broken_subscriptions(), pause)
             problems += background.update(supervisor.problems(), pause)
+            if reason := self._running.restart_reason():
+                problems.append(reason)
 
         self._give_up("; ".join(problems))
 

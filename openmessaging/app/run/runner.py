@@ -162,11 +162,14 @@ class AppResources(Connection):
     def _children(self) -> Pool:
         if self._pool is None:
             from openmessaging.app.run.pool.pool import Pool  # a process that only sends needs none of it
-            from openmessaging.app.run.worker import runs_users_code
 
-            runs_all_code = self.chosen is not None and not runs_users_code(self._app, self.chosen)
-            self._pool = Pool(self._app, self._limits, self._hold, runs_all_code=runs_all_code)
+            assert self.chosen is not None
+            self._pool = Pool(self._app, self.chosen, self._limits, self._hold)
         return self._pool
+
+    def restart_reason(self) -> str | None:
+        """Return why jobs can no longer run in child processes, if only a new worker would cure that."""
+        return None if self._pool is None else self._pool.restart_reason()
 
     def _hold(self, is_held: bool) -> None:
         """Suspend or resume the consumers that need children."""

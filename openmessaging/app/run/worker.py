@@ -11,6 +11,7 @@ from openmessaging.app.declare.declared import Declared, runs_in_child
 from openmessaging.app.declare.listener import Listener
 from openmessaging.app.declare.selection import Selection
 from openmessaging.app.run import channel
+from openmessaging.app.run.pool import entry
 from openmessaging.app.run.supervisor_channel import UNTIMED, SupervisorChannel
 from openmessaging.drivers.embedded.ownership import leave_to
 from openmessaging.runtime.drivers import resolve
@@ -25,6 +26,8 @@ SHORTEST_LIMIT = 60.0
 
 def attach(app: App, chosen: Selection, supervisor: SupervisorChannel, started: Callable[[], object]) -> None:
     """Put an app under its supervisor. `started` is called once its lifespan has begun."""
+    entry.register_command(app)
+
     # Each job is cheaper in the process that owns the store.
     leave_to(supervisor, [app.url] if runs_users_code(app, chosen) else [])
 

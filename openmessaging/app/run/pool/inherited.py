@@ -11,6 +11,7 @@ import os
 from contextlib import suppress
 
 from openmessaging.app.run.pool import libraries
+from openmessaging.app.run.pool.users import ConnectionUsers
 from openmessaging.system import descriptors
 from openmessaging.system.descriptors import Descriptor, StreamSocket
 from openmessaging.system.fork import private_descriptors
@@ -18,13 +19,17 @@ from openmessaging.system.fork import private_descriptors
 _SYSTEM_LOGS = ("/dev/log", "/var/run/log", "/run/systemd/journal/")
 
 
+class ConnectionNotInherited(Exception):
+    """A fork cannot start, because one of its functions would fail without a connection of the worker."""
+
+
 class Inherited:
     """What the worker has open when it starts a fork server. Creating it closes SQLAlchemy's idle connections.
 
-    With `has_sole_user`, nothing but one child at a time runs the app's code, so the first may keep the connections.
+    With `has_sole_child`, one child runs at a time, so the first may keep connections that the worker does not use.
     """
 
-    def __init__(self, *, has_sole_user: bool) -> None:
+    def __init__(self, users: ConnectionUsers, *, has_sole_child: bool) -> None:
         gc.collect()  # A connection that the app has dropped does not count.
         libraries.close_idle_connections()
 
@@ -32,17 +37,20 @@ class Inherited:
         opened = [each for each in descriptors.open_descriptors() if each.number not in private]
         sockets = descriptors.stream_sockets(opened)
 
+        self._users = users
         self._reset_libraries = libraries.reset_for_fork()
         self._write_only = libraries.descriptors_of(libraries.WRITE_ONLY)
         self._pipes = libraries.descriptors_of(libraries.SUBPROCESSES)
         self._at_fork: list[Descriptor] = []
         self._forks = 0
+        self._dead: dict[Descriptor, str] = {}
+        """In a child, the dead sockets that it has in place of connections, with the names of those."""
 
         harmless = self._write_only | libraries.descriptors_of(libraries.NOT_NEEDED)
         names = _outgoing_connections(sockets) | dict.fromkeys(self._pipes, "the pipes to a subprocess")
-        self._needed = names.keys() - harmless
+        self._needed = {descriptor: name for descriptor, name in names.items() if descriptor not in harmless}
 
-        self.connections = sorted({names[each] for each in self._needed})
+        self.connections = sorted(set(self._needed.values()))
         """The names of the connections that jobs may need, and that forks lose."""
         self.connections += [f"the psycopg pool {name!r}" for name in libraries.psycopg_pool_names()]
 
@@ -52,9 +60,32 @@ class Inherited:
         self.socket_pairs = _socket_pairs(sockets)
         """The names of the socket pairs. Forks keep them, since a program makes them to talk to its forks."""
 
-        is_server = any(each.is_listening for each in sockets.values())
-        self.first_child_keeps = has_sole_user and not is_server
-        """Whether the first child may use `connections`."""
+        self._kept: set[Descriptor] = set()
+        """The connections that the first child may use."""
+        self._to_give_up: set[Descriptor] = set()
+        """Those of them that the worker has to be kept from, because it runs more than children."""
+        if has_sole_child and self._needed:
+            self._choose_kept(is_server=any(each.is_listening for each in sockets.values()))
+
+    def _choose_kept(self, *, is_server: bool) -> None:
+        unused_here = self._needed.keys() - self._users.used_by_worker()
+        if self._users.are_all_in_children and not is_server:
+            self._kept = unused_here
+        elif self._users.are_whole_program():
+            self._kept = self._to_give_up = unused_here & self._users.used_by_children()
+
+    def kept_names(self) -> list[str]:
+        """Name the connections that the first child keeps."""
+        return sorted({self._needed[each] for each in self._kept})
+
+    def lost_names(self) -> list[str]:
+        """Name the connections that no child has."""
+        kept = self.kept_names()
+        return [name for name in self.connections if name not in kept]
+
+    def hand_over(self) -> None:
+        """In the worker, give up the connections that are meant for the first child. The fork server still has them."""
+        self._users.given_up |= self._disconnect(self._to_give_up)
 
     def before_fork(self) -> None:
         """In the fork server, note what is open.
@@ -73,14 +104,37 @@ class Inherited:
                 lost.add(descriptor)
 
         # A later child could read an answer that was meant for its killed predecessor.
-        if self.first_child_keeps and self._forks == 1:
-            lost -= self._needed
+        if self._forks == 1:
+            lost -= self._kept
 
-        for descriptor in lost:
-            descriptors.disconnect(descriptor)
+        self._dead = self._users.given_up | self._disconnect(lost)
         for descriptor in self._at_fork:
             descriptors.unshare_position(descriptor)
         self._reset_libraries()
+
+    def check_functions(self) -> None:
+        """In a child, raise `ConnectionNotInherited` if a function needs a connection that the child has lost.
+
+        Call this after the lifespan has begun, which may have opened the connection again.
+        """
+        # One search of all functions spares most apps one for each function.
+        if not self._dead or self._users.used_by_children().isdisjoint(self._dead):
+            return
+
+        for function, needed in self._users.needed_by_children():
+            if names := sorted(self._dead[each] for each in needed & self._dead.keys()):
+                text = f"{function} uses {names[0]}, which was open before the fork and cannot be shared"
+                raise ConnectionNotInherited(text)
+
+    def _disconnect(self, connections: set[Descriptor]) -> dict[Descriptor, str]:
+        """Replace connections by dead sockets. Returns those that stand for one that jobs may need, with its name."""
+        dead = {}
+        for descriptor in connections:
+            is_missed = descriptor in self._needed and descriptor.is_open()
+            descriptors.disconnect(descriptor)
+            if is_missed:
+                dead[Descriptor.of(descriptor.number)] = self._needed[descriptor]
+        return dead
 
 
 def _can_be_shared(stream: StreamSocket) -> bool:

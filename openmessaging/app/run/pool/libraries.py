@@ -10,7 +10,7 @@ import gc
 import os
 import socket
 import sys
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Set
 from contextlib import suppress
 from typing import Any
 
@@ -75,6 +75,31 @@ WRITE_ONLY: Finders = {
 
 SUBPROCESSES: Finders = {"subprocess.Popen": _of_subprocess}
 """Pipes that carry requests and answers."""
+
+
+_PLAIN_CLIENTS = {
+    "_io._IOBase",
+    "_socket.socket",
+    "ftplib.FTP",
+    "imaplib.IMAP4",
+    "pika.adapters.blocking_connection.BlockingChannel",
+    "pika.adapters.blocking_connection.BlockingConnection",
+    "psycopg_pool.pool.ConnectionPool",  # It would connect again in its threads, which a fork lacks.
+    "smtplib.SMTP",
+    "subprocess.Popen",
+}
+"""Classes that never replace a connection by themselves, besides those of database drivers."""
+
+
+def stays_closed(kind: type, names: Set[str]) -> bool:
+    """Whether an instance of a class is known to be of no use without its connection, to code with these names."""
+    classes = {f"{base.__module__}.{base.__qualname__}" for base in kind.__mro__}
+    if "http.client.HTTPConnection" in classes:
+        return "close" not in names  # After that call, the next request connects again.
+
+    is_database_connection = hasattr(kind, "cursor") and hasattr(kind, "commit")
+    is_database_cursor = hasattr(kind, "execute") and hasattr(kind, "fetchone")
+    return is_database_connection or is_database_cursor or not classes.isdisjoint(_PLAIN_CLIENTS)
 
 
 def instances(class_name: str) -> list[Any]:

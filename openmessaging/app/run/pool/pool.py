@@ -24,11 +24,14 @@ from typing import Any
 from openmessaging.app.declare.callee import Handler
 from openmessaging.app.declare.declared import Declared, key_of
 from openmessaging.app.declare.listener import Listener
+from openmessaging.app.declare.selection import Selection
 from openmessaging.app.run.limits import Limits
 from openmessaging.app.run.pool.calls import job_request_of, request_of, result_of
 from openmessaging.app.run.pool.child import EXIT_TIMEOUT, Child, Launcher
+from openmessaging.app.run.pool.inherited import ConnectionNotInherited
 from openmessaging.app.run.pool.protocol import Raised, Returned, Setup, TaskReturned, TaskSuspended
-from openmessaging.app.run.pool.starting import StartMethod
+from openmessaging.app.run.pool.starting import ADVICE, StartMethod
+from openmessaging.app.run.pool.users import ConnectionUsers
 from openmessaging.drivers.embedded import driver as embedded
 from openmessaging.drivers.embedded.ownership import directory_of
 from openmessaging.model.errors import bad_argument
@@ -65,15 +68,13 @@ class Pool:
 
     Args:
         app: The app whose functions the children run.
+        chosen: The parts of the app that this worker runs.
         limits: The number of children, and when they are replaced.
         set_paused: Is called with True when no child can start, so that the worker leaves jobs to other workers, and
             with False when one has started again.
-        runs_all_code: Whether all of the app's functions run in children, and none in the worker itself.
     """
 
-    def __init__(
-        self, app: Declared, limits: Limits, set_paused: Callable[[bool], object], *, runs_all_code: bool
-    ) -> None:
+    def __init__(self, app: Declared, chosen: Selection, limits: Limits, set_paused: Callable[[bool], object]) -> None:
         if is_patched():
             text = "under gevent, a copy of the worker would keep running in each child process"
             step = f"Start the worker without gevent's patches, or {_USE_THREADS}"
@@ -81,6 +82,7 @@ class Pool:
 
         keep_buffers_on_heap()
         self._app = app
+        self._users = ConnectionUsers(app, chosen)
         self._limits = limits
         self._set_paused = set_paused
         self._state = dict(app.state)
@@ -104,12 +106,12 @@ class Pool:
         self._is_opening = False
         self._is_closed = False
 
-        self._prepare(may_fork=FORKS, has_sole_user=runs_all_code and limits.children == 1)
+        self._prepare(may_fork=FORKS, has_sole_child=limits.children == 1)
 
-    def _prepare(self, *, may_fork: bool, has_sole_user: bool = False) -> None:
+    def _prepare(self, *, may_fork: bool, has_sole_child: bool = False) -> None:
         """Choose how to start children from now on, so that they get the app in its current state."""
         self._method = self._context.copy().run(
-            StartMethod, self._app, self._state, may_fork=may_fork, has_sole_user=has_sole_user
+            StartMethod, self._app, self._state, self._users, may_fork=may_fork, has_sole_child=has_sole_child
         )
         self._known = set(self._app._in_children().values())
         self._is_outdated = False
@@ -121,6 +123,10 @@ class Pool:
         child = await self._next_child()
         if child is None:
             assert self._failure is not None
+            if self._lacks_connection():
+                step = f"{ADVICE}. Or {_USE_THREADS}"
+                raise bad_argument(f"jobs would fail in child processes: {self._failure}", next_step=step)
+
             text = f"a child process cannot start: {text_of(self._failure)}"
             duty = "import the app and enter the lifespan" if self._method.imports else "enter the lifespan"
             step = f"Each child has to {duty}. Or {_USE_THREADS}"
@@ -157,6 +163,16 @@ class Pool:
         if self._failure is None or self._count_serving():
             return []
         return [f"no child process can start: {text_of(self._failure)}"]
+
+    def restart_reason(self) -> str | None:
+        """Return why no child can start until the worker has imported the app again, if that is so."""
+        if self._count_serving() or not self._lacks_connection():
+            return None
+        return f"a child process cannot be replaced, because {self._failure}"
+
+    def _lacks_connection(self) -> bool:
+        # The exception of a child arrives as a stand-in, whose class has only the name of the real one.
+        return type(self._failure).__name__ == ConnectionNotInherited.__name__
 
     def handler(self, callee: TaskDefinition | Listener) -> Handler:
         """Return a handler that runs a function in a child. Its middleware and exception rules run there too."""
@@ -335,7 +351,7 @@ class Pool:
         self._url = self._url or self._url_for_children()
 
         method = self._method
-        method.announce()
+        method.before_start()
         launcher = method.launcher
         try:
             child = await self._launch(launcher, method.recipe())

@@ -82,7 +82,7 @@ def forked(app: Declared, state: dict[str, Any], inherited: Inherited, channel: 
     kept = orm.leave_connections(), dict(app.state)  # freeing them may close what the worker uses
     app.state.clear()
     app.state.update(state)
-    _run(*_opened(channel, status), app, kept)
+    _run(*_opened(channel, status), app, inherited.check_functions, kept)
 
 
 def spawned() -> None:
@@ -99,7 +99,13 @@ def _opened(channel: int, status: int) -> tuple[socket.socket, Status]:
     return socket.socket(fileno=channel), Status(os.fdopen(status, "r+b", buffering=0))
 
 
-def _run(connected: socket.socket, status: Status, app: Declared | None, _kept: object = None) -> None:
+def _run(
+    connected: socket.socket,
+    status: Status,
+    app: Declared | None,
+    check: Callable[[], None] = lambda: None,
+    _kept: object = None,
+) -> None:
     channel = _Channel(connected)
     _take_signals(status)
     with suppress(AttributeError, ValueError):  # so that what a job has printed survives its crash
@@ -114,6 +120,7 @@ def _run(connected: socket.socket, status: Status, app: Declared | None, _kept: 
         else:
             logs.after_fork(channel.send)
             server = _Server(app, setup, channel, status)
+        server.close_unless(check)
     except BaseException as failure:
         with suppress(OSError):
             channel.send(Raised.of(failure))
@@ -204,6 +211,14 @@ class _Server:
 
         self._life = asyncio.run_coroutine_threadsafe(live(), bridge_loop())
         entered.result()
+
+    def close_unless(self, check: Callable[[], None]) -> None:
+        """Make a check. If it raises, leave the lifespan first."""
+        try:
+            check()
+        except Exception:
+            self.close()
+            raise
 
     def close(self) -> None:
         if self._life is not None:

@@ -12,19 +12,22 @@ from openmessaging.app.declare.declared import Declared
 from openmessaging.app.run.pool import entry, importing, posix, serving
 from openmessaging.app.run.pool.child import Launcher
 from openmessaging.app.run.pool.inherited import Inherited
+from openmessaging.app.run.pool.users import ConnectionUsers
 from openmessaging.runtime.failures import text_of
 
 logger = logging.getLogger("openmessaging.app")
-_ADVICE = "Open connections in the app's lifespan or in the job"
+ADVICE = "Open connections in the app's lifespan or in the job"
 
 
 class StartMethod:
     """The way to start children that have the app as it is now.
 
-    `state` is the app's from before its lifespan. `has_sole_user` is as for `Inherited`.
+    `state` is the app's from before its lifespan. `users` and `has_sole_child` are as for `Inherited`.
     """
 
-    def __init__(self, app: Declared, state: dict[str, Any], *, may_fork: bool, has_sole_user: bool) -> None:
+    def __init__(
+        self, app: Declared, state: dict[str, Any], users: ConnectionUsers, *, may_fork: bool, has_sole_child: bool
+    ) -> None:
         self._app = app
         self._inherited: Inherited | None = None
         self._entry_module = entry.module_of(app)
@@ -40,7 +43,7 @@ class StartMethod:
         """Whether each child imports the app."""
 
         if may_fork and sys.platform != "win32":
-            inherited = self._inherited = Inherited(has_sole_user=has_sole_user)
+            inherited = self._inherited = Inherited(users, has_sole_child=has_sole_child)
             self._launchers.append(Launcher(partial(serving.forked, app, state, inherited), inherited.before_fork))
 
             has_connections = bool(inherited.connections or inherited.databases)
@@ -61,14 +64,20 @@ class StartMethod:
             self._recipe = importing.recipe_of(self._app, self._entry_module)
         return self._recipe
 
-    def announce(self) -> None:
-        """Log once why children are not forked. This comes before their import, which may hang."""
-        if self._inherited is None or not self.imports or self._is_announced:
+    def before_start(self) -> None:
+        """Give up the connections that a fork keeps, or say why the child imports the app, which may hang."""
+        if self._inherited is None:
             return
 
+        if not self.imports:
+            self._inherited.hand_over()
+        elif not self._is_announced:
+            self._announce(self._inherited)
+
+    def _announce(self, inherited: Inherited) -> None:
         self._is_announced = True
         text = "each child process imports the app again, because forks would share %s. %s to avoid that"
-        logger.warning(text, ", ".join(self._inherited.connections + self._inherited.databases), _ADVICE)
+        logger.warning(text, ", ".join(inherited.connections + inherited.databases), ADVICE)
 
     def fall_back(self, failure: Exception) -> None:
         """Change to forks after a failed start, unless a child has imported the app before."""
@@ -88,16 +97,17 @@ class StartMethod:
             self._report_forks(self._inherited)
 
     def _report_forks(self, inherited: Inherited) -> None:
-        if inherited.connections:
-            if inherited.first_child_keeps:
-                text = "only the first child process inherits %s, which the rest of the program must not use. %s"
-            else:
-                text = "child processes must not share %s, so a job that uses it finds it closed after the fork. %s"
-            logger.warning(text, ", ".join(inherited.connections), _ADVICE)
+        if kept := inherited.kept_names():
+            text = "only the first child process inherits %s, which the rest of the program must not use. %s"
+            logger.warning(text, ", ".join(kept), ADVICE)
+
+        if lost := inherited.lost_names():
+            text = "child processes must not share %s, so a job that uses it finds it closed after the fork. %s"
+            logger.warning(text, ", ".join(lost), ADVICE)
 
         if shared := inherited.databases + inherited.socket_pairs:
             text = "child processes inherit %s, which is not safe for two processes to use. %s"
-            logger.warning(text, ", ".join(shared), _ADVICE)
+            logger.warning(text, ", ".join(shared), ADVICE)
 
     async def close(self) -> None:
         """Start no more children, and wait until the last has ended."""

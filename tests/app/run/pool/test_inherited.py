@@ -15,6 +15,7 @@ import pytest
 import requests
 import sqlalchemy
 
+import openmessaging as oms
 from tests.app.run.pool.test_pool import ended, result
 from tests.waiting import PATIENCE
 
@@ -47,18 +48,24 @@ def ask(connection):
     return connection.getresponse().read().decode()
 
 
-@pytest.mark.parametrize("is_declared_late", [False, True])
-async def test_a_fork_cannot_use_a_connection_of_its_worker(app, port, caplog, is_declared_late):
+async def test_a_worker_whose_jobs_need_its_connection_does_not_start(app, port):
     with closing(http.client.HTTPConnection("127.0.0.1", port)) as connection:
+        of_worker = ask(connection)
+        app.task(lambda: ask(connection), name="ask")
 
-        def declare():
-            return ask(connection), app.task(lambda: ask(connection), name="ask")
+        reason = f"the task ask uses a connection to 127.0.0.1 port {port}.*lifespan"
+        with pytest.raises(oms.OMSRuntimeException, match=reason):
+            await app.start()
+        assert ask(connection) == of_worker
 
-        app.task(lambda: None, name="other")
-        declared = None if is_declared_late else declare()
+
+async def test_a_task_that_is_declared_late_cannot_use_a_connection_of_its_worker(app, port, caplog):
+    with closing(http.client.HTTPConnection("127.0.0.1", port)) as connection:
+        other = app.task(lambda: "done", name="other")
         async with app:
-            of_worker, task = declared or declare()
-            job = await ended(task)
+            of_worker = ask(connection)
+            job = await ended(app.task(lambda: ask(connection), name="ask"))
+            assert await result(other) == "done"
 
         assert job.state == "failed"
         assert f"must not share a connection to 127.0.0.1 port {port}" in caplog.text
@@ -134,7 +141,8 @@ async def test_a_fork_reads_a_file_from_its_own_position(app, tmp_path):
 
 
 PROGRAM = """
-import os, socket, sqlite3, subprocess, sys
+import os, socket, sqlite3, subprocess, sys, threading
+from contextlib import asynccontextmanager
 import openmessaging as oms
 
 importer = os.getpid()
@@ -150,7 +158,7 @@ def work():
     print("imported" if importer == os.getpid() else "forked")
 
 if "ENQUEUE" in os.environ:
-    work.enqueue()
+    work.using(max_processing=float(os.environ["ENQUEUE"])).enqueue()
     work.enqueue()
     sys.exit()
 """
@@ -167,13 +175,14 @@ OMS_RUN = ("-m", "openmessaging.cli", "run", "shop:app", "--once")
 def run(tmp_path, port):
     """Run two jobs. Returns how the child of each successful one was started, and the worker's log."""
 
-    def run(tail, arguments=OMS_RUN):
+    def run(tail, arguments=OMS_RUN, *, fails=False, first_time_limit=PATIENCE):
         (tmp_path / "shop.py").write_text(PROGRAM.format(port=port) + tail)
-        subprocess.run([sys.executable, "shop.py"], cwd=tmp_path, env={**os.environ, "ENQUEUE": ""}, check=True)
+        enqueuing = {**os.environ, "ENQUEUE": str(first_time_limit)}
+        subprocess.run([sys.executable, "shop.py"], cwd=tmp_path, env=enqueuing, check=True)
 
         command = [sys.executable, *arguments]
         worker = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=PATIENCE, check=False)
-        assert worker.returncode == 0, worker.stderr
+        assert bool(worker.returncode) is fails, worker.stderr
         return worker.stdout.split(), worker.stderr
 
     return run
@@ -228,6 +237,126 @@ def test_an_import_that_cannot_be_repeated_leads_to_forks(run, only_once):
     assert "must not share a connection" in log
 
 
+METRICS = """
+metrics = socket.socket(socket.AF_UNIX)
+metrics.bind("\\0" + os.getcwd()[-90:])  # Like a fixed port, this fails in a second import.
+metrics.listen()
+"""
+ALONE = (*OMS_RUN, "--concurrency", "1")
+LIFESPAN = """
+@asynccontextmanager
+async def lifespan(app):
+    {}
+    yield
+app.lifespan = lifespan
+"""
+ASYNC_TASK = """
+@app.task
+async def other():
+    {}
+"""
+THREAD = """
+def watch():
+    threading.Event().wait()
+    use()
+threading.Thread(target=watch, daemon=True).start()
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "beside",
+    ["", LIFESPAN.format("pass"), ASYNC_TASK.format("pass"), "app.send_sync('events', 1)"],
+    ids=["alone", "lifespan", "async task", "send"],
+)
+def test_a_single_child_gets_the_connection_of_an_import_that_cannot_be_repeated(run, beside):
+    jobs, log = run(TCP + METRICS + beside, ALONE)
+
+    assert jobs == ["forked"] * 2
+    assert "only the first child process inherits a connection" in log
+
+
+@pytest.mark.slow
+def test_the_worker_loses_the_connection_that_its_child_gets(run):
+    hidden_use = ASYNC_TASK.format("globals()['USE'.lower()]()") + "other.enqueue()"
+    jobs, log = run(TCP + METRICS + hidden_use, ALONE)
+
+    assert jobs == ["forked"] * 2
+    assert "BrokenPipeError" in log
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("beside", "arguments"),
+    [
+        ("", OMS_RUN),
+        (ASYNC_TASK.format("use()"), ALONE),
+        ("app.listener('events')(lambda event: use())", ALONE),
+        (LIFESPAN.format("app.state['ask'] = use"), ALONE),
+        (THREAD, ALONE),
+    ],
+    ids=["two children", "async task", "listener", "lifespan", "thread"],
+)
+def test_a_worker_refuses_to_share_a_connection_that_its_jobs_need(run, beside, arguments):
+    jobs, log = run(TCP + METRICS + beside, arguments, fails=True)
+
+    assert jobs == []
+    assert "the task work uses a connection to 127.0.0.1" in log
+    assert "Traceback" not in log
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("arguments", [OMS_RUN, ALONE], ids=["two children", "one child"])
+def test_the_worker_keeps_a_connection_that_no_child_needs(run, arguments):
+    in_worker = ASYNC_TASK.format("connection.sendall(b'GET / HTTP/1.1\\r\\n\\r\\n'); print('asked')")
+    jobs, _ = run(f"connection = socket.create_connection(address){METRICS}{in_worker}other.enqueue()", arguments)
+
+    assert sorted(jobs) == ["asked", "forked", "forked"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "tail",
+    [
+        LIFESPAN.format("global connection; connection.close(); connection = socket.create_connection(address)"),
+        "app.task(use, name='elsewhere', queue='others'); use = lambda: None",
+    ],
+    ids=["opened again", "other queue"],
+)
+def test_a_worker_starts_if_its_own_jobs_do_not_need_the_lost_connection(run, tail):
+    jobs, _ = run(TCP + METRICS + tail, (*OMS_RUN, "--only", "tasks"))
+
+    assert jobs == ["forked"] * 2
+
+
+CRASH = """
+ask = use
+def use():
+    ask()
+    if not os.path.exists("interrupted"):
+        os.mkdir("interrupted")
+        {}
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("tail", "option", "time_limit", "done"),
+    [
+        ("", ("--max-jobs", "1"), PATIENCE, 2),
+        (CRASH.format("os._exit(1)"), (), PATIENCE, 1),
+        (CRASH.format("threading.Event().wait()"), (), 3, 1),
+    ],
+    ids=["max jobs", "crash", "time limit"],
+)
+def test_the_worker_is_replaced_with_the_child_that_had_its_connection(run, tail, option, time_limit, done):
+    jobs, log = run(TCP + METRICS + tail, (*ALONE, *option), first_time_limit=time_limit)
+
+    assert jobs == ["forked"] * done
+    assert "a child process cannot be replaced" in log
+    assert "BrokenPipeError" not in log
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("preparation", "expected"),
@@ -235,6 +364,7 @@ def test_an_import_that_cannot_be_repeated_leads_to_forks(run, only_once):
         ("", ["imported"] * 2),
         ("settings = 1", []),
         ("app.concurrency = 1", ["forked"] * 2),
+        ("app.concurrency = 1; metrics = socket.create_server(('127.0.0.1', 0))", ["forked"] * 2),
         ("app.concurrency = app.max_jobs = 1", ["forked"]),
         ("os.register_at_fork(after_in_child=reconnect)", ["forked"] * 2),
     ],
@@ -250,7 +380,7 @@ if __name__ == "__main__":
     {preparation}
     app.run_sync(once=True)
 """
-    jobs, log = run(TCP + script, ["shop.py"])
+    jobs, log = run(TCP + script, ["shop.py"], fails=len(expected) < 2)
 
     assert jobs == expected
     assert "a connection to 127.0.0.1" in log

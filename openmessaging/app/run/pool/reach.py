@@ -1,0 +1,262 @@
+"""Finds the descriptors that functions can get at, by following the names in their code. It runs none of that code.
+
+The search goes through global variables, closures, attributes and the app's own functions. It ends at the objects of
+libraries, and misses what the code finds by a computed name.
+"""
+
+from __future__ import annotations
+
+import dis
+import gc
+import site
+import sys
+import sysconfig
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from functools import partial
+from types import CodeType, FrameType, FunctionType, MemberDescriptorType, MethodType, ModuleType
+from typing import Any
+
+from openmessaging.app.run.pool import libraries
+from openmessaging.system.descriptors import Descriptor
+
+_MAX_OBJECTS = 20_000
+"""A search ends after this many objects."""
+_MAX_ITEMS = 100
+"""A larger collection is taken for data, and its items are not searched."""
+_MAX_DEPTH = 8
+"""How many references may lie between a library's object and its socket."""
+_IMPLICIT_METHODS = ("__call__", "__enter__", "__exit__", "__aenter__", "__aexit__", "__getattr__", "__getitem__")
+_RECONNECTING = {"connect", "reconnect", "ping", "create_connection"}
+"""Code that has one of these names may replace a connection that it finds closed."""
+_LIBRARY_FOLDERS = (sysconfig.get_path("stdlib"), *site.getsitepackages(), site.getusersitepackages())
+
+
+def may_use(functions: Iterable[object]) -> set[Descriptor]:
+    """Return the descriptors of all objects of libraries that some functions name."""
+    search = _Search(functions)
+    return search.descriptors(lambda _kind: True)
+
+
+def relies_on(functions: Iterable[object]) -> set[Descriptor]:
+    """Return the descriptors that some functions use, and that neither they nor their libraries would open again."""
+    functions = list(functions)
+    whole = _Search(functions)
+    if whole.names & _RECONNECTING:
+        return set()
+
+    search = _Search(functions, skipped=whole.assigned)
+    return search.descriptors(partial(libraries.stays_closed, names=whole.names))
+
+
+def is_library(module_name: object) -> bool:
+    """Return whether a module is one of ours, of Python or of an installed package, or is not imported."""
+    module = sys.modules.get(str(module_name))
+    if module is None or _package_of(module_name) in ("openmessaging", *sys.builtin_module_names):
+        return True
+    return str(getattr(module, "__file__", None)).startswith(_LIBRARY_FOLDERS)
+
+
+class _Search:
+    """What some functions can name, without the variables and attributes in `skipped`, which is like `assigned`.
+
+    Classes are told by `type`, because `isinstance` would make a lazy proxy create its object.
+    """
+
+    def __init__(self, functions: Iterable[object], skipped: Iterable[str] = ()) -> None:
+        self.names = set(_IMPLICIT_METHODS)
+        """The names and strings in the code. Any of them may be the name of an attribute, or the key of a dict."""
+        self.assigned: set[str] = set()
+        """The variables that the code assigns to, and its attributes with a dot before them."""
+
+        self._of_libraries: list[object] = []
+        self._skipped = set(skipped)
+        self._unread = list(functions)
+        self._packages = {_package_of(getattr(each, "__module__", None)) for each in self._unread}
+        self._seen: dict[int, object] = {}
+        self._namespaces: list[dict[Any, Any]] = []
+
+        # Code that is read later may name a member of an object that was found earlier.
+        while self._unread:
+            self._read_all()
+            self._unread = [each for each in self._named_members() if id(each) not in self._seen]
+            if len(self._seen) >= _MAX_OBJECTS:
+                break
+
+    def descriptors(self, is_wanted: Callable[[type], bool]) -> set[Descriptor]:
+        """Return the descriptors in those objects of libraries whose class is wanted."""
+        found = set()
+        for holder in self._of_libraries:
+            with suppress(Exception):  # An object that resists a look is left out.
+                if is_wanted(type(holder)):
+                    found |= self._descriptors_in(holder)
+        return found
+
+    def _descriptors_in(self, holder: object) -> set[Descriptor]:
+        """Return the descriptors of an object of a library, and of the objects that it holds."""
+        found = set()
+        seen = {id(holder)}
+        level = [holder]
+        for _ in range(_MAX_DEPTH):
+            inner = []
+            for each in level:
+                if descriptor := _descriptor_of(each):
+                    found.add(descriptor)
+                else:
+                    inner += gc.get_referents(each)[:_MAX_ITEMS]
+
+            level = [each for each in inner if id(each) not in seen and self._is_held(each)][:_MAX_OBJECTS]
+            seen.update(map(id, level))
+        return found
+
+    def _is_held(self, value: object) -> bool:
+        """Return whether a value that a library refers to may be a part of its object."""
+        kind = type(value)
+        if issubclass(kind, ModuleType | FunctionType | MethodType | FrameType | type | str | bytes | int):
+            return False
+        return not _is_ours(kind) and not self._is_of_app(kind.__module__)
+
+    def _read_all(self) -> None:
+        while self._unread and len(self._seen) < _MAX_OBJECTS:
+            value = self._unread.pop()
+            if id(value) not in self._seen:
+                self._seen[id(value)] = value
+                with suppress(Exception):  # An object that resists a look is left out.
+                    self._read(value)
+
+    def _named_members(self) -> Iterator[object]:
+        for namespace in self._namespaces:
+            for name in namespace.keys() & self.names:
+                if f".{name}" not in self._skipped:
+                    yield namespace.get(name)
+
+    def _read(self, value: Any) -> None:
+        kind = type(value)
+        if value is None or issubclass(kind, str | bytes | int | float):
+            return
+
+        if kind is FunctionType:
+            self._read_function(value)
+        elif kind is MethodType:
+            self._unread += [value.__func__, value.__self__]
+        elif issubclass(kind, partial | property | staticmethod | classmethod):
+            self._read_wrapper(value)
+        elif issubclass(kind, ModuleType):
+            if self._is_of_app(value.__name__):
+                self._namespaces.append(vars(value))
+        elif issubclass(kind, type):
+            if self._is_of_app(value.__module__):
+                self._read_class(value)
+                self._unread.append(value.__init__)
+        elif kind in (dict, list, tuple):
+            self._read_collection(value)
+        else:
+            self._read_instance(value)
+
+    def _read_function(self, function: FunctionType) -> None:
+        for cell in function.__closure__ or ():
+            self._unread += gc.get_referents(cell)
+        self._unread += [vars(function).get("__wrapped__"), *(function.__defaults__ or ())]
+        self._unread += (function.__kwdefaults__ or {}).values()
+
+        # A decorator copies `__module__` to its wrapper, whose globals tell where it was really written.
+        if self._is_of_app(function.__globals__.get("__name__")):
+            self._read_code(function.__code__, function.__globals__)
+
+    def _read_code(self, code: CodeType, variables: dict[str, Any]) -> None:
+        self.names.update(code.co_names)
+        for constant in code.co_consts:
+            if isinstance(constant, str):
+                self.names.add(constant)
+            elif isinstance(constant, CodeType):
+                self._read_code(constant, variables)
+
+        for instruction in dis.get_instructions(code):
+            name = instruction.argval
+            match instruction.opname:
+                case "LOAD_GLOBAL" if name not in self._skipped:
+                    self._unread.append(variables.get(name))
+                case "IMPORT_NAME":
+                    relative = f"{variables.get('__package__')}.{name}".rstrip(".")
+                    self._unread += [sys.modules.get(name), sys.modules.get(relative)]
+                case "STORE_GLOBAL":
+                    self.assigned.add(name)
+                case "STORE_ATTR":
+                    self.assigned.add(f".{name}")
+
+    def _read_wrapper(self, wrapper: Any) -> None:
+        if isinstance(wrapper, partial):
+            self._unread += [wrapper.func, *wrapper.args, *wrapper.keywords.values()]
+        elif isinstance(wrapper, property):
+            self._unread.append(wrapper.fget)
+        else:
+            self._unread.append(wrapper.__func__)
+
+    def _read_class(self, kind: type) -> None:
+        for base in kind.__mro__:
+            if self._is_of_app(base.__module__):
+                self._namespaces.append({name: each for name, each in vars(base).items() if name != "__init__"})
+
+    def _read_collection(self, collection: dict[Any, Any] | list[Any] | tuple[Any, ...]) -> None:
+        if len(collection) > _MAX_ITEMS:
+            return
+
+        if isinstance(collection, dict):
+            self._namespaces.append(collection.copy())
+            self._unread += [each for key, each in collection.copy().items() if type(key) is not str]
+        else:
+            self._unread += collection
+
+    def _read_instance(self, instance: object) -> None:
+        kind = type(instance)
+        attributes = _attributes_of(instance)
+        self._namespaces.append(attributes)
+        self._read_class(kind)
+
+        if _is_ours(kind):  # Such as a task, whose function does not run when it is enqueued.
+            return
+        if "__wrapped__" in attributes:  # Such as a function with `functools.cache`, which holds its results.
+            self._unread += [attributes["__wrapped__"], *gc.get_referents(instance)]
+        elif not all(self._is_of_app(base.__module__) for base in kind.__mro__[:-1]):
+            self._of_libraries.append(instance)
+
+    def _is_of_app(self, module_name: object) -> bool:
+        """Return whether a module is the app's own: it is not installed, or is in the package of the functions."""
+        package = _package_of(module_name)
+        if package == "openmessaging" or package in sys.stdlib_module_names:
+            return False
+        return package in self._packages or not is_library(module_name)
+
+
+def _package_of(module_name: object) -> str:
+    return str(module_name).partition(".")[0]
+
+
+def _is_ours(kind: type) -> bool:
+    return _package_of(kind.__module__) == "openmessaging"
+
+
+def _attributes_of(instance: object) -> dict[str, Any]:
+    """Return what an object stores in its dict and its slots, without calling its own methods."""
+    attributes = {}
+    with suppress(AttributeError):
+        attributes.update(object.__getattribute__(instance, "__dict__"))
+
+    for base in type(instance).__mro__:
+        for name, member in vars(base).items():
+            if type(member) is MemberDescriptorType:
+                with suppress(AttributeError):
+                    attributes[name] = member.__get__(instance)
+    return attributes
+
+
+def _descriptor_of(value: object) -> Descriptor | None:
+    """Return the descriptor of a socket, a file or a connection, or None if a value has no open one."""
+    fileno = getattr(type(value), "fileno", None)
+    if fileno is None:
+        return None
+
+    try:
+        return Descriptor.of(fileno(value))
+    except Exception:  # Each library has its own error for a closed connection.
+        return None

@@ -1,0 +1,82 @@
+"""`ConnectionUsers`: which of an app's code runs in a worker, and which in its children."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterator
+from itertools import chain
+
+from openmessaging.app.declare.callee import Callee
+from openmessaging.app.declare.declared import Declared, key_of, runs_in_child
+from openmessaging.app.declare.listener import Listener
+from openmessaging.app.declare.selection import Selection
+from openmessaging.app.declare.signature import Signature, signature
+from openmessaging.app.run.pool import entry, reach
+from openmessaging.app.run.worker import runs_users_code
+from openmessaging.system.descriptors import Descriptor
+from openmessaging.tasks.definition import TaskDefinition
+
+
+class ConnectionUsers:
+    """The functions that a worker has started with, and the connections that they use.
+
+    A function that is declared later is left out, so that it cannot keep children from running the others.
+    """
+
+    def __init__(self, app: Declared, chosen: Selection) -> None:
+        self._app = app
+        self._chosen = chosen
+
+        queues = {each.name for each in chosen.listeners if each.has_tasks}
+        callees: list[TaskDefinition | Listener] = [each for each in chosen.listeners if not each.has_tasks]
+        callees += [task for task in app.tasks.by_name.values() if queues.intersection(task.queues)]
+        self._in_children = [each for each in callees if runs_in_child(each)]
+        self._in_worker = [each for each in callees if not runs_in_child(each)]
+
+        self.are_all_in_children = not runs_users_code(app, chosen)
+        """Whether the worker itself runs none of the app's functions."""
+        self.given_up: dict[Descriptor, str] = {}
+        """The dead sockets that the worker has in place of the connections that a child has got, with their names."""
+
+    def are_whole_program(self) -> bool:
+        """Return whether the process does nothing but run the app, unlike a web server or a test."""
+        return entry.is_whole_program(self._app)
+
+    def used_by_worker(self) -> set[Descriptor]:
+        """Return the descriptors that the worker's own functions, its lifespan or its threads may use."""
+        callees: list[TaskDefinition | Callee] = [*self._in_worker, *self._chosen.services, *self._chosen.routes]
+        code = chain.from_iterable(map(self._code_of, callees))
+        return reach.may_use([*code, self._app, self._app.lifespan, *_code_of_threads()])
+
+    def used_by_children(self) -> set[Descriptor]:
+        """Return the descriptors that the functions in children may use."""
+        return reach.may_use(chain.from_iterable(map(self._code_of, self._in_children)))
+
+    def needed_by_children(self) -> Iterator[tuple[str, set[Descriptor]]]:
+        """Yield the name of each function that runs in children, and the descriptors without which it would fail."""
+        for callee in self._in_children:
+            yield key_of(callee), reach.relies_on(self._code_of(callee))
+
+    def _code_of(self, callee: TaskDefinition | Callee) -> list[object]:
+        # A function may get the app as an argument, and find a connection in its `state`.
+        code: list[object] = [callee.function, self._app, *self._app.middlewares]
+        if isinstance(callee, Callee):
+            code += [*callee.middleware, *self._dependencies_of(callee.signature)]
+        return code
+
+    def _dependencies_of(self, function: Signature) -> Iterator[object]:
+        for parameter in function.parameters:
+            if parameter.depends is not None:
+                declared = parameter.depends.dependency
+                dependency = self._app.dependency_overrides.get(declared, declared)
+                yield dependency
+                yield from self._dependencies_of(signature(dependency))
+
+
+def _code_of_threads() -> Iterator[object]:
+    """Yield what the app's own threads run, with their arguments. Those of libraries are left out."""
+    for thread in threading.enumerate():
+        function = getattr(thread, "_target", None) or thread.run
+        if not reach.is_library(getattr(function, "__module__", None)):
+            yield function
+            yield getattr(thread, "_args", None)
