@@ -3,7 +3,7 @@
 -- Returns a row as the JSON of `StoredJob`, without its large fields.
 function Job.describe(job)
   local row = job.row
-  return cjson.encode({
+  local described = cjson.encode({
     id = job.id,
     state = Job.state(row),
     since_ms = row.since,
@@ -12,23 +12,19 @@ function Job.describe(job)
     worker = row.worker,
     started_ms = row.started,
     enqueued_ms = row.enqueued,
-    due_ms = row.due,
     encoding = row.encoding,
     error = row.error,
     moved_to = row.moved_to,
     run_ms = row.ran,
     delay_ms = row.delay,
   })
+  if not row.due then return described end
+
+  -- cjson would write a number of more than 14 digits as a float, and 0.5.0 has stored such due times.
+  return string.format('{"due_ms":%.0f,', row.due) .. string.sub(described, 2)
 end
 
 -- Returns a job's call, or false. Until its first attempt, only its message may have it.
-function Job.call(job)
-  local body = call('HGET', job.key, 'call')
-  if body or not job.row.entry then return body end
-
-  return to_map(Stream.fields(job.row.stream, job.row.entry) or {}).body or false
-end
-
 -- Returns the job of a member, or nil after removing a member whose row is gone or elsewhere.
 function Index.find(queue, index, member)
   local job = Job.find(queue, Index.job_id(member))

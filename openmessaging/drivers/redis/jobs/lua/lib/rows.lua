@@ -89,6 +89,13 @@ function Job.keep_call(job, message)
   if not job.row.has_newest_call then Job.set_field(job, 'call', message.fields.body or '') end
 end
 
+function Job.call(job)
+  local body = call('HGET', job.key, 'call')
+  if body or not job.row.entry then return body end
+
+  return to_map(Stream.fields(job.row.stream, job.row.entry) or {}).body or false
+end
+
 -- Notes where a job's message is. Without arguments, it has none any more.
 function Job.place(row, stream, entry, held)
   row.stream, row.entry, row.held = stream, entry, held
