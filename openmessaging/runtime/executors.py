@@ -21,6 +21,8 @@ class Executor(NamedTuple):
     """Runs a statement, and returns its value."""
     locate: Callable[[Any], Any]
     """Returns the connection's `Address`."""
+    in_transaction: Callable[[Any], Any]
+    """Returns whether the next statement is part of a transaction."""
 
 
 def executor_of(connection: object, *, awaits: bool) -> Executor:
@@ -103,6 +105,11 @@ def _locate_psycopg(connection: Any) -> Address:
     return Address(info.host, info.port, info.dbname)
 
 
+def _psycopg_in_transaction(connection: Any) -> bool:
+    is_idle = connection.info.transaction_status == 0  # This is libpq's number, which both versions pass on.
+    return not (connection.autocommit and is_idle)
+
+
 # ---- asyncpg ---------------------------------------------------------------------------------------------------------
 
 
@@ -117,6 +124,10 @@ def _locate_asyncpg(connection: Any) -> Address:
     if isinstance(address, str):
         address = address.rsplit("/.s.PGSQL.", 1)
     return Address(address[0], int(address[1]), connection._params.database)
+
+
+def _asyncpg_in_transaction(connection: Any) -> Any:
+    return connection.is_in_transaction()
 
 
 # ---- Django ----------------------------------------------------------------------------------------------------------
@@ -134,6 +145,11 @@ def _locate_django(connection: Any) -> Address:
     _require_postgresql(connection.vendor)
     with connection.cursor():  # This connects, or tells a test that it may not.
         return _locate_psycopg(connection.connection)._replace(alias=connection.alias)
+
+
+def _django_in_transaction(connection: Any) -> bool:
+    connection.ensure_connection()
+    return _psycopg_in_transaction(connection.connection)
 
 
 # ---- SQLAlchemy ------------------------------------------------------------------------------------------------------
@@ -165,12 +181,20 @@ def _locate_sqlalchemy(connection: Any) -> Address:
     return Address(url.host, url.port or 5432, url.database)
 
 
+def _sqlalchemy_in_transaction(connection: Any) -> bool:
+    return getattr(connection.connection.dbapi_connection, "autocommit", False) is not True
+
+
 async def _async_sqlalchemy(connection: Any, statement: Statement) -> Any:
     return await connection.run_sync(_sqlalchemy, statement)
 
 
 async def _locate_async_sqlalchemy(connection: Any) -> Any:
     return await connection.run_sync(_locate_sqlalchemy)
+
+
+async def _async_sqlalchemy_in_transaction(connection: Any) -> Any:
+    return await connection.run_sync(_sqlalchemy_in_transaction)
 
 
 def _session(session: Any, statement: Statement) -> Any:
@@ -181,6 +205,10 @@ def _locate_session(session: Any) -> Address:
     return _locate_sqlalchemy(session.connection())
 
 
+def _session_in_transaction(session: Any) -> bool:
+    return _sqlalchemy_in_transaction(session.connection())
+
+
 async def _async_session(session: Any, statement: Statement) -> Any:
     return await _async_sqlalchemy(await session.connection(), statement)
 
@@ -189,17 +217,26 @@ async def _locate_async_session(session: Any) -> Any:
     return await _locate_async_sqlalchemy(await session.connection())
 
 
+async def _async_session_in_transaction(session: Any) -> Any:
+    return await _async_sqlalchemy_in_transaction(await session.connection())
+
+
+_DJANGO = Executor(_django, _locate_django, _django_in_transaction)
+_SESSION = Executor(_session, _locate_session, _session_in_transaction)
+_ASYNC_SQLALCHEMY = Executor(_async_sqlalchemy, _locate_async_sqlalchemy, _async_sqlalchemy_in_transaction)
+_ASYNC_SESSION = Executor(_async_session, _locate_async_session, _async_session_in_transaction)
+
 _EXECUTORS = {
-    ("psycopg", "Connection"): Executor(_psycopg, _locate_psycopg),
-    ("psycopg", "AsyncConnection"): Executor(_async_psycopg, _locate_psycopg),
-    ("psycopg2.extensions", "connection"): Executor(_psycopg2, _locate_psycopg),
-    ("asyncpg", "Connection"): Executor(_asyncpg, _locate_asyncpg),  # also what a pool lends
-    ("django.utils.connection", "ConnectionProxy"): Executor(_django, _locate_django),
-    ("django.db.backends.base.base", "BaseDatabaseWrapper"): Executor(_django, _locate_django),
-    ("sqlalchemy", "Connection"): Executor(_sqlalchemy, _locate_sqlalchemy),
-    ("sqlalchemy.orm", "Session"): Executor(_session, _locate_session),
-    ("sqlalchemy.orm", "scoped_session"): Executor(_session, _locate_session),
-    ("sqlalchemy.ext.asyncio", "AsyncConnection"): Executor(_async_sqlalchemy, _locate_async_sqlalchemy),
-    ("sqlalchemy.ext.asyncio", "AsyncSession"): Executor(_async_session, _locate_async_session),
-    ("sqlalchemy.ext.asyncio", "async_scoped_session"): Executor(_async_session, _locate_async_session),
+    ("psycopg", "Connection"): Executor(_psycopg, _locate_psycopg, _psycopg_in_transaction),
+    ("psycopg", "AsyncConnection"): Executor(_async_psycopg, _locate_psycopg, _psycopg_in_transaction),
+    ("psycopg2.extensions", "connection"): Executor(_psycopg2, _locate_psycopg, _psycopg_in_transaction),
+    ("asyncpg", "Connection"): Executor(_asyncpg, _locate_asyncpg, _asyncpg_in_transaction),  # also what a pool lends
+    ("django.utils.connection", "ConnectionProxy"): _DJANGO,
+    ("django.db.backends.base.base", "BaseDatabaseWrapper"): _DJANGO,
+    ("sqlalchemy", "Connection"): Executor(_sqlalchemy, _locate_sqlalchemy, _sqlalchemy_in_transaction),
+    ("sqlalchemy.orm", "Session"): _SESSION,
+    ("sqlalchemy.orm", "scoped_session"): _SESSION,
+    ("sqlalchemy.ext.asyncio", "AsyncConnection"): _ASYNC_SQLALCHEMY,
+    ("sqlalchemy.ext.asyncio", "AsyncSession"): _ASYNC_SESSION,
+    ("sqlalchemy.ext.asyncio", "async_scoped_session"): _ASYNC_SESSION,
 }

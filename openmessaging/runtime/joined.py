@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, cast
 
-from openmessaging.drivers.postgresql.coroutines import InBackground, Locate, SqlCoroutine, Statement
+from openmessaging.drivers.postgresql.coroutines import InBackground, InTransaction, Locate, SqlCoroutine, Statement
 from openmessaging.drivers.postgresql.factory import PostgresFactory
 from openmessaging.model.access_point import AccessPoint
 from openmessaging.model.message import Message
@@ -77,6 +77,8 @@ def run_blocking(coroutine: SqlCoroutine[T], connection: object, call_producer: 
                 return executor.execute(connection, request)
             case Locate():
                 return executor.locate(connection)
+            case InTransaction():
+                return executor.in_transaction(connection)
             case InBackground():
                 return _start(request).result()
         return call_producer(request)
@@ -109,6 +111,9 @@ async def run_awaiting(
             case Locate():
                 address = executor.locate(connection)
                 return await address if isinstance(address, Awaitable) else address
+            case InTransaction():
+                is_open = executor.in_transaction(connection)
+                return await is_open if isinstance(is_open, Awaitable) else is_open
             case InBackground():
                 return await asyncio.wrap_future(_start(request))
         return await call_producer(request)

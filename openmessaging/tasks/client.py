@@ -30,6 +30,7 @@ from openmessaging.model.spi import Capability, Driver, Traits
 from openmessaging.runtime.clock import now_ms
 from openmessaging.runtime.requirements import require
 from openmessaging.runtime.timing import check_backoff, check_max_delay
+from openmessaging.tasks.context import current
 from openmessaging.tasks.definition import TaskRegistry
 from openmessaging.tasks.request import EnqueueRequest, with_lock
 from openmessaging.tasks.store.base import StateConnection, as_intercepted
@@ -139,6 +140,8 @@ class JobClient:
         queue, changes = self._changes_of(tasks, request)
         conditions = self._conditions(tasks, request, changes)
         draft = writes_of(queue, changes, conditions)
+        caller = current.get(None)
+        sender_job = "" if caller is None else caller.id
 
         def store() -> SqlCoroutine[str | None]:
             writes = draft.finish(database.max_body_bytes)
@@ -147,7 +150,7 @@ class JobClient:
                 yield from database.provide(name, declared.get(name))
 
             final_conditions = as_intercepted(conditions, draft.messages)
-            conflict = yield from database.enqueue(queue.name, queue.group_name, writes, final_conditions)
+            conflict = yield from database.enqueue(queue.name, queue.group_name, writes, final_conditions, sender_job)
             return holder_of(conflict)
 
         return intercepted(self._producer._interceptors, draft.messages, store(), partial(refusal_for, conditions))

@@ -104,7 +104,9 @@ class JobHistory:
     def _holder_of(self, unique: str) -> str | None:
         if not unique:
             return None
-        return next((job_id for job_id, job in self._live.items() if job.unique == unique), None)
+
+        holders = (job_id for job_id, job in self._live.items() if job.unique == unique and not job.is_cancelled)
+        return next(holders, None)
 
     def _forget(self, job_id: str) -> None:
         if job := self._ended.pop(job_id, None):

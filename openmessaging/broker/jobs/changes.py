@@ -11,7 +11,7 @@ from openmessaging.broker.entry import CreateGroup, Skip
 from openmessaging.broker.full_disk import Write
 from openmessaging.broker.jobs.checkpoints import delete_checkpoint
 from openmessaging.broker.jobs.indexer import GroupIndex
-from openmessaging.broker.jobs.lookups import list_notes
+from openmessaging.broker.jobs.lookups import describe_job, list_notes
 from openmessaging.broker.jobs.queues import REDRIVE_GROUP, JobQueues, partition_for
 from openmessaging.broker.jobs.states import IndexedJob, dead_letter_of
 from openmessaging.broker.runner import Runner
@@ -19,6 +19,7 @@ from openmessaging.model import dead_letter
 from openmessaging.model.batch import encode_own
 from openmessaging.model.errors import Code, error
 from openmessaging.model.jobs.call import stored_ms
+from openmessaging.model.jobs.expiry import is_too_late
 from openmessaging.model.jobs.operations import JobConditions, exchanges_keys, id_in_use, key_in_use
 from openmessaging.model.jobs.records import (
     LOCK_SECONDS,
@@ -170,22 +171,23 @@ def _free_id(draft: Draft, index: GroupIndex, job_id: str) -> None:
             index.queues.set_cancelled(draft, job_id, False)
 
     delete_checkpoint(draft, index, job_id)
-    for key, is_fresh in _locks(index, f"id:{job_id}"):
-        if is_fresh:
+    for key, taken_ms in _locks(index, f"id:{job_id}"):
+        if _is_fresh(index, taken_ms):
             raise KeyLocked
         index.queues.delete_note(draft, key)
 
 
 def _free_key(draft: Draft, index: GroupIndex, digest: str) -> IndexedJob | None:
     """Delete the stale locks on a unique key. Returns the job that holds it, if one does."""
-    for key, is_fresh in _locks(index, f"unique:{digest}"):
+    for key, taken_ms in _locks(index, f"unique:{digest}"):
         found = index.find(key.rpartition("/")[2])
-        if found is None and is_fresh:
+        if found is None and _is_fresh(index, taken_ms):
             raise KeyLocked
 
         if found is not None:
             job, status = found
-            if status.state in _LIVE and not _is_cancelled(index, job):
+            is_live = status.state in _LIVE and not _is_cancelled(index, job)
+            if is_live and not is_too_late(describe_job(index, job, status), taken_ms, index.now_ms):
                 return job
         index.queues.delete_note(draft, key)
     return None
@@ -202,8 +204,8 @@ def _take_key_back(draft: Draft, index: GroupIndex, job_id: str, body: bytes) ->
         index.queues.put_note(draft, lock, b"{}")
 
 
-def _locks(index: GroupIndex, subject: str) -> Iterator[tuple[str, bool]]:
-    """Yield the key of each note of a subject, the oldest first, and whether it still holds without a job."""
+def _locks(index: GroupIndex, subject: str) -> Iterator[tuple[str, int]]:
+    """Yield the key of each note of a subject, the oldest first, and when it was stored."""
     if index.queues.notes is None:
         return
 
@@ -212,7 +214,12 @@ def _locks(index: GroupIndex, subject: str) -> Iterator[tuple[str, bool]]:
     while offsets := list_notes(index, subject, after).offsets:
         for key, after in offsets.items():
             note = index.reader.get(partition.id, after)
-            yield key, note is not None and abs(index.now_ms - stored_ms(note)) < LOCK_SECONDS * 1000
+            yield key, 0 if note is None else stored_ms(note)
+
+
+def _is_fresh(index: GroupIndex, taken_ms: int) -> bool:
+    """Return whether a lock still holds without a job."""
+    return taken_ms > 0 and abs(index.now_ms - taken_ms) < LOCK_SECONDS * 1000
 
 
 # ---- dead letters ----------------------------------------------------------------------------------------------------

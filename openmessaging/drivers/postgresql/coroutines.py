@@ -39,6 +39,10 @@ class Locate:
     """A request for the `Address` of the application's connection."""
 
 
+class InTransaction:
+    """A request to tell whether the next statement is part of a transaction, or commits at once."""
+
+
 class InBackground(NamedTuple):
     """A request to await a call in the library's background event loop."""
 

@@ -12,7 +12,7 @@ import msgspec
 from openmessaging.drivers.partial import check_partition
 from openmessaging.drivers.postgresql.admin import SETTINGS, check_partitions
 from openmessaging.drivers.postgresql.codec import Batch, to_batch, to_json
-from openmessaging.drivers.postgresql.coroutines import SqlCoroutine, Statement, is_schema_missing
+from openmessaging.drivers.postgresql.coroutines import InTransaction, SqlCoroutine, Statement, is_schema_missing
 from openmessaging.drivers.postgresql.guard import Guard
 from openmessaging.drivers.postgresql.jobs.codec import to_conflict, to_enqueue
 from openmessaging.drivers.postgresql.sender import checked_size
@@ -88,10 +88,15 @@ class JoinedDatabase:
         yield from self._call("send_in_transaction", to_json(request))
 
     def enqueue(
-        self, queue: str, group: str, writes: JobWrites, conditions: JobConditions
+        self, queue: str, group: str, writes: JobWrites, conditions: JobConditions, sender_job: str
     ) -> SqlCoroutine[Conflict | None]:
-        """Store jobs as `JobTable.enqueue` does."""
-        answer = yield from self._call("enqueue_in_transaction", to_enqueue(queue, group, [writes], conditions))
+        """Store jobs as `JobTable.enqueue` does. `sender_job` is the id of the job whose task calls this, if any."""
+        in_transaction = False
+        if conditions.unique_key:
+            in_transaction = yield InTransaction()
+
+        request = to_enqueue(queue, group, [writes], conditions, in_transaction=in_transaction, sender_job=sender_job)
+        answer = yield from self._call("enqueue_in_transaction", request)
         return to_conflict(answer)
 
     def calls_of(self, task: str, namespace: str) -> SqlCoroutine[list[bytes]]:

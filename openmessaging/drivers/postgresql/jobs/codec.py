@@ -54,6 +54,10 @@ class _Request(msgspec.Struct, omit_defaults=True):
     """The digest of a unique key, and the id of the job that takes it, or None if it is only to be checked."""
     newest_call: bytes | None = None
     newest_due_ms: int | None = None
+    follows_running: bool = False
+    """Whether a job that has started cannot take the enqueue, because it would miss the sender's transaction."""
+    sender_job: str = ""
+    """The id of the job whose task enqueues, if one does."""
 
 
 class _Update(msgspec.Struct, omit_defaults=True):
@@ -71,9 +75,18 @@ class _Update(msgspec.Struct, omit_defaults=True):
 
 
 def to_enqueue(
-    queue: str, group: str, writes: Sequence[JobWrites], conditions: JobConditions, create: int | None = None
+    queue: str,
+    group: str,
+    writes: Sequence[JobWrites],
+    conditions: JobConditions,
+    create: int | None = None,
+    *,
+    in_transaction: bool = False,
+    sender_job: str = "",
 ) -> str:
     """Encode the arguments of `JobTable.enqueue`. A missing queue gets `create` partitions.
+
+    The other arguments describe an enqueue on an application's connection, and matter only with a unique key.
 
     Raises `Code.MESSAGE_BODY_TOO_LARGE`.
     """
@@ -86,6 +99,8 @@ def to_enqueue(
     if conditions.unique_key:
         job_id = writes[0].notes[0].key.partition("/")[2] if writes else None
         request.unique = conditions.unique_key, job_id
+        request.follows_running = in_transaction
+        request.sender_job = sender_job
 
     if conditions.newest_call:
         request.newest_call = conditions.newest_call

@@ -1,6 +1,6 @@
 """Locks on unique keys and chosen ids, made of notes.
 
-A sender writes its lock and reads it back. The oldest lock whose job has not ended holds a unique key. So the job's
+A sender writes its lock and reads it back. The oldest lock whose job will still run holds a unique key. So the job's
 state frees the key, whatever has ended the job, and no lock can be left behind.
 """
 
@@ -13,12 +13,13 @@ from contextlib import asynccontextmanager
 import msgspec
 
 from openmessaging.model.jobs.call import stored_ms
+from openmessaging.model.jobs.expiry import is_too_late
 from openmessaging.model.jobs.operations import id_in_use
 from openmessaging.model.jobs.records import LOCK_SECONDS, subject_of
-from openmessaging.model.jobs.types import JobState
+from openmessaging.model.jobs.types import JobRecord, JobState
 from openmessaging.runtime.clock import now_ms
 from openmessaging.system.attempts import Attempts, no_jitter
-from openmessaging.tasks.store.emulated.lookup import JobLookup, state_of
+from openmessaging.tasks.store.emulated.lookup import JobLookup, locate, state_of
 
 _LIVE = (JobState.WAITING, JobState.RUNNING, JobState.RETRYING)
 
@@ -48,9 +49,10 @@ async def _holds(lookup: JobLookup, lock: str, job_id: str) -> bool:
     polls = _polls()
     while (note := await lookup.notes.get(lock)) is not None:
         is_cancelled = await lookup.cancellations.has(job_id)  # This comes first, since the job's end deletes it.
-        state = await state_of(lookup, job_id)
+        job = (await locate([lookup], job_id)).get(lookup) or JobRecord(job_id, JobState.UNKNOWN)
+        state = job.state
 
-        if state in _LIVE and not is_cancelled:
+        if state in _LIVE and not is_cancelled and not await _has_expired(lookup, job, stored_ms(note)):
             message_id = msgspec.json.decode(note.data).get("message_id")
             is_delayed = state is JobState.WAITING and message_id
             if not is_delayed or not await lookup.was_purged(job_id, message_id):
@@ -62,6 +64,11 @@ async def _holds(lookup: JobLookup, lock: str, job_id: str) -> bool:
             await lookup.notes.delete(lock)
             break
     return False
+
+
+async def _has_expired(lookup: JobLookup, job: JobRecord, taken_ms: int) -> bool:
+    await lookup.add_details(job)
+    return is_too_late(job, taken_ms, now_ms())
 
 
 @asynccontextmanager

@@ -33,13 +33,43 @@ local function lock_of(queue, digest)
   return job_id, tonumber(taken)
 end
 
+local function first_start(job)
+  if not job.row.has_attempts then return job.row.started end
+  return cjson.decode(call('HGET', job.key, 'attempts'))[1].started_ms
+end
+
+-- Returns whether a job's ttl is over when its running attempt began, or when its next can begin.
+-- A job that has `taken` its key after its first attempt was retried by hand, and never expires. Nor does a debounced
+-- one here, since an enqueue gives it a new due time.
+local function is_too_late(job, taken, at)
+  local body = Job.call(job) or ''
+  local options = string.find(body, '"ttl"', 1, true) and to_object(body) or {}
+  if type(options.ttl) ~= 'number' or type(options.burst) == 'table' then return false end
+  if taken > (first_start(job) or taken) then return false end
+
+  local row = job.row
+  local start = at
+  if Job.state(row) == 'running' then
+    start = row.started or at
+  elseif row.state == 'retrying' then
+    start = math.max(at, row.since + (row.delay or 0))
+  end
+
+  local due = to_count(options.due_ms) or 0
+  if due == 0 then due = row.due or row.enqueued or at end
+  return start >= due + options.ttl * 1000
+end
+
 -- Returns the id of the job that holds a unique key at a time, or nil.
 function Note.holder(queue, digest, at)
   local job_id, taken = lock_of(queue, digest)
   if not job_id then return nil end
 
-  local row = Job.find(queue, job_id).row
-  if row then return not (ENDED[row.state] or row.is_cancelling) and job_id or nil end
+  local job = Job.find(queue, job_id)
+  if job.row then
+    local is_over = ENDED[job.row.state] or job.row.is_cancelling or is_too_late(job, taken, at)
+    return not is_over and job_id or nil
+  end
 
   local may_yet_come = at - taken <= LOCK_MS and lock_of(queue, digest) -- A lost message has released it.
   return may_yet_come and job_id or nil
