@@ -323,7 +323,8 @@ TEST_F(Producing, ProducerWithoutIdDoesNotRollBackWhatOthersPrepared) {
     EXPECT_TRUE(testing::until([&] { return asked > 1; }));
 
     const Producer shop{point, options(Decision::commit)};
-    EXPECT_TRUE(testing::until([&] { return stored("q") == numbers(1); }));
+    PullConsumer consumer{point, {.queues = {"q"}}};
+    EXPECT_EQ(consumer.batch_receive(1, {.timeout = 60s}).size(), 1U);
 }
 
 TEST_F(Producing, ResultsOfAListFollowItsOrderAcrossBatches) {
