@@ -27,7 +27,7 @@ MAX_KEYS = 100_000
 
 
 class Place(NamedTuple):
-    """The location of a stored batch."""
+    """The location of a stored batch. A delayed batch has the offset -1."""
 
     partition: int
     offset: int
@@ -191,4 +191,5 @@ def _within(place: Place, ahead: int) -> Place:
     original = place.original
     if original is not None:
         original = original[0], original[1], original[2] + ahead
-    return Place(place.partition, place.offset + ahead, place.store_ms, original)
+    offset = place.offset + ahead if place.offset >= 0 else -1
+    return Place(place.partition, offset, place.store_ms, original)

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 
 from openmessaging.broker.queue import Partition
 from openmessaging.broker.runner import Runner
+from openmessaging.broker.timers.delayed_partition import DelayedPartition
 from openmessaging.model.batch import HEADER, parse_header
 from openmessaging.model.spi import OutgoingBatch, Placement
 from openmessaging.storage.index import IndexEntry
@@ -47,7 +48,8 @@ class ResendSearch:
             if entry is not None and entry.count <= header.count:
                 if runner.durable:
                     runner.flush()
-                return Placement(partition.number, entry.base_offset, entry.timestamp_ms, runner.durability)
+                offset = -1 if isinstance(partition, DelayedPartition) else entry.base_offset
+                return Placement(partition.number, offset, entry.timestamp_ms, runner.durability)
         return None
 
     def _find_in(self, partition: Partition, end: int, wanted: _Identity, since_ms: int) -> IndexEntry | None:

@@ -178,3 +178,10 @@ def test_numbers_agree_with_a_set(sends: list[tuple[int, int]]) -> None:
             for number in wanted:
                 stored[number] = offset
                 offset += 1
+
+
+def test_a_repeated_part_of_a_delayed_batch_has_no_offset() -> None:
+    recent = Recent(batches={})
+    recent.add(10, 3, Place(0, -1, 5, None))
+
+    assert recent.find(12, 1) == Place(0, -1, 5, None)

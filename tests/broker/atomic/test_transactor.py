@@ -124,8 +124,9 @@ def test_only_what_was_stored_since_is_looked_at(client, clock):
 
 def test_a_delayed_one_is_found_on_its_shelf(client, clock):
     late = outgoing(1, timing=Timing(pack_times([clock.now_ms() + 60_000])))
-    client.runner.send([late])
-    assert ResendSearch(client.runner).find(late, 0) is not None
+    (placement,) = client.runner.send([late])
+    assert placement.base_offset == -1
+    assert ResendSearch(client.runner).find(late, 0) == placement
 
 
 def test_no_queue_no_batch(client):
