@@ -48,8 +48,8 @@ class JobHandle(Generic[R_co]):
     """Converts a stored result to the task's return type. It is None if the task keeps no results."""
     _earlier: Sequence[tuple[str, str]]
     """The id and queue of each step that was enqueued before this job, in the same chain or group."""
-    _check_job: Callable[[Job[Any]], Awaitable[None]] | None = None
-    """Raises an error for a job that the handle must not show or cancel. It is set if the id came from the user."""
+    _may_show: Callable[[Job[Any]], Awaitable[bool]] | None = None
+    """Tells whether the handle may show and cancel a job. It is set if the id came from the user."""
     _is_uncommitted: Callable[[], bool] | None = None
     """Tells whether the Django transaction that has stored the job is still open."""
     _awaits_commit = False
@@ -90,12 +90,12 @@ class JobHandle(Generic[R_co]):
         if self._is_uncommitted and self._is_uncommitted():  # A lookup could wait for that transaction's connection.
             return Job(self.id, JobState.UNKNOWN)
 
-        checked = await self._look_and_check() if timeout else None
-        job = await self._app._await_job(find, timeout)
+        if timeout and await self._is_hidden():
+            return Job(self.id, JobState.UNKNOWN)
 
-        is_checked = checked is not None and checked.task == job.task
-        if self._check_job is not None and not is_checked:
-            await self._check_job(job)
+        job = await self._app._await_job(find, timeout)
+        if self._may_show is not None and not await self._may_show(job):
+            return Job(self.id, JobState.UNKNOWN)
         return self._typed(job)
 
     def _find_directly(self, wait: float) -> Job[R_co] | None:
@@ -123,7 +123,7 @@ class JobHandle(Generic[R_co]):
             return job
 
         convert_result = self._require_state()
-        may_be_of_another_task = self._check_job is not None and job.task is not None
+        may_be_of_another_task = self._may_show is not None and job.task is not None
         if may_be_of_another_task:
             task = self._app._task_registry().by_name.get(job.task or "")
             if task is None:  # It is a group, or a task that this process has not imported.
@@ -180,7 +180,8 @@ class JobHandle(Generic[R_co]):
             raise bad_argument(f"the job {self.id} cannot be cancelled before its commit", next_step=step)
 
         self._require_state()
-        await self._look_and_check()
+        if await self._is_hidden():
+            return False
 
         cancelled = await self._app.cancel_job(self.id, queue=self._queue)
         # The last step is cancelled first, so that no step starts because an earlier one ends in the meantime.
@@ -188,14 +189,13 @@ class JobHandle(Generic[R_co]):
             await self._app.cancel_job(job_id, queue=queue)
         return cancelled
 
-    async def _look_and_check(self) -> Job[Any] | None:
-        """Check the job as it is now, and return it. Returns None if it is unknown, or the handle needs no check."""
-        if self._check_job is None:
-            return None
+    async def _is_hidden(self) -> bool:
+        """Return whether the job exists, and belongs to another task."""
+        if self._may_show is None:
+            return False
 
         job = await self._app.job(self.id, bytes, queue=self._queue)
-        await self._check_job(job)
-        return None if job.state is JobState.UNKNOWN else job
+        return not await self._may_show(job)
 
     def _require_state(self) -> Callable[[Any], R_co]:
         """Raise `ErrorKind.BAD_ARGUMENT` if the task stores nothing about its jobs. Returns `_convert_result`."""

@@ -1,8 +1,8 @@
 """Tells whether a task is part of a chain or a group, of which only the id is known.
 
-That id is the last job's, whose record does not name the steps before it. So `mark_members` gives one job of each other
-task an id that can be computed from the chain's, and `is_member` looks that job up. The job's call names the chain in
-`part_of`, since the id alone proves nothing: an app may let its users choose ids.
+That id is the last job's, whose record does not name the steps before it. So `mark_members` names the chain in the
+`part_of` of each call, and gives one job of each other task an id that can be computed from the chain's. `membership`
+looks that job up. Its id alone would prove nothing, since an app may let its users choose ids.
 """
 
 from __future__ import annotations
@@ -10,14 +10,17 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Container, Iterable
 from contextlib import suppress
+from enum import Enum, auto
 from functools import partial
+from typing import Any
 
 from msgspec.structs import replace
 
 from openmessaging.model.errors import OMSDestinationException, OMSSecurityException, OMSUnsupportException
-from openmessaging.model.jobs.call import GroupStep, Steps, TaskStep, id_prefix, read_call
+from openmessaging.model.jobs.call import GROUP, GroupStep, JoinStep, Steps, TaskCall, TaskStep, id_prefix, read_call
 from openmessaging.model.jobs.types import JobRow
 from openmessaging.tasks.client import JobClient
+from openmessaging.tasks.job import Job
 from openmessaging.tasks.owner import TaskOwner
 from openmessaging.tasks.store.interface import LIST_STEP, JobFilter, JobQueue
 from openmessaging.tasks.workflow import is_failure_handler
@@ -28,19 +31,31 @@ _CANNOT_LOOK = (OMSDestinationException, OMSSecurityException, OMSUnsupportExcep
 """The errors for a queue that keeps no state, or that this account may not read."""
 
 
-def mark_members(steps: Steps, last: TaskStep | GroupStep, chosen_ids: Container[str]) -> Steps:
-    """Return the steps with a mark on one job of each task, except that of `last`, the job that gives them their id."""
-    if last.id in chosen_ids:  # It may be chosen again while the marked jobs are still known under their ids.
-        return steps
+class Membership(Enum):
+    """How a task is related to a job of another task, or to a group."""
 
-    marked_tasks = {last.task} if isinstance(last, TaskStep) else set()
+    MEMBER = auto()
+    """A job of the task comes before that job, in one chain or group."""
+    UNRELATED = auto()
+    UNCERTAIN = auto()
+
+
+def mark_members(steps: Steps, last: TaskStep | GroupStep, chosen_ids: Container[str]) -> Steps:
+    """Return the steps of a chain or group with their marks. `last` is the job that gives them their id."""
+    # A chosen id may be chosen again, while the jobs whose ids were computed from it are still known.
+    has_random_id = last.id not in chosen_ids
+    findable_tasks = {last.task} if isinstance(last, TaskStep) else set()
 
     def mark(step: TaskStep) -> TaskStep:
-        if step.task in marked_tasks or step.id in chosen_ids or is_failure_handler(step):
+        if is_failure_handler(step):
             return step
 
-        marked_tasks.add(step.task)
-        return replace(step, id=_marked_id(last.id, step.task, step.queue), call=replace(step.call, part_of=last.id))
+        step = replace(step, call=replace(step.call, part_of=last.id))
+        if not has_random_id or step.task in findable_tasks or step.id in chosen_ids:
+            return step
+
+        findable_tasks.add(step.task)
+        return replace(step, id=_marked_id(last.id, step.task, step.queue))
 
     def mark_all(steps: Steps) -> Steps:
         marked: Steps = []
@@ -55,31 +70,54 @@ def mark_members(steps: Steps, last: TaskStep | GroupStep, chosen_ids: Container
     return mark_all(steps)
 
 
-async def is_member(app: TaskOwner, task: str, job_id: str) -> bool:
-    """Return whether a job of a task is known to come before the job `job_id`, in one chain or group.
+async def membership(app: TaskOwner, task: str, job: Job[Any]) -> Membership:
+    """Find out whether a task is part of the chain or group that ends with a job."""
+    if await _has_marked_job(app, task, job.id):
+        return Membership.MEMBER
 
-    Steps have no marks if their id was chosen, or if a release before 0.6.0 has enqueued them. They are searched for
-    among the task's newest jobs, so False does not prove that the task is no part of them.
-    """
+    # These calls show the steps whose last id was chosen, and those that a release before 0.6.0 has enqueued.
+    calls = await _newest_calls(app, task)
+    if any(_leads_to(call, job.id) for call in calls):
+        return Membership.MEMBER
+
+    if await _is_a_step(app, job) or any(map(_leads_into_unmarked_group, calls)):
+        return Membership.UNCERTAIN
+    return Membership.UNRELATED
+
+
+async def _has_marked_job(app: TaskOwner, task: str, last_id: str) -> bool:
     tasks = app._task_registry()
-    own_queues = tasks.by_name[task].queues
 
-    for queue in dict.fromkeys([*own_queues, *tasks.queues]):  # `using` can choose any queue of the app.
+    for queue in dict.fromkeys([*tasks.by_name[task].queues, *tasks.queues]):  # `using` can choose any of these.
         with suppress(*_CANNOT_LOOK):
-            marked = await app._job_record(_marked_id(job_id, task, queue), queue)
-            if marked.task == task and _leads_to(marked.call, job_id):
+            marked = await app._job_record(_marked_id(last_id, task, queue), queue)
+            if marked.task == task and _leads_to(_call_in(marked.call), last_id):
                 return True
+    return False
 
+
+async def _newest_calls(app: TaskOwner, task: str) -> list[TaskCall]:
+    tasks = app._task_registry()
     if tasks.is_eager:
-        return False
+        return []
 
-    for queue in own_queues:
+    calls = []
+    for queue in tasks.by_name[task].queues:
         with suppress(*_CANNOT_LOOK):
             newest = await app._run_connected(partial(_newest_jobs, app._job_client().queue(tasks, queue), task))
-            if any(job.task == task and _leads_to(job.call, job_id) for job in newest):
-                return True
+            calls += [_call_in(job.call) for job in newest if job.task == task]
+    return calls
 
-    return False
+
+async def _is_a_step(app: TaskOwner, job: Job[Any]) -> bool:
+    """Return whether a job is known to belong to some chain or group."""
+    if job.task == GROUP:
+        return True
+    if job.queue is None:
+        return False
+
+    record = await app._job_record(job.id, job.queue)
+    return bool(_call_in(record.call).part_of)
 
 
 def _marked_id(last_id: str, task: str, queue: str) -> str:
@@ -94,11 +132,18 @@ async def _newest_jobs(queue: JobQueue, task: str, client: JobClient) -> Iterabl
     return page.jobs
 
 
-def _leads_to(body: bytes | None, job_id: str) -> bool:
-    """Return whether a stored call names a job as the end of its chain, or as one of the steps that follow it."""
+def _call_in(body: bytes | None) -> TaskCall:
     try:
-        call = read_call(body or b"{}")
+        return read_call(body or b"{}")
     except (ValueError, RecursionError):
-        return False
+        return TaskCall()
 
+
+def _leads_to(call: TaskCall, job_id: str) -> bool:
+    """Return whether a call names a job as the end of its chain, or as one of the steps that follow it."""
     return call.part_of == job_id or any(step.id == job_id and not is_failure_handler(step) for step in call.then)
+
+
+def _leads_into_unmarked_group(call: TaskCall) -> bool:
+    """Return whether a call is a member of a group from before 0.6.0. It does not name the steps after that group."""
+    return not call.part_of and any(isinstance(step, JoinStep) for step in call.then)

@@ -163,8 +163,9 @@ class Step(Generic[R_co]):
 
         unique = unique_digest(first.name, first._parameters, options[0].unique, calls[0].arguments)
         chosen_ids = frozenset(each.job_id for each in options if each.job_id)
-        steps = mark_members(steps, last, chosen_ids)
-        *earlier, last = jobs_in(steps)
+        if earlier:
+            steps = mark_members(steps, last, chosen_ids)
+            *earlier, last = jobs_in(steps)
 
         request = EnqueueRequest(steps, chosen_ids, unique)
         if options[0].debounce is not None and isinstance(last, TaskStep):

@@ -21,7 +21,7 @@ from openmessaging.tasks.arguments.parameters import Parameters
 from openmessaging.tasks.definition import TaskDefinition, TaskRegistry, check_limits
 from openmessaging.tasks.handle import JobHandle, new_handle
 from openmessaging.tasks.job import Job, JobState
-from openmessaging.tasks.membership import is_member
+from openmessaging.tasks.membership import Membership, membership
 from openmessaging.tasks.options import Options, SendOptions, checked
 from openmessaging.tasks.owner import TaskOwner
 from openmessaging.tasks.request import single_request
@@ -173,10 +173,10 @@ class Task(Generic[P, R_co]):
         print(report.handle(job_id).job().state)
         ```
 
-        The handle also answers for a chain or a group that this task is part of. For any other job, its methods raise
-        `OMSDestinationException` (`ErrorKind.NOT_FOUND`), so this is the method to use for an id that comes from a
-        user. They also raise it if the task's part cannot be told, as when its own job is no longer kept. `App.handle`
-        finds every job.
+        The handle also answers for a chain or a group that this task is part of. It reports a job of another task as
+        `unknown` and cannot cancel it, so this is the method to use for an id that comes from a user. For a chain or a
+        group in which it finds no job of this task, its methods raise `OMSDestinationException`
+        (`ErrorKind.NOT_FOUND`), since that job may no longer be kept. `App.handle` finds every job.
 
         Args:
             job_id: The id of the job, chain or group, from `JobHandle.id`.
@@ -186,7 +186,7 @@ class Task(Generic[P, R_co]):
 
         convert_result = self._parameters.result if self._options.keep_results else None
         handle = new_handle(self._owner, job_id, None, convert_result)
-        handle._check_job = self._check_job
+        handle._may_show = self._may_show
         return handle
 
     def _submission(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Submission[Any]:
@@ -200,12 +200,14 @@ class Task(Generic[P, R_co]):
         handle = new_handle(self._owner, job.id, job.queue, convert_result)
         return Submission(self._owner, request, handle, [options])
 
-    async def _check_job(self, job: Job[Any]) -> None:
-        """Raise `ErrorKind.NOT_FOUND` for a job that is neither this task's, nor known to follow one of its jobs."""
+    async def _may_show(self, job: Job[Any]) -> bool:
+        """Return whether a job is this task's, or follows one of its jobs. Raises `ErrorKind.NOT_FOUND` if in doubt."""
         if job.state is JobState.UNKNOWN or self._owns(job):
-            return
-        if await is_member(self._owner, self.name, job.id):
-            return
+            return True
+
+        found = await membership(self._owner, self.name, job)
+        if found is not Membership.UNCERTAIN:
+            return found is Membership.MEMBER
 
         text = f"the job {job.id} is not one of {self.name}, and it is unknown whether that task is a step before it"
         step = "Write app.handle(id), which finds the jobs, chains and groups of all tasks"

@@ -54,9 +54,7 @@ def test_a_job_runs_in_this_thread_on_copies_of_its_values(app, invert):
     assert seen == [order, threading.current_thread(), handle.id, 0.5]
     assert handle.result() == ship.handle(handle.id).result() == order
     assert order is not seen[0] is not handle.result()
-    assert ship.handle("other").job().state == "unknown"
-    with pytest.raises(oms.OMSDestinationException, match=r"app\.handle"):
-        invert.handle(handle.id).job()
+    assert invert.handle(handle.id).job().state == ship.handle("other").job().state == "unknown"
     assert (handle.cancel(), current_job().id) == (False, "")
 
 

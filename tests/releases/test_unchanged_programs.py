@@ -49,15 +49,17 @@ async def test_a_task_finds_the_chains_and_groups_that_a_release_has_stored(rele
 
         async with shop.app.sending():
             waiting = [await each.aenqueue() for each in (*steps("waiting"), steps("unwanted")[0])]
+            waiting.append(await group([shop.echo.step("member")]).then(shop.retries_until_upgrade).aenqueue())
         return [each.id for each in (ended, *waiting)]
 
-    ended, chain, members, unwanted = release.run(enqueue)
+    ended, chain, members, unwanted, after_group = release.run(enqueue)
     async with shop.app.sending():
         assert await shop.echo.handle(ended).aresult() == ["ended"]
         assert (await shop.echo.handle(chain).ajob()).state == "waiting"
         assert await shop.echo.handle(unwanted).acancel()
+        assert not await shop.always_raises.handle(chain).acancel()
         with pytest.raises(oms.OMSDestinationException, match=r"app\.handle"):
-            await shop.always_raises.handle(chain).acancel()
+            await shop.echo.handle(after_group).acancel()
 
     async with shop.app:
         assert await shop.echo.handle(chain).aresult(PATIENCE) == "waiting"

@@ -78,6 +78,21 @@ async def test_each_task_of_a_chain_or_group_finds_it(new_app):
             await assert_is_refused(press.unrelated.handle(job_id))
 
 
+async def test_a_lone_job_of_another_task_stays_unknown_beside_chains_and_groups(new_app):
+    press = Press(new_app())
+    async with press.app:
+        for steps, _ in press.shapes():
+            await (await steps.aenqueue()).aresult(PATIENCE)
+        done = await press.unrelated.step().aenqueue()
+        await done.aresult(PATIENCE)
+        waiting = await press.unrelated.using(delay=3600).aenqueue()
+
+        for job_id in (done.id, waiting.id):
+            assert (await press.fetch.handle(job_id).ajob(wait=ENDLESS)).state == "unknown"
+            assert not await press.fetch.handle(job_id).acancel()
+        assert (await waiting.ajob()).state == "waiting"
+
+
 async def test_the_first_task_cancels_a_chain(new_app):
     press = Press(new_app())
     async with press.app.sending():
@@ -145,7 +160,8 @@ async def test_a_chosen_id_does_not_make_a_task_part_of_a_job(app):
         fetch = press.fetch.using(job_id=_marked_id(job.id, "fetch", "tasks"))
         await fetch.step(1).then(press.edit).aenqueue()
 
-        await assert_is_refused(press.fetch.handle(job.id))
+        assert (await press.fetch.handle(job.id).ajob()).state == "unknown"
+        assert not await press.fetch.handle(job.id).acancel()
         await test.advance(5)
         assert await job.aresult() == Page(1)
 

@@ -101,13 +101,12 @@ async def test_a_handle_neither_shows_nor_cancels_a_job_of_another_task():
         payment = await office.pay.using(delay=5).aenqueue()
         other = office.greet.handle(payment.id)
 
-        with pytest.raises(oms.OMSDestinationException, match=r"app\.handle"):
-            await other.acancel()
+        assert not await other.acancel()
         await test.advance(5)
         assert await payment.aresult() == "paid"
-        for call in (other.ajob, other.aresult):
-            with pytest.raises(oms.OMSDestinationException, match=r"app\.handle"):
-                await call()
+        assert (await other.ajob()).state == "unknown"
+        with pytest.raises(oms.OMSRuntimeException, match="unknown"):
+            await other.aresult()
 
 
 @pytest.mark.slow

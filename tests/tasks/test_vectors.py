@@ -62,6 +62,7 @@ def each_of(part):
 def masked(text):
     """Parse JSON, with the vectors' words for what differs from run to run."""
     text = text.replace(', "delay": 0.0', "")  # a default may be written or not
+    text = text.replace(', "part_of": "c"', "")  # a sender may mark its steps or not
     text = re.sub(r'_ms": ?\d+', '_ms":"MS"', re.sub(r'"worker":"[^"]+:\d+"', '"worker":"WORKER"', text))
     return json.loads(re.sub("[0-9a-f]{16}", "RANDOM", re.sub("[0-9a-f]{32}", "G", text)))
 
