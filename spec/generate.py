@@ -334,6 +334,7 @@ def conversation() -> Iterable[dict[str, Any]]:
         ("server", 6, 11, [[delivery | {"attempt": 2}], 1]),
         ("client", 17, 11, None),
         ("client", 20, 0, [[[1, 0, 1]]]),
+        ("client", 20, 0, [[[2, 0, 3]], [[2, [1]]]]),
         # Other connections: with account and key, with a token or JWT alone, and one that is not let in.
         ("client", 1, 1, ["OMS", [1], "example", "worker-1", "alice", "correct horse", "eu"]),
         ("client", 1, 1, ["OMS", [1], "example", "worker-1", "", "oms_0a1b2c3d_an-example", ""]),

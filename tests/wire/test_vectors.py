@@ -31,7 +31,7 @@ def test_each_frame_is_read_and_written_the_same(vector: dict[str, Any]) -> None
 def plain(body: bytes) -> list[Any]:
     """The values of a body, without unset ones at its end."""
     values: list[Any] = msgspec.msgpack.decode(body)
-    while values and values[-1] in (None, "", 0):
+    while values and values[-1] in (None, "", 0, []):
         values.pop()
     return values
 
