@@ -50,9 +50,9 @@ def command(target: str, queue: str, message_id: str, debugger: bool, as_json: b
     """
     import asyncio
 
-    from openmessaging.app.loader import load
+    from openmessaging.cli.options import load_app
 
-    app = load(target)
+    app = load_app(target, None)
     message = _find(app, queue, message_id)
     app.relays.clear()  # they would remove rows from a database
     outcome = asyncio.run(_handle(app, message))

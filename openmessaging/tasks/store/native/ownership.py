@@ -6,6 +6,7 @@ import asyncio
 import logging
 
 from openmessaging.model.jobs.table import Adoption, JobTable
+from openmessaging.model.spi import Capability, Driver
 from openmessaging.tasks.store.interface import JobQueue
 
 logger = logging.getLogger("openmessaging.app")
@@ -14,6 +15,15 @@ _ASK_AGAIN = 30.0
 """Seconds after which the owner of a queue is looked up again. It changes when an app is given another group."""
 _REPORT_EVERY = 5.0
 """Seconds between two log lines of a long import."""
+
+
+async def needs_emulation(driver: Driver, queue: str) -> bool:
+    """Return whether a queue has a filter or an `expired_queue`. Its workers then use the state queues themselves."""
+    if not driver.emulated & {Capability.FILTER, Capability.EXPIRY}:
+        return False
+
+    settings = (await driver.describe_queue(queue)).config
+    return bool(settings.get("filter") or settings.get("expired_queue"))
 
 
 class Ownership:

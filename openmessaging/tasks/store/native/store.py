@@ -56,7 +56,7 @@ from openmessaging.tasks.store.batching import Batcher
 from openmessaging.tasks.store.changes import Changes, CompletedGroup
 from openmessaging.tasks.store.groups import GroupReader
 from openmessaging.tasks.store.interface import LIST_STEP, JobFilter, JobQueue, JobStore, JobSubscription
-from openmessaging.tasks.store.native.ownership import Ownership
+from openmessaging.tasks.store.native.ownership import Ownership, needs_emulation
 from openmessaging.tasks.store.native.rows import position_of, to_record, to_row
 from openmessaging.tasks.store.native.writes import Draft, holder_of, refusal_for, size_of, writes_of
 from openmessaging.tasks.store.queues import find_queues
@@ -212,10 +212,8 @@ class NativeJobStore:
             step = "If that is no longer used, remove it with `oms group delete` and restart this worker"
             return f"they are indexed for another group. {step}"
 
-        if self._driver.emulated & {Capability.FILTER, Capability.EXPIRY}:
-            settings = (await self._driver.describe_queue(queue.name)).config
-            if settings.get("filter") or settings.get("expired_queue"):
-                return "the queue has a filter or an expired_queue, which only the emulation applies"
+        if await needs_emulation(self._driver, queue.name):
+            return "the queue has a filter or an expired_queue, which only the emulation applies"
         return None
 
     async def _keep_releasing_delayed(self, queue: JobQueue) -> None:

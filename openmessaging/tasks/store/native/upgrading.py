@@ -7,20 +7,12 @@ from typing import cast
 from openmessaging.drivers.emulation.side_queues import described
 from openmessaging.model.jobs.records import CANCELLATIONS, NOTES, STATES
 from openmessaging.model.jobs.table import JobTable
-from openmessaging.model.spi import Capability, Driver
+from openmessaging.model.spi import Driver
 from openmessaging.tasks.store.interface import JobQueue
+from openmessaging.tasks.store.native.ownership import needs_emulation
 from openmessaging.tasks.store.queues import stem_of
 
 FINISH = "oms upgrade --finish"
-
-
-async def needs_emulation(driver: Driver, queue: str) -> bool:
-    """Return whether a queue has a filter or an `expired_queue`. Its workers then use the state queues themselves."""
-    if not driver.emulated & {Capability.FILTER, Capability.EXPIRY}:
-        return False
-
-    settings = (await driver.describe_queue(queue)).config
-    return bool(settings.get("filter") or settings.get("expired_queue"))
 
 
 async def old_state_queues(driver: Driver, only: str | None = None) -> list[str]:
