@@ -18,6 +18,14 @@ from tests.drivers.postgresql.test_transactions import AWAITED, BLOCKING, engine
 from tests.waiting import PATIENCE, until_async
 
 LEVELS = ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"]
+TRIGGER = """
+    CREATE FUNCTION reindex() RETURNS trigger LANGUAGE plpgsql AS $$
+    BEGIN
+        PERFORM enqueue('reindex', unique_key => 'all');
+        RETURN NULL;
+    END $$;
+    CREATE TRIGGER reindex AFTER UPDATE ON products FOR EACH ROW EXECUTE FUNCTION reindex();
+"""
 
 
 class Shop:
@@ -313,3 +321,46 @@ async def test_a_job_that_enqueues_itself_does_not_run_for_ever(url, dsn):
     async with app:
         handle = await again.aenqueue()
         assert await handle.aresult(PATIENCE) == handle.id
+
+
+async def test_a_job_whose_own_write_fires_its_trigger_runs_once(shop, url, begin, sql):
+    sql(TRIGGER)
+    app = oms.App(url)
+
+    @app.task(name="reindex", unique="all")
+    async def reindex() -> None:
+        connection = begin()
+        connection.execute("UPDATE products SET price = price + 1")
+        connection.commit()
+
+    async with app:
+        handle = await reindex.aenqueue()
+        await handle.aresult(PATIENCE)
+
+    assert sql("SELECT id FROM jobs") == [(handle.id,)]
+
+
+@pytest.mark.parametrize("twin_is", ["waiting", "running"])
+async def test_a_triggers_change_is_seen_although_its_transaction_outlasts_the_job(shop, begin, sql, twin_is):
+    sql(TRIGGER)
+    shop.gate.clear()
+    twin = await shop.send()
+
+    if twin_is == "waiting":
+        connection = begin()
+        connection.execute("UPDATE products SET price = 20")
+
+    async with shop.app:
+        if twin_is == "running":
+            await until_async(lambda: shop.seen)
+            connection = begin()
+            connection.execute("UPDATE products SET price = 20")
+            shop.gate.set()
+            await twin.aresult(PATIENCE)
+
+        shop.gate.set()
+        await shop.run_another_job()
+        connection.commit()
+        await shop.until_idle()
+
+    assert shop.seen == ([20] if twin_is == "waiting" else [10, 20])

@@ -3,6 +3,8 @@
 -- It shares the lock on the key of a job that waits, which keeps claims from starting that job. If the job has started,
 -- the enqueue makes a new one, which takes the key over and follows it. A job can still be cancelled, expire or start
 -- in spite of the lock, so the commit looks at it once more, and stores the enqueue's own job if need be.
+--
+-- The exception is a sender that may not follow a running job. That job takes its enqueue, unless it ends first.
 
 -- The enqueues that the commit has to check, one for each job. No row is ever committed.
 CREATE TABLE job_merges (
@@ -63,6 +65,22 @@ BEGIN
     ON CONFLICT (transaction_id, queue, job_id) DO UPDATE SET request = _request WHERE _request ? 'newest_call';
 END $$;
 
+-- Returns whether a request makes a new job behind one that a worker has.
+CREATE FUNCTION may_follow(_request jsonb, _holder text) RETURNS boolean LANGUAGE plpgsql AS $$
+BEGIN
+    IF _request ? 'is_committing' THEN
+        RETURN true;
+    END IF;
+
+    -- A trigger cannot tell a running job's own writes from others, and following those would never end.
+    IF pg_trigger_depth() > 0 THEN
+        RETURN NOT EXISTS (
+            SELECT FROM job_rows WHERE queue = _request->>'queue' AND id = _holder AND state = 'running'
+        );
+    END IF;
+    RETURN _request->'follows_running' IS DISTINCT FROM 'false';
+END $$;
+
 -- Merges a request into the holder of its unique key. Returns false if it has to try the key again, which it may
 -- have taken over.
 CREATE FUNCTION merge_unique(_request jsonb, _holder text) RETURNS boolean LANGUAGE plpgsql AS $$
@@ -91,7 +109,8 @@ BEGIN
         RETURN true;
     END IF;
 
-    IF _request->'follows_running' = 'false' AND NOT _request ? 'is_committing' THEN
+    IF NOT may_follow(_request, _holder) THEN
+        PERFORM check_at_commit(_request || '{"joins_run": true}', _holder);
         RETURN true;
     END IF;
 
@@ -127,7 +146,7 @@ BEGIN
     RETURN _conflict;
 END $$;
 
--- Returns whether the job into which a request was merged will still run after the commit. It waits for no lock.
+-- Returns whether the job into which a request was merged can still serve it. It waits for no lock.
 CREATE FUNCTION still_serves(_request jsonb, _holder text) RETURNS boolean LANGUAGE plpgsql AS $$
 DECLARE
     _queue text = _request->>'queue';
@@ -149,7 +168,7 @@ BEGIN
     IF _request ? 'newest_call' THEN -- A burst cannot end while its lock is shared, but it can be cancelled.
         RETURN NOT EXISTS (SELECT FROM job_rows WHERE queue = _queue AND id = _holder AND is_cancelled);
     END IF;
-    RETURN holds_key(_lock) AND awaits_claim(_queue, _holder);
+    RETURN holds_key(_lock) AND (_request ? 'joins_run' OR awaits_claim(_queue, _holder));
 END $$;
 
 -- Enqueues again, as the transaction commits. A commit must neither fail nor wait long for another transaction that has
