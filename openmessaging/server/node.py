@@ -230,7 +230,7 @@ class Node:
         driver = await embedded.driver.hold(parse(self.store_url), options)
         self._signer = driver.signer
         if driver.runner is not None:
-            downtime.wait_for_holders(driver.runner)
+            downtime.wait_for_holders(driver.runner, driver.runner.clock.now_ms())
         return driver
 
     async def _close_store(self) -> None:

@@ -126,7 +126,7 @@ def decide_checks(engine: Engine, now_ms: int, producer: str, count: int) -> Ent
 
 def uncounted_checks(engine: Engine, now_ms: int, producer: str, asker: str, count: int) -> list[Prepared]:
     """Up to `count` checks for one asker that need no entry, of about `READ_BYTES` in all."""
-    return _within(engine, islice(engine.prepared.uncounted(producer, asker, now_ms), max(count, 0)))
+    return _within(engine, islice(engine.prepared.uncounted(producer, asker, now_ms, count), max(count, 0)))
 
 
 def give_up_overdue(engine: Engine, now_ms: int) -> Entry | None:
@@ -135,6 +135,8 @@ def give_up_overdue(engine: Engine, now_ms: int) -> Entry | None:
     A message whose dead letter cannot be stored stays undecided.
     """
     state = engine.prepared
+    state.release_lapsed(now_ms)
+
     draft = Draft(engine, engine.limits, now_ms)
     for prepared in state.overdue(now_ms):
         transaction_id = prepared.transaction_id

@@ -1,6 +1,6 @@
 """The state of prepared messages: undecided ones and recent outcomes. The decisions are in `prepared`.
 
-Who holds a message, and who has seen its latest check, is soft state. Producers tell it again with each poll.
+Who holds a message, and who has seen its latest check, is soft state, which a restart forgets.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from typing import Any
 
 import msgspec
 
+from openmessaging.broker.atomic.holds import HOLD_MS, Holds
 from openmessaging.broker.deadlines import Deadlines
 from openmessaging.broker.entry import Prepare
 from openmessaging.broker.offset_set import OffsetSet
@@ -19,8 +20,6 @@ from openmessaging.model.dead_letter import undecided_warning
 from openmessaging.model.driver.transaction import SHARED_PRODUCER_ID
 
 _LOG = logging.getLogger("openmessaging.store")
-HOLD_MS = 5_000
-"""A hold lasts this long after a poll. Producers poll at least every second, and reconnect within two."""
 MAX_DECIDED = 4_096
 """Outcomes remembered, so that repeating one succeeds and contradicting one fails."""
 _AT_ONCE = 1_000
@@ -50,15 +49,6 @@ class Prepared(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Checks issued so far."""
 
 
-class _Hold(msgspec.Struct, gc=False):
-    """A running producer's claim that the work of a prepared message still goes on."""
-
-    asker: str
-    until_ms: int
-    next_ms: int
-    """When the holder itself is asked next."""
-
-
 class PreparedPartition(Partition):
     """The hidden partition of prepared messages. Space before the oldest undecided one can be reclaimed."""
 
@@ -85,11 +75,9 @@ class PreparedMessages:
         self._ends: Deadlines[int] = Deadlines()
         """When each is given up."""
         self._checks: dict[str, Deadlines[int]] = {}
-        """The next checks, by producer id."""
+        """The next checks of the messages that nobody holds, by producer id."""
 
-        self._holds: dict[str, _Hold] = {}
-        self._held_by: dict[str, set[str]] = {}
-        """The transaction ids in `_holds`, by asker."""
+        self._holds = Holds()
         self._quiet_until_ms = 0
         """Until then, no check is counted and nothing is given up."""
         self._shown_to: dict[str, set[str]] = {}
@@ -133,7 +121,7 @@ class PreparedMessages:
 
         self._ends.discard(transaction_id)
         self._cancel_check(prepared)
-        self._drop_hold(transaction_id)
+        self._holds.discard(transaction_id)
         self._shown_to.pop(transaction_id, None)
         self.shown_to_strangers.discard(transaction_id)
         reason = self.giving_up.pop(transaction_id, None)
@@ -147,9 +135,17 @@ class PreparedMessages:
             self.prepared_partition.undecided.remove(prepared.offset, prepared.offset + 1)
 
     def next_end(self) -> int | None:
-        """When the next one is given up, in ms."""
-        earliest = self._ends.earliest()
-        return None if earliest is None else max(earliest, self._quiet_until_ms)
+        """When the next message is given up or the next hold lapses, in ms."""
+        times = [time for time in (self._ends.earliest(), self._holds.next_lapse()) if time is not None]
+        return max(min(times), self._quiet_until_ms) if times else None
+
+    def release_lapsed(self, now_ms: int) -> None:
+        """Leave the messages of silent holders to the checks."""
+        if now_ms < self._quiet_until_ms:
+            return
+
+        for transaction_id in self._holds.lapsed(now_ms):
+            self._release(transaction_id)
 
     def overdue(self, now_ms: int) -> list[Prepared]:
         """The messages whose checks or time have run out."""
@@ -172,45 +168,48 @@ class PreparedMessages:
 
     def hold(self, producer: str, asker: str, held: Iterable[str], now_ms: int) -> None:
         """Replace the transactions that an asker holds open. Those of other producer ids are ignored."""
-        own = {each for each in held if each in self.waiting and self.waiting[each].producer == producer}
-        for transaction_id in self._held_by.get(asker, set()) - own:
-            self._drop_hold(transaction_id)
-            self._set_deadlines(self.waiting[transaction_id])
+        named = set(held)
+        for transaction_id in self._holds.of(asker) - named:
+            self._release(transaction_id)
 
-        for transaction_id in own:
-            prepared = self.waiting[transaction_id]
-            earlier = self._drop_hold(transaction_id)
-            self._holds[transaction_id] = _Hold(asker, now_ms + HOLD_MS, (earlier or prepared).next_ms)
-            self._held_by.setdefault(asker, set()).add(transaction_id)
+        for transaction_id in named.difference(self._holds.of(asker)):
+            prepared = self.waiting.get(transaction_id)
+            if prepared is None or prepared.producer != producer:
+                continue
+
+            self._holds.add(transaction_id, asker)
             self._set_deadlines(prepared)
+            if prepared.limit:
+                self._holds.ask_at(transaction_id, prepared.next_ms)
 
-    def wait_for_holders(self, now_ms: int) -> None:
+        self._holds.renew(asker, now_ms)
+
+    def wait_for_holders(self, resumed_ms: int) -> None:
         """Give producers the time to tell again what they hold, after a restart, a fail-over or a stall."""
         if self.waiting:
-            self._quiet_until_ms = now_ms + HOLD_MS
+            self._quiet_until_ms = max(self._quiet_until_ms, resumed_ms + HOLD_MS)
 
-    def uncounted(self, producer: str, asker: str, now_ms: int) -> Iterator[Prepared]:
+    def uncounted(self, producer: str, asker: str, now_ms: int, count: int) -> Iterator[Prepared]:
         """The checks that an asker gets beside those that are `due`.
 
         These are the checks of what it holds, and the checks of the shared producer id that others have had before it.
         """
-        for transaction_id in sorted(self._held_by.get(asker, ())):
+        for transaction_id in self._holds.due(asker, now_ms, count):
             prepared = self.waiting[transaction_id]
-            if prepared.producer == producer and prepared.limit and self._holds[transaction_id].next_ms <= now_ms:
+            if prepared.producer == producer:  # The caller's rights were checked for this id only.
                 yield prepared
 
         if producer != SHARED_PRODUCER_ID:
             return
         for transaction_id, askers in self._shown_to.items():
-            if asker not in askers and not self._is_held(transaction_id, now_ms):
+            if asker not in askers and transaction_id not in self._holds:
                 yield self.waiting[transaction_id]
 
     def note_shown(self, prepared: Prepared, asker: str | None, now_ms: int, *, counted: bool) -> None:
         """Note that a check goes to an asker, or with None to a client that does not name itself."""
         transaction_id = prepared.transaction_id
-        hold = self._holds.get(transaction_id)
-        if hold is not None and hold.asker == asker:
-            hold.next_ms = now_ms + prepared.interval_ms
+        if transaction_id in self._holds:  # Only its holder is asked.
+            self._holds.ask_at(transaction_id, now_ms + prepared.interval_ms)
 
         if prepared.producer != SHARED_PRODUCER_ID:
             return
@@ -229,30 +228,19 @@ class PreparedMessages:
 
     def _set_deadlines(self, prepared: Prepared) -> None:
         transaction_id = prepared.transaction_id
-        hold = self._holds.get(transaction_id)
-        next_ms = prepared.next_ms if hold is None else max(prepared.next_ms, hold.until_ms)
-
-        if prepared.checks < prepared.limit:
+        if transaction_id in self._holds:
             self._ends.put(transaction_id, prepared.expire_ms)
-            self._checks.setdefault(prepared.producer, Deadlines()).put(transaction_id, next_ms)
+            self._cancel_check(prepared)
+        elif prepared.checks < prepared.limit:
+            self._ends.put(transaction_id, prepared.expire_ms)
+            self._checks.setdefault(prepared.producer, Deadlines()).put(transaction_id, prepared.next_ms)
         else:
-            self._ends.put(transaction_id, min(next_ms, prepared.expire_ms))
+            self._ends.put(transaction_id, min(prepared.next_ms, prepared.expire_ms))
             self._cancel_check(prepared)
 
-    def _is_held(self, transaction_id: str, now_ms: int) -> bool:
-        hold = self._holds.get(transaction_id)
-        return hold is not None and now_ms < hold.until_ms
-
-    def _drop_hold(self, transaction_id: str) -> _Hold | None:
-        hold = self._holds.pop(transaction_id, None)
-        if hold is None:
-            return None
-
-        held = self._held_by[hold.asker]
-        held.remove(transaction_id)
-        if not held:
-            del self._held_by[hold.asker]
-        return hold
+    def _release(self, transaction_id: str) -> None:
+        self._holds.discard(transaction_id)
+        self._set_deadlines(self.waiting[transaction_id])
 
     def _cancel_check(self, prepared: Prepared) -> None:
         checks = self._checks.get(prepared.producer)

@@ -52,10 +52,13 @@ def extend_after_stall_locked(runner: Runner, stalled_ms: int, now_ms: int) -> N
     runner.before_expiry = chain(runner.before_expiry or (), steps)
 
 
-def wait_for_holders(runner: Runner) -> None:
-    """Give a server's clients time to tell which prepared messages they still hold, before any is checked."""
+def wait_for_holders(runner: Runner, opened_ms: int) -> None:
+    """Give the clients of a store that opened at `opened_ms` time to tell which prepared messages they still hold.
+
+    A store without clients does not wait, so that a program which runs only briefly gets its checks.
+    """
     with runner.lock:
-        runner.engine.prepared.wait_for_holders(runner.clock.now_ms())
+        runner.engine.prepared.wait_for_holders(opened_ms)
 
 
 def record_stop(runner: Runner) -> None:

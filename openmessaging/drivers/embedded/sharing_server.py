@@ -14,6 +14,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from openmessaging.broker.maintenance.maintenance import FAILOVER_SNAPSHOT_ENTRIES
+from openmessaging.broker.receiving import downtime
 from openmessaging.broker.store import Store
 from openmessaging.drivers.embedded.aio import EmbeddedDriver
 from openmessaging.drivers.embedded.endpoint import Endpoint, client_name
@@ -41,6 +42,7 @@ class SharingServer:
     def __init__(self, store: Store, endpoint: Endpoint, loop: asyncio.AbstractEventLoop | None = None) -> None:
         self._store = store
         self._endpoint = endpoint
+        self._opened_ms = store.runner.clock.now_ms()
         self._server: Server | None = None
         self._admitting: set[asyncio.Task[None]] = set()
         self._has_own_loop = loop is None
@@ -108,6 +110,8 @@ class SharingServer:
             from openmessaging.endpoint.native.server import Server
             from openmessaging.endpoint.native.settings import Limits
 
+            # A client that comes right after the opening may have lost the previous owner, and so may others.
+            downtime.wait_for_holders(self._store.runner, self._opened_ms)
             self._store.maintenance.snapshot_entries = FAILOVER_SNAPSHOT_ENTRIES
             # A command that only reads has switched this off for itself, and not for the programs that join it.
             self._store.runner.set_auto_create(self._endpoint.address.options.get("auto_create", True))

@@ -1,14 +1,19 @@
 """Prepared messages whose outcome nobody knows: who is asked, what is counted, and what becomes of them."""
 
+from unittest.mock import patch
+
 import pytest
 
-from openmessaging.broker.atomic.prepared_partition import HOLD_MS
+from openmessaging.broker.atomic.holds import HOLD_MS
+from openmessaging.broker.deadlines import Deadlines
+from openmessaging.broker.engine import Engine
 from openmessaging.broker.receiving import downtime
 from openmessaging.drivers.embedded.threads import BlockingEmbeddedDriver
 from openmessaging.model.driver.transaction import Preparation, TransactionCheck
 from openmessaging.model.spi import OutgoingBatch
 from openmessaging.simulation.clock import SimulatedClock
 from tests.broker.stores import QUEUE, open_client, simulated
+from tests.waiting import calls_of
 
 LETTERS = f"{QUEUE}.prepared.dead-letter"
 TIMES = TransactionCheck(first=1, interval=1, limit=2, expire=100)
@@ -76,6 +81,40 @@ def test_a_hold_ends_when_its_producer_is_silent_or_lets_go(shop):
     assert shop.poll("colleague") == ["killed"]
 
 
+def test_renewing_holds_does_no_work_for_each_message(shop):
+    names = [str(number) for number in range(50)]
+    for name in names:
+        shop.prepare(name)
+    shop.poll("worker", *names)
+
+    with calls_of(Deadlines, "put") as moves:
+        shop.poll("worker", *names)
+    assert moves.call_count <= 1
+
+
+def test_a_message_without_checks_is_given_up_once_its_holder_is_silent(shop):
+    batch = OutgoingBatch(QUEUE, None, shop.client.batch("a"))
+    shop.driver.prepare(Preparation(batch, "a", "shop", TransactionCheck(first=1, limit=0)))
+    for _ in range(10):
+        assert shop.poll("worker", "a") == []
+        shop.pass_time(1)
+    assert shop.checks() == {"a": 0}
+
+    shop.pass_time(HOLD)
+    assert shop.client.browse(LETTERS) == ["a"]
+
+
+def test_a_held_message_whose_dead_letter_has_no_place_is_not_tried_at_each_poll(shop, caplog):
+    shop.driver.create_namespace("gone")
+    shop.prepare("a", queue="gone://orders")
+    shop.driver.delete_queue("gone://orders")
+    shop.driver.delete_namespace("gone")
+    for _ in range(110):
+        shop.poll("worker", "a")
+        shop.pass_time(1)
+    assert caplog.text.count("a stays undecided") == 1
+
+
 def test_another_producer_id_cannot_hold_or_see_a_message(shop):
     shop.prepare("a")
     shop.pass_time(1)
@@ -89,13 +128,24 @@ def test_after_a_restart_holders_have_time_to_come_back(shop):
     shop.client.close()
     shop.clock.advance(60)
     shop.open()
-    downtime.wait_for_holders(shop.client.runner)
+    downtime.wait_for_holders(shop.client.runner, shop.clock.now_ms())
 
     assert shop.poll("colleague") == []
     shop.pass_time(HOLD - 1)
     shop.poll("worker", "running")
     shop.pass_time(1)
     assert shop.poll("colleague") == ["orphan"]
+
+
+def test_holders_have_time_to_come_back_after_an_interrupt_has_cost_the_state(shop):
+    shop.prepare("running")
+    shop.poll("worker", "running")
+    batch = OutgoingBatch(QUEUE, None, shop.client.batch("brief"))
+    shop.driver.prepare(Preparation(batch, "brief", "bank", TransactionCheck(expire=1)))
+    with patch.object(Engine, "tick", side_effect=KeyboardInterrupt), pytest.raises(KeyboardInterrupt):
+        shop.pass_time(1)
+
+    assert shop.poll("colleague") == []
 
 
 def test_each_check_without_a_producer_id_reaches_every_producer(shop):

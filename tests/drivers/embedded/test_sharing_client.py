@@ -18,7 +18,11 @@ from openmessaging import blocking
 from openmessaging.drivers.embedded import driver, endpoint
 from openmessaging.drivers.oms import connection
 from openmessaging.model.access_point import parse
+from openmessaging.model.batch import encode_own
+from openmessaging.model.driver.transaction import Preparation
 from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.model.message import Record
+from openmessaging.model.spi import OutgoingBatch
 from openmessaging.storage.lock import LOCK, StoreLock
 from openmessaging.storage.lock import holder as said_holder
 from openmessaging.testing.servers.server import wait_until_stopped
@@ -259,3 +263,17 @@ def test_a_closed_access_point_lets_go(tmp_path):
         with pytest.raises(OMSRuntimeException):
             access_point.create_producer().startup()
         StoreLock.acquire(str(tmp_path)).release()
+
+
+def test_work_that_still_runs_is_not_checked_elsewhere_when_the_owner_ends(tmp_path):
+    times = blocking.transactions.TransactionCheck(first=0)
+    batch = OutgoingBatch("default://orders", None, encode_own([Record(b"paid")], 0))
+    with holder(tmp_path) as process, blocking.connect(url(tmp_path)) as access_point:
+        client = access_point.get_driver()
+        client.prepare(Preparation(batch, "running", "shop", times))
+        client.poll_checks("shop", 0, "worker", ["running"])
+
+        process.communicate()
+        assert len(client.list_transactions()) == 1
+        assert said_holder(str(tmp_path))["pid"] == os.getpid()
+        assert client.poll_checks("shop", 10, "colleague", []) == []
