@@ -16,6 +16,7 @@ from typing import Any, NoReturn, TypeVar, cast
 
 from msgspec.structs import replace
 
+from openmessaging.model.blocking_spi import BlockingDriver
 from openmessaging.model.driver.rpc import Mailboxes
 from openmessaging.model.errors import OMSUnsupportException, unsupported
 from openmessaging.model.spi import (
@@ -69,13 +70,20 @@ def complete_driver(driver: T) -> T:
     if not hasattr(driver, "deliver_direct"):
         _add(driver, "deliver_direct", lambda _: None)
     for method in ("describe_queues", "find_delayed", "pause_group", "limit_group", "read_page", "poll_checks"):
-        if not hasattr(driver, method):
+        if not _implements(driver, method):
             _add(driver, method, partial(_refusing, method))
     if getattr(type(driver), "redrives_by_sending", False):
         _allow_redrive(driver)
     _complete(driver, DriverDefaults)
     _adopt_earlier_switches(driver)
     return driver
+
+
+def _implements(driver: object, method: str) -> bool:
+    """Whether a driver has a method, other than the empty one that it gets by naming the interface as its base."""
+    found = getattr(driver, method, None)
+    declarations = getattr(Driver, method, None), getattr(BlockingDriver, method, None)
+    return found is not None and getattr(found, "__func__", found) not in declarations
 
 
 def _adopt_earlier_switches(driver: Any) -> None:

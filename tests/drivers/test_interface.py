@@ -13,7 +13,7 @@ from openmessaging.drivers.consuming import ForeignSubscription
 from openmessaging.drivers.emulation.driver import EmulatingDriver
 from openmessaging.drivers.interface import complete_driver, complete_factory, complete_subscription
 from openmessaging.model.errors import OMSUnsupportException
-from openmessaging.model.spi import GroupConfig, SubscriptionSpec
+from openmessaging.model.spi import Driver, GroupConfig, SubscriptionSpec
 
 
 def plain():
@@ -83,3 +83,9 @@ async def test_the_earlier_names_of_nack_and_dead_letter():
     assert (partial_driver.bury, consuming.Bury) == (partial_driver.dead_letter, consuming.DeadLetter)
     with pytest.raises(TypeError, match="`dead_letter` and `redelivers`"):
         ForeignSubscription(source, spec, redelivers=True)
+
+
+def test_a_method_that_is_only_inherited_from_the_interface_is_refused():
+    driver = complete_driver(type("Typed", (Driver,), {})())
+    with pytest.raises(OMSUnsupportException, match="poll_checks"):
+        driver.poll_checks("shop", 1, "asker", [])
