@@ -2,29 +2,41 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import logging
+from collections.abc import Callable, Iterator, Sequence
 
 from openmessaging.app.declare.declared import Declared
 from openmessaging.model import dead_letter
 from openmessaging.model.destination import split_name
+from openmessaging.model.jobs.call import DEFAULT_QUEUE, GROUP
 from openmessaging.model.jobs.records import CANCELLATIONS, NOTES, STATES
 from openmessaging.runtime.aio.consuming.consumer import matches
 from openmessaging.tasks.store.interface import JobQueue
+
+logger = logging.getLogger("openmessaging.app")
 
 
 class AppScope:
     """The parts of a system that an app declares. It follows later declarations, and takes the full names of queues.
 
-    An app that declares no function only names a connection, so its whole namespace belongs to it.
+    An app that declares no function and names no queue for its tasks has its whole namespace.
+
+    Args:
+        app: The app.
+        warn: Is told once of each thing that is left out although it may be the app's.
     """
 
-    def __init__(self, app: Declared) -> None:
+    def __init__(self, app: Declared, warn: Callable[[str], object] = logger.warning) -> None:
         self._app = app
+        self._warn = warn
+        self._warnings: set[str] = set()
         self.group = app.group
 
     def task_queues(self) -> list[str]:
-        """Return the queues of the app's tasks."""
-        return [self._full(queue) for queue in self._app.tasks.queues]
+        """Return the queues of the app's tasks, and those that it names for tasks that are yet to be imported."""
+        tasks = self._app.tasks
+        named = [queue for queue in tasks.defaults.queue if queue != DEFAULT_QUEUE]
+        return list(dict.fromkeys(map(self._full, [*tasks.queues, *named])))
 
     def has_group(self, queue: str, group: str | None) -> bool:
         """Return whether the app reads a queue in a group. None stands for any group."""
@@ -39,7 +51,7 @@ class AppScope:
 
     def origin_of(self, queue: str) -> JobQueue | None:
         """Return the queue and group of the app whose dead letters or job states a queue keeps, if it does."""
-        for _, group in self._subscriptions():
+        for group in sorted({group for _, group in self._subscriptions()}):
             endings = [dead_letter.queue_of("", group), *(f".{group}{kind}" for kind in (STATES, CANCELLATIONS, NOTES))]
             for ending in endings:
                 origin = queue.removesuffix(ending)
@@ -56,21 +68,39 @@ class AppScope:
         """Return whether the app declares a schedule."""
         return name in self._app.schedules
 
-    def runs_tasks_in(self, queue: JobQueue) -> bool:
-        """Return whether one of the app's queues has the jobs of tasks, among which those of other apps may be."""
-        return queue.name in self.task_queues() and queue.group in (None, self.group)
+    def declares_task(self, name: str) -> bool:
+        """Return whether the app declares a task."""
+        return name in self._app.tasks.by_name
 
-    def tasks(self) -> list[str]:
-        """Return the names of the app's tasks."""
-        return list(self._app.tasks.by_name)
+    def own_queues(self, queues: Sequence[JobQueue]) -> list[JobQueue]:
+        """Select the app's queues of jobs, and warn of the others in its namespace that its group has read."""
+        own = []
+        for queue in queues:
+            is_in_namespace = split_name(queue.name)[0] == self._app.namespace
+            if self.has_group(queue.name, queue.group):
+                own.append(queue)
+            elif is_in_namespace and queue.group in (None, self.group):
+                step = "If they are the app's, import their tasks, or use the system's URL instead of the app"
+                self._warn_once(f"the jobs in {queue.name} are left out, since the app does not read there. {step}")
+        return own
 
-    def may_have_had(self, task: str) -> bool:
-        """Return whether a task that the app does not declare may have been removed from one of its modules."""
-        if any(task in other.tasks.by_name for other in list(Declared._all)):
+    def spares(self, queue: JobQueue, task: str | None) -> bool:
+        """Return whether an action on many jobs must skip those of a task, and warn if so.
+
+        Apps should not share a queue, but two with default settings do. Only its name then tells whose a task is.
+        """
+        has_tasks_here = bool(self._app.tasks.by_name) and queue.name in self.task_queues()
+        if not has_tasks_here or task is None or task == GROUP or self.declares_task(task):
             return False
 
-        module = task.rpartition(".")[0]
-        return bool(module) and any(name.rpartition(".")[0] == module for name in self.tasks())
+        step = "To include them, select that task by its name"
+        self._warn_once(f"the jobs of {task!r} are skipped, since the app does not declare that task. {step}")
+        return True
+
+    def _warn_once(self, text: str) -> None:
+        if text not in self._warnings:
+            self._warnings.add(text)
+            self._warn(text)
 
     def _subscriptions(self) -> Iterator[tuple[str, str]]:
         """Yield each queue or pattern that the app reads, with its group."""

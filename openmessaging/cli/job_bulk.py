@@ -11,7 +11,7 @@ from openmessaging.cli.failure import FAILED, NOTHING
 from openmessaging.cli.job_options import Source
 from openmessaging.cli.options import confirm
 from openmessaging.cli.output import print_json
-from openmessaging.tasks.admin.bulk import Action, BulkResult, change_matching
+from openmessaging.tasks.admin.bulk import Action, BulkResult, change_matching, without_spared
 from openmessaging.tasks.admin.selection import SEARCHED, Selection, select
 from openmessaging.tasks.catalog import Catalog
 
@@ -38,11 +38,15 @@ def change_all(source: Source, action: Action, selection: Selection, *, yes: boo
 
 
 async def _count(selection: Selection, catalog: Catalog) -> BulkResult:
-    """Return what the result would be if no job were skipped."""
+    """Return what the result would be if all of the changes succeeded."""
     total = BulkResult(cursor="")
     while total.cursor is not None:
         page = await select(catalog, selection, SEARCHED, total.cursor)
-        total = BulkResult(total.changed + len(page.jobs), more=page.more, cursor=page.cursor)
+        jobs = without_spared(catalog, selection, page.jobs)
+        total.changed += len(jobs)
+        total.skipped += len(page.jobs) - len(jobs)
+        total.more = page.more
+        total.cursor = page.cursor
     return total
 
 

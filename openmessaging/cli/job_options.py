@@ -12,6 +12,7 @@ from click.core import ParameterSource
 from msgspec.structs import replace
 
 from openmessaging.cli.options import connection, load_app, store_options, yes_option
+from openmessaging.cli.output import escape_controls
 from openmessaging.model.jobs.types import JobState
 from openmessaging.runtime.aio.access_point import AccessPoint, connect
 from openmessaging.tasks.admin.selection import Selection
@@ -32,23 +33,19 @@ class Source:
     def __init__(self, open_access_point: Callable[[], AccessPoint], scope: Scope | None = None) -> None:
         self._open = open_access_point
         self._scope = scope
-        self._has_warned = False
 
     def run(self, use: Callable[[Catalog], Awaitable[T]]) -> T:
         """Connect, call a function with the jobs, and disconnect."""
 
         async def connected() -> T:
             async with self._open() as access_point, access_point.create_producer() as producer:
-                catalog = Catalog(JobClient(access_point, producer), self._scope)
-                result = await use(catalog)
-
-            if catalog.has_left_out_jobs and not self._has_warned:
-                self._has_warned = True
-                step = "To reach them, give --url instead of --app"
-                click.echo(f"oms: the jobs of tasks that the app does not declare are left out. {step}", err=True)
-            return result
+                return await use(Catalog(JobClient(access_point, producer), self._scope))
 
         return asyncio.run(connected())
+
+
+def _warn(text: str) -> None:
+    click.echo(f"oms: {escape_controls(text)}", err=True)
 
 
 def _named(_: click.Context, __: click.Parameter, words: tuple[str, ...]) -> Named | None:
@@ -87,7 +84,7 @@ def source_options(command: Command) -> Command:
         # As with `oms run`, only --url overrides the app's own URL, and OMS_URL does not.
         is_given = click.get_current_context().get_parameter_source("url") is ParameterSource.COMMANDLINE
         loaded = load_app(app, url if is_given else None)
-        return command(source=Source(loaded._connect, AppScope(loaded)), **others)
+        return command(source=Source(loaded._connect, AppScope(loaded, _warn)), **others)
 
     return with_source
 

@@ -19,8 +19,6 @@ from openmessaging.server.http.api.queues import NamespaceList, NewNamespace, Ne
 from openmessaging.server.http.api.timers import ScheduleList, ScheduleView
 from openmessaging.server.http.protocol.request import Request
 from openmessaging.server.http.protocol.router import Route
-from openmessaging.tasks.catalog import Catalog
-from openmessaging.tasks.store.interface import JobQueue
 
 _ELSEWHERE = "Use `oms dashboard` or the command line, which reach the whole system"
 
@@ -28,9 +26,8 @@ _ELSEWHERE = "Use `oms dashboard` or the command line, which reach the whole sys
 class Confinement:
     """Refuses the requests for what belongs to other apps, and leaves that out of lists."""
 
-    def __init__(self, scope: AppScope, catalog: Catalog) -> None:
+    def __init__(self, scope: AppScope) -> None:
         self._scope = scope
-        self._catalog = catalog
 
     def confined(self, route: Route) -> Route:
         """Return a route that stays within the app."""
@@ -67,7 +64,8 @@ class Confinement:
         if group is not None and not self._has_group(queue, group):
             raise _foreign(f"the group {group:.200} of {queue}")
 
-        if request.method not in SAFE_METHODS and await self._is_shared(request, queue, group):
+        changes_whole_queue = group is None and request.method not in SAFE_METHODS
+        if changes_whole_queue and await self._is_shared(request, queue):
             step = f"Retry or cancel this app's jobs on the page Jobs. {_ELSEWHERE}"
             raise error(Code.FORBIDDEN, f"another app uses {queue} too, and this would affect it", next_step=step)
 
@@ -78,28 +76,26 @@ class Confinement:
     def _has_group(self, queue: str, group: str) -> bool:
         return self._scope.has_group(queue, group) or self._scope.origin_of(queue) is not None
 
-    async def _is_shared(self, request: Request, queue: str, group: str | None) -> bool:
-        """Return whether a change of a group, or of a whole queue if that is None, would reach another app."""
-        if group is None:
-            try:
-                groups = await request.driver.list_groups(queue)
-            except OMSDestinationException:
-                return False
-            if not all(self._has_group(queue, each.name) for each in groups):
-                return True
-
-        jobs = self._scope.origin_of(queue) or JobQueue(queue, group or self._scope.group)
-        return await self._catalog.is_shared(jobs)
+    async def _is_shared(self, request: Request, queue: str) -> bool:
+        """Return whether a group that is not the app's reads a queue."""
+        try:
+            groups = await request.driver.list_groups(queue)
+        except OMSDestinationException:
+            return False
+        return not all(self._has_group(queue, each.name) for each in groups)
 
     async def _has_schedule(self, request: Request, name: str) -> bool:
         if self._scope.declares_schedule(name):
             return True
 
         spec = await request.driver.read_schedule(name)
+        if not self._scope.has_queue(spec.queue):
+            return False
+
         task = (spec.record.properties or {}).get(TASK)
-        if task is not None and spec.queue in self._scope.task_queues():
-            return task in self._scope.tasks()
-        return self._scope.has_queue(spec.queue)
+        if task is None or self._scope.declares_task(str(task)):
+            return True
+        return not await self._is_shared(request, spec.queue)
 
     # ---- answers -----------------------------------------------------------------------------------------------------
 
@@ -117,7 +113,7 @@ class Confinement:
     async def _own_schedules(self, request: Request, schedules: list[ScheduleView]) -> list[ScheduleView]:
         """Select the app's schedules. There may be thousands, so their tasks are read only in a shared queue."""
         queues = {each.queue for each in schedules if self._scope.has_queue(each.queue)}
-        shared = {queue for queue in queues if await self._is_shared(request, queue, None)}
+        shared = {queue for queue in queues if await self._is_shared(request, queue)}
 
         found = []
         for schedule in schedules:

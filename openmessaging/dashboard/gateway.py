@@ -39,9 +39,8 @@ class _Mounted(ClientApplication):
 
     def __init__(self, app: App, connection: Connection, driver: Driver, *, read_only: bool) -> None:
         scope = AppScope(app)
-        catalog = Catalog(connection.jobs, scope)
-        self._confinement = Confinement(scope, catalog)
-        super().__init__(catalog, connection.producer, driver, read_only=read_only)
+        self._confinement = Confinement(scope)
+        super().__init__(Catalog(connection.jobs, scope), connection.producer, driver, read_only=read_only)
 
     def _routes(self, has_messages: bool) -> list[Route]:
         return [self._confinement.confined(route) for route in super()._routes(has_messages)]

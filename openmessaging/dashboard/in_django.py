@@ -34,7 +34,7 @@ def url_patterns(gateway: Gateway) -> list[URLPattern]:
 
 
 def _discover_tasks(gateway: Gateway) -> None:
-    """Declare all tasks of `django.tasks`, as a worker does. The dashboard shows only the jobs of declared tasks."""
+    """Declare all tasks of `django.tasks`, as a worker does. They tell the dashboard which queues are the app's."""
     registries = sys.modules.get("openmessaging.django.registry")  # Older versions of Django cannot import it.
     if registries is not None:
         registries.discover_tasks_of(gateway.app)

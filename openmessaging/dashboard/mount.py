@@ -18,8 +18,8 @@ class Dashboard:
     urlpatterns = [path("jobs/", dashboard.urls)]  # In FastAPI: site.mount("/jobs", dashboard)
     ```
 
-    The dashboard uses the app's connection. It shows the app's own queues, groups and schedules, and the jobs of the
-    tasks that this process has imported. It refuses cross-site requests.
+    The dashboard uses the app's connection. It shows the jobs, groups and schedules of the app's own queues, as far as
+    this process has imported the tasks and listeners that declare them. It refuses cross-site requests.
 
     Args:
         app: The app whose jobs are shown. It does not need to run in this process.

@@ -11,16 +11,9 @@ import msgspec
 from msgspec.structs import replace
 
 from openmessaging.model.destination import check_name
-from openmessaging.model.errors import (
-    Code,
-    OMSDestinationException,
-    OMSSecurityException,
-    OMSUnsupportException,
-    bad_argument,
-    error,
-)
+from openmessaging.model.errors import Code, OMSDestinationException, OMSSecurityException, bad_argument, error
 from openmessaging.model.formats.codec import JsonCodec
-from openmessaging.model.jobs.call import DEFAULT_QUEUE, GROUP, JOIN, TaskCall
+from openmessaging.model.jobs.call import DEFAULT_QUEUE, TaskCall
 from openmessaging.model.jobs.types import (
     ENDED,
     IntervalCount,
@@ -42,13 +35,10 @@ from openmessaging.tasks.request import request_by_name
 from openmessaging.tasks.store.interface import JobFilter, JobQueue
 
 T = TypeVar("T")
-OfTask = TypeVar("OfTask", JobRow, JobCount, IntervalCount)
 
 _LOOK_AGAIN = 0.5
 """Seconds between two searches for the group of a job that waits for its first worker."""
 _SMALLEST_SCAN = 500
-_NO_TASK = (None, GROUP, JOIN)
-"""The tasks of the jobs that do not tell which app has sent them."""
 
 
 class Scope(Protocol):
@@ -58,9 +48,8 @@ class Scope(Protocol):
 
     def task_queues(self) -> list[str]: ...  # noqa: D102
     def has_group(self, queue: str, group: str | None) -> bool: ...  # noqa: D102
-    def runs_tasks_in(self, queue: JobQueue) -> bool: ...  # noqa: D102
-    def tasks(self) -> list[str]: ...  # noqa: D102
-    def may_have_had(self, task: str) -> bool: ...  # noqa: D102
+    def own_queues(self, queues: Sequence[JobQueue]) -> list[JobQueue]: ...  # noqa: D102
+    def spares(self, queue: JobQueue, task: str | None) -> bool: ...  # noqa: D102
 
 
 class ListedJob(msgspec.Struct, frozen=True):
@@ -120,14 +109,11 @@ class Rows(msgspec.Struct, frozen=True):
 class Catalog:
     """The jobs of all queues. In all methods, None for `queue` or `group` stands for any.
 
-    With the `scope` of an app, it has only the jobs in that app's queues and groups. Several apps may share both, so
-    the jobs of tasks that the app does not declare are left out too.
+    With the `scope` of an app, it has only the jobs in that app's queues and groups.
     """
 
     def __init__(self, client: JobClient, scope: Scope | None = None) -> None:
-        self._scope = scope
-        self.has_left_out_jobs = False
-        """Whether a call has met jobs in the app's queues that may be another app's."""
+        self.scope = scope
         self.access_point = client.access_point
         self.store = client.store
         self._client = client
@@ -150,8 +136,6 @@ class Catalog:
             found_in, job = await self._client.find(queues, job_id)
             if found_in is None and queues != await self.queues(queue, group, job_id):
                 continue  # Its first worker has just run it.
-            if found_in is not None and not await self._has_task(found_in, job.task):
-                return None, JobRecord(job_id, JobState.UNKNOWN)
 
             if found_in is None or job.state in ENDED or not searches.left:
                 break
@@ -173,12 +157,13 @@ class Catalog:
 
         Raises OMSSecurityException if no queue may be read.
         """
+        store = await self.store()
         queues = await self.queues(queue, group)
         scan = max(wanted.scan // max(len(queues), 1), min(wanted.scan, _SMALLEST_SCAN))
 
         async def read(each: JobQueue) -> list[JobPage]:
             filters = [replace(wanted, state=state, scan=scan) for state in states or [wanted.state]]
-            return [page for one in filters for page in await self._pages(each, one)]
+            return [await store.page(each, one) for one in filters]
 
         jobs: list[QueuedRow] = []
         more = False
@@ -190,33 +175,16 @@ class Catalog:
         more |= len(jobs) > len(newest)
         return Rows(newest, more, newest[-1].row.cursor if more and newest else None)
 
-    async def _pages(self, queue: JobQueue, wanted: JobFilter) -> list[JobPage]:
-        """Return pages that together have the newest jobs of a queue that match a filter and are in the scope."""
-        store = await self.store()
-        scope = self._scope
-        is_removed_task = scope is not None and wanted.task is not None and scope.may_have_had(wanted.task)
-
-        page = await store.page(queue, wanted)
-        own = page.jobs if is_removed_task else await self._in_scope(queue, page.jobs)
-        if scope is None or len(own) == len(page.jobs):
-            return [page]
-        if wanted.task is not None or not page.more:
-            return [JobPage(own, False)]
-
-        # Another app may have a long backlog here, which the index of tasks skips.
-        return [await store.page(queue, replace(wanted, task=task)) for task in scope.tasks()]
-
     async def count(self, queue: str | None) -> dict[JobQueue, list[JobCount]]:
         """Count the jobs of each queue by task and state. Raises as `page` and `JobStore.count`."""
         store = await self.store()
-        found = await _from_readable(await self.queues(queue), store.count)
-        return {each: await self._in_scope(each, counts) for each, counts in found.items()}
+        return await _from_readable(await self.queues(queue), store.count)
 
     async def timeline(self, queue: str | None, intervals: Intervals) -> list[IntervalCount]:
         """Count the done and failed jobs by task and interval. Raises as `count`."""
         store = await self.store()
         found = await _from_readable(await self.queues(queue), lambda each: store.timeline(each, intervals))
-        return [count for each, counts in found.items() for count in await self._in_scope(each, counts)]
+        return [count for counts in found.values() for count in counts]
 
     async def enqueue(
         self, queue: str, group: str | None, task: str, call: TaskCall, options: Mapping[str, Any]
@@ -238,13 +206,7 @@ class Catalog:
     async def cancel(self, job_id: str, queue: str | None, group: str | None) -> bool:
         """Cancel a job, as `App.cancel_job` does. Raises `ErrorKind.BAD_ARGUMENT` if its group is not known."""
         store = await self.store()
-        candidates = await self.queues(queue, group, job_id)
-        if self._scope is not None:
-            for candidate, job in (await store.get(candidates, job_id)).items():
-                if not await self._has_task(candidate, job.task):
-                    return False
-
-        for candidate in candidates:
+        for candidate in await self.queues(queue, group, job_id):
             if candidate.group is None and await store.get([candidate], job_id):
                 name = await self._group_of(candidate.name, group)
                 await store.prepare(JobQueue(candidate.name, name, KEEP_RESULTS))  # Its first worker corrects that.
@@ -276,10 +238,10 @@ class Catalog:
         """
         store = await self.store()
         name = None if queue is None else self.access_point.full(queue)
-        if self._scope is None:
+        if self.scope is None:
             found = await store.queues(name, job_id)
         else:
-            found = await self._queues_of_app(self._scope, name, job_id)
+            found = await self._queues_of_app(self.scope, name, job_id)
         found = [each for each in found if group is None or each.group in (None, group)]
 
         if name and not found:
@@ -308,7 +270,7 @@ class Catalog:
             known = []
 
         if group is None and not known:
-            group = None if self._scope is None else self._scope.group
+            group = None if self.scope is None else self.scope.group
         if group is not None and (group in known or not known):
             return check_name(group, "group")
         if group is None and len(known) == 1:
@@ -316,24 +278,6 @@ class Catalog:
 
         text = f"the workers of {queue} are in {' and '.join(known)}" if known else f"no worker of {queue} has run yet"
         raise bad_argument(text, next_step="Name the app's group, which is `default` unless it sets one", field="group")
-
-    # ---- staying within an app ---------------------------------------------------------------------------------------
-
-    async def is_shared(self, queue: JobQueue) -> bool:
-        """Return whether a queue has jobs of tasks that the app does not declare, or too many jobs to tell."""
-        if self._scope is None or not self._scope.runs_tasks_in(queue):
-            return False
-
-        store = await self.store()
-        known = {*self._scope.tasks(), *_NO_TASK}
-        try:
-            served = [each for each in await self.queues(queue.name) if self._scope.runs_tasks_in(each)]
-            counts = [count for each in served for count in await store.count(each)]
-        except OMSDestinationException:
-            return False
-        except OMSUnsupportException:
-            return True
-        return any(count.task not in known for count in counts)
 
     async def _queues_of_app(self, scope: Scope, name: str | None, job_id: str) -> list[JobQueue]:
         """Return what `JobStore.queues` does, within an app. Raises `ErrorKind.NOT_FOUND` for another app's queue."""
@@ -351,32 +295,13 @@ class Catalog:
                     with suppress(OMSDestinationException, OMSSecurityException):
                         found += await store.queues(missing)
 
-        own = [each for each in found if scope.has_group(each.name, each.group)]
+        own = scope.own_queues(found)
         if not self.access_point.is_own:
             return own
 
         # Where only the workers of another group have run, all of the app's jobs are still waiting.
         unserved = {each.name for each in found} - {each.name for each in own}
         return own + [JobQueue(queue, None) for queue in scope.task_queues() if queue in unserved]
-
-    async def _in_scope(self, queue: JobQueue, items: list[OfTask]) -> list[OfTask]:
-        """Return those of a queue's jobs or counts that belong to the app."""
-        if self._scope is None:
-            return items
-
-        own = {task for task in {item.task for item in items} if await self._has_task(queue, task)}
-        return [item for item in items if item.task in own]
-
-    async def _has_task(self, queue: JobQueue, task: str | None) -> bool:
-        """Return whether the jobs of a task in one of the app's queues belong to the app."""
-        scope = self._scope
-        if scope is None or not scope.runs_tasks_in(queue) or task in scope.tasks():
-            return True
-        if task in _NO_TASK and not await self.is_shared(queue):
-            return True
-
-        self.has_left_out_jobs = True
-        return False
 
 
 def decode_any_job(record: JobRecord, queue: JobQueue | None) -> Job[Any]:

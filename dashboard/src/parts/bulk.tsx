@@ -77,7 +77,7 @@ function Progress({ order, close }: { order: BulkOrder; close: () => void }) {
       {!ended && <progress aria-label="Progress" {...(total ? { value: handled, max: total } : {})} />}
       <div role="status">
         {!ended && <p>{total ? `${count(handled)} of ${count(total)}` : count(handled)} so far. Leaving this page stops it.</p>}
-        {sum.skipped > 0 && <p>Skipped {count(sum.skipped)}: no longer in that state{action === ACTIONS.retry && ", without a dead letter, or with a unique key that another job holds"}.</p>}
+        {sum.skipped > 0 && <p>Skipped {count(sum.skipped)}: no longer in that state, or of a task that the app does not declare{action === ACTIONS.retry && ", or without a dead letter, or with a unique key that another job holds"}.</p>}
         {ended && sum.more && <p>{sum.cursor ? "The others were left as they are." : "This system has no index, so older jobs were not searched."}</p>}
       </div>
       <Failure text={failure} />

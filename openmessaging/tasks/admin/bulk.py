@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from openmessaging.model.errors import Code, OMSRuntimeException, bad_argument
 from openmessaging.model.jobs.types import JobState
 from openmessaging.tasks.admin.selection import PAGE, Selection, select
-from openmessaging.tasks.catalog import Catalog
+from openmessaging.tasks.catalog import Catalog, QueuedRow
 from openmessaging.tasks.store.interface import JobQueue
 
 _CONCURRENCY = 25
@@ -72,8 +72,18 @@ async def change_matching(catalog: Catalog, action: Action, selection: Selection
             return replace(result, more=True, cursor=page.jobs[start - 1].row.cursor)
 
         batch = page.jobs[start : start + _CONCURRENCY]
-        await _tally(result, (_change(catalog, action, job.id, queue, selection.group) for job, queue in batch))
+        jobs = without_spared(catalog, selection, batch)
+        result.skipped += len(batch) - len(jobs)
+        await _tally(result, (_change(catalog, action, job.id, queue, selection.group) for job, queue in jobs))
     return result
+
+
+def without_spared(catalog: Catalog, selection: Selection, jobs: list[QueuedRow]) -> list[QueuedRow]:
+    """Leave out the jobs of tasks that the catalog's app does not declare, unless the selection names their task."""
+    scope = catalog.scope
+    if scope is None or selection.task is not None:
+        return jobs
+    return [each for each in jobs if not scope.spares(each.queue, each.row.task)]
 
 
 async def change_by_id(

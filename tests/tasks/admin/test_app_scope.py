@@ -16,9 +16,9 @@ from starlette.routing import Mount
 import openmessaging as oms
 from openmessaging.cli.job import command
 from openmessaging.dashboard import Dashboard
-from tests.waiting import PATIENCE
+from tests.waiting import PATIENCE, until_async
 
-LAYOUTS = ["namespace", "queue", "group", "nothing"]
+LAYOUTS = ["namespace", "queue"]
 """What sets the other team's app apart."""
 
 
@@ -71,8 +71,12 @@ async def with_jobs(shop, hr, layout):
         assert await hr.states() == before
 
 
+async def invoke(*words, answer=None):
+    return await asyncio.to_thread(CliRunner().invoke, command, [*words, "--app", "the_shop:app"], answer)
+
+
 async def oms_job(*words):
-    result = await asyncio.to_thread(CliRunner().invoke, command, [*words, "--app", "the_shop:app", "--json"])
+    result = await invoke(*words, "--json")
     return json.loads(result.stdout) if result.stdout else result.exception
 
 
@@ -122,6 +126,20 @@ async def test_a_mounted_dashboard_changes_only_the_jobs_of_its_app(two_teams):
             assert (await browser.post("job-cancellations", json={"all": True})).json()["changed"] == 2
 
 
+@pytest.mark.parametrize("two_teams", ["group"], indirect=True)
+async def test_in_a_shared_queue_jobs_are_changed_only_for_the_group_of_the_app(two_teams):
+    async with two_teams as teams, browser_of(teams.shop.app) as browser:
+        hr = teams.hr
+        assert {job["group"] for job in (await oms_job("list"))["jobs"]} == {"default"}
+        assert (await oms_job("cancel", "--all", "--yes"))["cancelled"] == 2
+
+        await oms_job("cancel", hr.queue, hr.waiting[0].id, "--group", hr.app.group)
+        await oms_job("retry", hr.failed.id)
+        await browser.delete(f"jobs/{hr.failed.id}")
+        await oms_job("cancel", "--all", "--yes", "--task", "hr.work")
+
+
+@pytest.mark.parametrize("two_teams", [*LAYOUTS, "group"], indirect=True)
 async def test_a_mounted_dashboard_changes_no_queue_or_schedule_of_another_app(two_teams):
     async with two_teams as teams:
         shop, hr = teams.shop, teams.hr
@@ -157,18 +175,101 @@ async def test_a_mounted_dashboard_changes_no_queue_or_schedule_of_another_app(t
                 assert (await browser.post(f"queues/{shop.queue.partition('://')[2]}/purge")).status_code == 200
 
 
-async def test_the_jobs_of_a_removed_task_are_reached_by_its_name(new_app, monkeypatch):
+@asynccontextmanager
+async def with_undeclared_task(new_app, monkeypatch):
+    """Yield an app, and the team whose task it lacks: that was removed, is imported later, or is another app's."""
+    url = new_app()._given_url
+    shop = Team(url, "shop", new_app.queue)
+    mail = Team(url, "mail", new_app.queue)
+    monkeypatch.setitem(sys.modules, "the_shop", SimpleNamespace(app=shop.app))
+    await mail.fail_one()
+
+    async with shop.app.sending(), mail.app.sending():
+        shop.waiting = [await shop.task.aenqueue()]
+        mail.waiting = [await mail.task.aenqueue() for _ in range(3)]
+        yield shop, mail
+
+
+async def test_commands_reach_an_undeclared_task_in_a_queue_of_their_app(new_app, monkeypatch):
+    async with with_undeclared_task(new_app, monkeypatch) as (_, mail):
+        assert len((await oms_job("list"))["jobs"]) == 5
+        assert [(row["task"], row["waiting"]) for row in await oms_job("count")] == [("mail.work", 3), ("shop.work", 1)]
+        assert (await oms_job("show", mail.failed.id))["state"] == "failed"
+
+        assert (await oms_job("cancel", mail.waiting[0].id))["cancelled"]
+        assert (await oms_job("cancel", "--all", "--yes", "--task", "mail.work"))["cancelled"] == 2
+        assert (await oms_job("retry", mail.failed.id))["retried"]
+
+
+async def test_a_mounted_dashboard_reaches_an_undeclared_task_in_a_queue_of_its_app(new_app, monkeypatch):
+    async with with_undeclared_task(new_app, monkeypatch) as (shop, mail), browser_of(shop.app) as browser:
+        assert len((await browser.get("jobs")).json()["jobs"]) == 5
+        assert (await browser.post("job-retries", json={"ids": [mail.failed.id]})).json()["changed"] == 1
+
+        schedule = f"mail-{uuid.uuid4().hex}"
+        await mail.app.aadd_schedule(schedule, mail.task.step(), every=86_400)
+        assert (await browser.delete(f"schedules/{schedule}")).status_code == 204
+        assert (await browser.post(f"queues/{new_app.queue}/purge")).status_code == 200
+
+
+async def test_a_bulk_action_skips_an_undeclared_task_and_says_so(new_app, monkeypatch):
+    async with with_undeclared_task(new_app, monkeypatch) as (shop, mail):
+        asked = await invoke("cancel", "--all", answer="y\n")
+        assert "Cancel 1 job(s)?" in asked.stderr
+        assert asked.stdout.endswith("cancelled 1, skipped 3\n")
+        assert asked.stderr.count("'mail.work'") == 1
+
+        assert (await invoke("retry", "--all")).stdout == "retried 0, skipped 1\n"
+        async with browser_of(shop.app) as browser:
+            result = (await browser.post("job-cancellations", json={"all": True})).json()
+            assert (result["changed"], result["skipped"]) == (0, 3)
+
+        assert await mail.states() == ["failed", "waiting", "waiting", "waiting"]
+
+
+async def test_a_queue_that_may_be_the_apps_is_not_left_out_in_silence(new_app, monkeypatch, caplog):
+    url = new_app()._given_url
+    shop = Team(url, "shop", new_app.queue)
+    mail = Team(url, "mail", f"{new_app.queue}-mail")
+    monkeypatch.setitem(sys.modules, "the_shop", SimpleNamespace(app=shop.app))
+    await mail.fail_one()
+
+    assert mail.queue in (await invoke("list")).stderr
+    async with shop.app.sending(), browser_of(shop.app) as browser:
+        caplog.clear()
+        for _ in range(2):
+            assert (await browser.get("jobs")).json()["jobs"] == []
+        assert caplog.text.count(mail.queue) == 1
+
+
+async def test_an_app_that_has_imported_no_task_stays_in_the_queue_that_it_names(two_teams, monkeypatch):
+    async with two_teams as teams:
+        queue = teams.shop.queue.partition("://")[2]
+        bare = oms.App(teams.shop.app._given_url, tasks={"queue": queue})
+        monkeypatch.setitem(sys.modules, "the_shop", SimpleNamespace(app=bare))
+        assert (await oms_job("cancel", "--all", "--yes"))["cancelled"] == 2
+
+
+async def test_listeners_and_cron_functions_belong_to_their_app(new_app, monkeypatch):
     shop = Team(new_app()._given_url, "shop", new_app.queue)
     monkeypatch.setitem(sys.modules, "the_shop", SimpleNamespace(app=shop.app))
-    await shop.fail_one()
+    orders = f"{new_app.queue}-orders"
 
-    removed = shop.app.task(name="shop.removed")(shop.work)
-    async with shop.app.sending():
-        await removed.aenqueue()
-    del shop.app.tasks.by_name["shop.removed"]
+    @shop.app.listener(orders, group="audit", keep_results=60)
+    async def audit(body: bytes):
+        pass
 
-    assert (await oms_job("cancel", "--all", "--yes"))["cancelled"] == 0
-    assert (await oms_job("cancel", "--all", "--yes", "--task", "shop.removed"))["cancelled"] == 1
+    @shop.app.cron(every=86_400, name=f"{new_app.queue}-tick")
+    async def tick():
+        pass
+
+    async with shop.app, browser_of(shop.app) as browser:
+        await shop.app.send(orders, b"")
+        [job] = (await until_async(lambda: oms_job("list", "--state", "done"), lambda found: found["jobs"]))["jobs"]
+        assert job["group"] == "audit"
+
+        [schedule] = (await browser.get("schedules")).json()["schedules"]
+        assert schedule["queue"] in [each["name"] for each in (await browser.get("queues")).json()["queues"]]
 
 
 async def test_a_queue_without_a_worker_has_the_jobs_of_its_app(new_app, monkeypatch):

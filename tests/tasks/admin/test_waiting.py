@@ -7,7 +7,6 @@ from openmessaging.jobs import Debounce, Limit, group
 from openmessaging.model.jobs.call import TaskCall
 from openmessaging.tasks import presence
 from openmessaging.tasks.admin.waiting import wait_reasons
-from openmessaging.tasks.catalog import Catalog
 from tests.tasks.admin.conftest import on_every_store
 from tests.waiting import PATIENCE, until_async
 
@@ -16,7 +15,7 @@ HOUR = 3600
 
 async def waits_for(billing, job_id, *kinds):
     async def reasons():
-        catalog = Catalog(billing.app._job_client())  # That of the app would leave out an unknown task.
+        catalog = billing.catalog
         return await wait_reasons(catalog, *await catalog.record(job_id, billing.queue, None))
 
     return await until_async(reasons, lambda found: tuple(each.kind for each in found) == kinds)
