@@ -35,6 +35,8 @@ if TYPE_CHECKING:
 NAME = "in-hand"
 _SLOTS = 2_048
 """The slots of the file. They are taken in turn, but never from a lease that is still held."""
+_FEW_SLOTS = 32
+"""How many slots are tried while there are more leases than slots, so that not every fetch searches a full file."""
 _LEASE = Struct("<8Q")
 _BOUNDS = Struct("<2Q")
 _BOUNDS_AT = _LEASE.size - _BOUNDS.size
@@ -62,7 +64,7 @@ class _Slot(NamedTuple):
 class InFlightTracker:
     """Writes the in-flight file, in the process that owns the store.
 
-    It is thread-safe, because each lease belongs to one consumer.
+    It is thread-safe, because each lease belongs to one consumer, and each step through the slots to one thread.
 
     Args:
         disk: The file system.
@@ -124,8 +126,9 @@ class InFlightTracker:
         return progress
 
     def _take_slot(self, owner: _Progress) -> int | None:
-        """Give a lease the next slot whose own lease has ended. Return its number, or None if there is none."""
-        for _ in range(_SLOTS):
+        """Give a lease the next slot whose own lease has ended. Return its number, or None if none is found."""
+        may_be_full = len(self._engine.leases) > _SLOTS
+        for _ in range(_FEW_SLOTS if may_be_full else _SLOTS):
             place = next(self._places)
             before = self._owners[place]
             if before is not None and before.lease_id in self._engine.leases:

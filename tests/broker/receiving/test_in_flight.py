@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import random
 import subprocess
 import sys
@@ -106,6 +107,20 @@ def test_a_long_lease_keeps_its_record_while_thousands_of_others_come_and_go() -
 
     runner.flush()
     assert life.killed() == {0: 1, 1: 0, 2: 0, 3: 0, 4: 0}
+
+
+def test_a_full_file_is_not_searched_for_every_further_lease(monkeypatch: pytest.MonkeyPatch) -> None:
+    life = Life()
+    records = [Record(b"") for _ in range(3_000)]
+    batch = encode(records, shared=encode_shared({}), born_ms=0, producer_id=2, first_sequence=0)
+    life.store.runner.send([OutgoingBatch(QUEUE, None, batch)])
+    for _ in range(2_500):
+        life.fetch(1)
+
+    places = itertools.count()
+    monkeypatch.setattr(life.in_flight_tracker, "_places", places)
+    life.fetch(1)
+    assert next(places) < 100
 
 
 def test_what_kills_at_once_is_a_dead_letter_in_the_end() -> None:
