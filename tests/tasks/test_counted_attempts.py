@@ -99,12 +99,11 @@ def worker(directory, **variables):
             os.killpg(process.pid, signal.SIGKILL)
 
 
-def python(directory, code):
+def python(directory, code, **variables):
     """Run code beside the app, in a process that does not keep the directory of the store."""
     command = [sys.executable, "-c", f"from jobs import *\n{code}"]
-    done = subprocess.run(
-        command, cwd=directory, env=child_environment(), stdout=subprocess.PIPE, text=True, check=True
-    )
+    environment = {**child_environment(), **variables}
+    done = subprocess.run(command, cwd=directory, env=environment, stdout=subprocess.PIPE, text=True, check=True)
     return done.stdout.split()
 
 
