@@ -187,9 +187,11 @@ async def test_a_busy_worker_keeps_no_job_from_an_idle_one(each_job_store):
 async def test_a_healthy_job_gets_its_turn_among_retries(queue_of_other):
     app = oms.App(memory(), concurrency=1)
     calls = []
+    has_started = asyncio.Event()
 
     @app.task(retry=oms.Backoff(0, max_delivery=50))
     async def failing():
+        await has_started.wait()  # The first queue is already served while the second is being opened.
         calls.append("failing")
         raise oms.Retry
 
@@ -203,6 +205,7 @@ async def test_a_healthy_job_gets_its_turn_among_retries(queue_of_other):
                 await failing.aenqueue()
             handle = await healthy.aenqueue()
         async with app:
+            has_started.set()
             await handle.aresult(PATIENCE)
 
     assert calls.index("healthy") <= 21
