@@ -24,7 +24,6 @@ function Job.describe(job)
   return string.format('{"due_ms":%.0f,', row.due) .. string.sub(described, 2)
 end
 
--- Returns a job's call, or false. Until its first attempt, only its message may have it.
 -- Returns the job of a member, or nil after removing a member whose row is gone or elsewhere.
 function Index.find(queue, index, member)
   local job = Job.find(queue, Index.job_id(member))

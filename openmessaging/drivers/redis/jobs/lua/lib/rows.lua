@@ -89,6 +89,7 @@ function Job.keep_call(job, message)
   if not job.row.has_newest_call then Job.set_field(job, 'call', message.fields.body or '') end
 end
 
+-- Returns a job's call, or false. Until its first attempt, only its message may have it.
 function Job.call(job)
   local body = call('HGET', job.key, 'call')
   if body or not job.row.entry then return body end
