@@ -3,16 +3,33 @@
 from __future__ import annotations
 
 import asyncio
+import logging
+from collections.abc import Iterator
+from contextlib import contextmanager
 
 import click
+import msgspec
 
 from openmessaging.cli.options import confirm, connection, store_options, yes_option
 from openmessaging.cli.output import counted, print_json
-from openmessaging.model.access_point import UPGRADE_AT, UpgradeTime
+from openmessaging.model.access_point import UPGRADE_AT, AccessPoint, UpgradeTime
 from openmessaging.model.spi import Capability
 from openmessaging.runtime.aio.access_point import connect
 from openmessaging.runtime.drivers import resolve
-from openmessaging.tasks.store.native.upgrading import FINISH, finish_upgrade, old_state_queues
+from openmessaging.tasks.store.native.upgrading import FINISH, finish_upgrade, kept_state_queues, old_state_queues
+
+_OLD = "Each change of a job is still copied to these queues, which 0.4.0 reads:"
+_KEPT = "These queues stay, because no upgraded worker has indexed their jobs yet, or because their workers need them:"
+
+
+class Report(msgspec.Struct):
+    """The state of an upgrade."""
+
+    finished: bool = False
+    old_queues: list[str] = []
+    """The state queues that only 0.4.0 reads. If the upgrade was finished, they are deleted."""
+    kept_queues: list[str] = []
+    """The other state queues of tasks."""
 
 
 @click.command("upgrade")
@@ -25,29 +42,31 @@ def command(finish: bool, yes: bool, url: str | None, as_json: bool) -> None:
     Without --finish, this upgrades the schema as the first worker would, and earlier releases keep working. It also
     lists the queues to which jobs are still copied for 0.4.0.
 
-    With --finish, it deletes those queues. Stop all processes of 0.4.0 first. PostgreSQL refuses them afterwards.
+    With --finish, it deletes those queues. Stop all processes of 0.4.0 first. PostgreSQL refuses them afterwards, and
+    Redis cannot.
 
     \b
     oms upgrade --finish --url postgresql://localhost/shop
     """
-    state_queues = asyncio.run(_upgrade(url, finish=finish, yes=yes))
+    with _showing_migrations():
+        report = asyncio.run(_upgrade(url, finish=finish, yes=yes))
 
     if as_json:
-        print_json({"finished": finish and state_queues is not None, "old_queues": state_queues or []})
-    elif state_queues is None:
+        print_json(report or Report())
+    elif report is None:
         print("This system needs no such step.")
-    elif finish:
-        print(f"The format of 0.4.0 has ended; {counted(len(state_queues), 'queue')} deleted.")
-    elif state_queues:
-        print("The format is up to date. Each change of a job is still copied to these queues, which 0.4.0 reads:")
-        print(_indented(state_queues))
-        print(f"Once no process of 0.4.0 is left and you will not go back, run `{FINISH}`.")
+    elif report.finished:
+        print(f"The format of 0.4.0 has ended; {counted(len(report.old_queues), 'queue')} deleted.")
+        print(_listed(_KEPT, report.kept_queues), end="")
     else:
         print("The format is up to date.")
+        print(_listed(_KEPT, report.kept_queues) + _listed(_OLD, report.old_queues), end="")
+        if report.old_queues:
+            print(f"Once no process of 0.4.0 is left and you will not go back, run `{FINISH}`.")
 
 
-async def _upgrade(url: str | None, *, finish: bool, yes: bool) -> list[str] | None:
-    """Return the state queues that only 0.4.0 reads or has read, or None for a system without a job table."""
+async def _upgrade(url: str | None, *, finish: bool, yes: bool) -> Report | None:
+    """Upgrade a system, and return what was found. Returns None for a system without a job table."""
     where, attributes, emulate = connection(url, create=False)
     attributes[UPGRADE_AT] = UpgradeTime.CONNECTING
 
@@ -58,18 +77,43 @@ async def _upgrade(url: str | None, *, finish: bool, yes: bool) -> list[str] | N
     # Only these emulations show the settings of a queue whose workers still need its state queues.
     async with connect(where, attributes, emulate=[Capability.FILTER, Capability.EXPIRY]) as access_point:
         driver = await access_point.get_driver()
-        state_queues = await old_state_queues(driver)
+        old_queues = await old_state_queues(driver)
+        report = Report(finish, old_queues, await kept_state_queues(driver, old_queues))
 
         if finish:
-            confirm(_question(resolve(where, attributes).url, state_queues), yes)
-            await finish_upgrade(driver, state_queues)
-        return state_queues
+            confirm(_question(resolve(where, attributes), report), yes)
+            await finish_upgrade(driver, old_queues)
+        return report
 
 
-def _question(url: str, state_queues: list[str]) -> str:
-    deletion = f"These queues will be deleted:\n{_indented(state_queues)}\n" if state_queues else ""
-    return f"{deletion}0.4.0 will no longer work on {url}, and there is no way back. Finish the upgrade?"
+def _question(system: AccessPoint, report: Report) -> str:
+    if system.driver == "redis":
+        effect = f"0.4.0 must never run on {system.url} again. Redis cannot refuse it, and it would run cancelled jobs."
+    else:
+        effect = f"0.4.0 will be refused on {system.url}, and there is no way back."
+
+    queues = _listed(_KEPT, report.kept_queues) + _listed("These queues will be deleted:", report.old_queues)
+    return f"{queues}{effect} Finish the upgrade?"
 
 
-def _indented(names: list[str]) -> str:
-    return "\n".join(f"  {name}" for name in names)
+def _listed(heading: str, names: list[str]) -> str:
+    """Return the lines of a list with its heading, or nothing for an empty list."""
+    if not names:
+        return ""
+    return f"{heading}\n" + "".join(f"  {name}\n" for name in names)
+
+
+@contextmanager
+def _showing_migrations() -> Iterator[None]:
+    """Write to standard error what the driver does to PostgreSQL's schema."""
+    logger = logging.getLogger("openmessaging.postgresql")
+    handler = logging.StreamHandler()
+    level = logger.level
+
+    logger.addHandler(handler)
+    logger.setLevel(logging.INFO)
+    try:
+        yield
+    finally:
+        logger.removeHandler(handler)
+        logger.setLevel(level)

@@ -46,6 +46,10 @@ def upgrade(url, *arguments):
     return json.loads(command(url, "upgrade", "--json", *arguments).stdout)
 
 
+def report(*, finished, old=(), kept=()):
+    return {"finished": finished, "old_queues": list(old), "kept_queues": list(kept)}
+
+
 def queues_of(url):
     with oms.blocking.connect(url) as access_point:
         return access_point.resource_manager().list_queues()
@@ -99,7 +103,7 @@ FINISHED = {"twin": "unique", "results": ["done", [1, 2], "unique", "delayed"], 
 def test_the_fourth_release_takes_all_jobs_back_until_the_upgrade_is_finished(url):
     Release(released(FOURTH), url).run(run_one_job)
     Release(ROOT, url).run(leave_jobs)
-    assert upgrade(url) == {"finished": False, "old_queues": STATE_QUEUES}
+    assert upgrade(url) == report(finished=False, old=STATE_QUEUES)
 
     assert Release(released(FOURTH), url, upgraded=True).run(finish_jobs) == FINISHED
 
@@ -109,8 +113,8 @@ def test_finishing_deletes_the_old_queues_and_the_fifth_release_still_takes_all_
     Release(released(FOURTH), url).run(run_one_job)
     Release(ROOT, url).run(leave_jobs)
 
-    assert upgrade(url, "--finish", "--yes") == {"finished": True, "old_queues": STATE_QUEUES}
-    assert upgrade(url, "--finish", "--yes") == {"finished": True, "old_queues": []}
+    assert upgrade(url, "--finish", "--yes") == report(finished=True, old=STATE_QUEUES)
+    assert upgrade(url, "--finish", "--yes") == report(finished=True)
     assert not set(STATE_QUEUES) & set(queues_of(url))
 
     assert Release(released(FIFTH), url, upgraded=True).run(finish_jobs) == FINISHED
@@ -169,9 +173,9 @@ def test_finishing_keeps_the_state_queues_that_are_the_only_copy(url):
     Release(released(FOURTH), url).run(other_app)
     assert asyncio.run(filtered_and_listening()) == 7
     before = queues_of(url)
-    assert {f"default://{name}.job-states" for name in ("reports.default", "filtered.default")} <= set(before)
+    kept = sorted(name.replace("tasks", queue) for name in STATE_QUEUES for queue in ("reports", "filtered"))
 
-    assert upgrade(url, "--finish", "--yes") == {"finished": True, "old_queues": []}
+    assert upgrade(url, "--finish", "--yes") == report(finished=True, kept=kept)
     assert queues_of(url) == before
     assert asyncio.run(filtered_and_listening()) == 7
 
@@ -193,8 +197,23 @@ async def test_redis_refuses_this_release_once_a_later_one_has_ended_its_format(
     assert "format 3" in (await asyncio.to_thread(command, url, "upgrade", "--finish", "--yes", code=1)).stderr
 
 
+@on("postgresql")
+def test_upgrading_says_what_it_has_changed_and_which_queues_wait_for_a_worker(url):
+    Release(released(FOURTH), url).run(run_one_job)
+
+    first = command(url, "upgrade")
+    assert "was upgraded from version 1 to" in first.stderr
+    assert all(name in first.stdout for name in STATE_QUEUES)
+    assert command(url, "upgrade").stderr == ""
+
+
+@on("redis")
+def test_the_question_says_that_redis_cannot_refuse_the_fourth_release(url):
+    assert "Redis cannot refuse it" in command(url, "upgrade", "--finish", answer="n\n", code=1).stderr
+
+
 @on("directory")
 def test_a_store_of_our_own_needs_no_step(url):
     Release(ROOT, url).run(run_one_job)
 
-    assert upgrade(url, "--finish") == {"finished": False, "old_queues": []}
+    assert upgrade(url, "--finish") == report(finished=False)

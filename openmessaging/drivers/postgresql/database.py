@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import socket
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -18,6 +19,8 @@ from openmessaging.drivers.postgresql.retries import Retries
 from openmessaging.model.access_point import UpgradeTime
 from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.model.spi import Durability
+
+logger = logging.getLogger("openmessaging.postgresql")
 
 OLDEST = 13
 LOCK_TIMEOUT = "1s"
@@ -154,7 +157,7 @@ async def _migrate(
         return found
 
     if found.version == 0:
-        action = "set up or used"
+        action = "set up"
     elif found.version < migrations.VERSION:
         action = f"upgraded from version {found.version} to {migrations.VERSION}"
     else:
@@ -163,6 +166,8 @@ async def _migrate(
     with _naming_missing_rights(schema, facts["role"], action):
         await connection.execute(_BEFORE_MIGRATION + migrations.script(schema))
         row = await connection.fetchrow(_INSTALLATION.format(schema=schema))
+
+    logger.info("the schema %s was %s", schema, action)
     return _Installation(row["id"], row["version"])
 
 

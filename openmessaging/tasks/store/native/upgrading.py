@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Container
 from typing import cast
 
 from openmessaging.drivers.emulation.side_queues import described
@@ -33,6 +34,15 @@ async def old_state_queues(driver: Driver, only: str | None = None) -> list[str]
         names = [stem_of(JobQueue(queue, owner)) + suffix for suffix in (STATES, NOTES, CANCELLATIONS)]
         found += [name for name in names if await described(driver, name)]
     return found
+
+
+async def kept_state_queues(driver: Driver, old: Container[str]) -> list[str]:
+    """Return the state queues of tasks that are not among the `old` ones, since they are the only copy."""
+    names = [name for namespace in await driver.list_namespaces() for name in await driver.list_queues(namespace)]
+
+    stems_of_tasks = [name.removesuffix(NOTES) for name in names if name.endswith(NOTES)]  # A listener has no notes.
+    of_tasks = {stem + suffix for stem in stems_of_tasks for suffix in (STATES, NOTES, CANCELLATIONS)}
+    return [name for name in names if name in of_tasks and name not in old]
 
 
 async def finish_upgrade(driver: Driver, state_queues: list[str]) -> None:
