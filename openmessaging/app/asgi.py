@@ -20,7 +20,7 @@ from openmessaging.app.describe.asyncapi import document
 from openmessaging.app.describe.page import page
 from openmessaging.endpoint.exposition import CONTENT_TYPE, background_failures, text
 from openmessaging.endpoint.window_metrics import LAG, WindowStatus, families, status_of
-from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.system.loops import keep_accepting
 from openmessaging.system.supervisor import failure_counts
 from openmessaging.system.threads import in_thread
@@ -175,7 +175,7 @@ async def _lifespan(app: App, receive: Any, send: Any) -> None:
 async def served(get: Callable[[str], Awaitable[Answer]], host: str, port: int) -> AsyncIterator[int]:
     """Answer with `get`, which takes a path, inside the block. Yields the port; 0 picks a free one.
 
-    Raises OSError when the port is taken.
+    Raises `Code.CANNOT_BUILD_AN_ACCESS_POINT` if it cannot listen there.
     """
 
     async def on_connection(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -195,7 +195,12 @@ async def served(get: Callable[[str], Awaitable[Answer]], host: str, port: int) 
             writer.close()
 
     keep_accepting()
-    server = await asyncio.start_server(on_connection, host, port)
+    try:
+        server = await asyncio.start_server(on_connection, host, port)
+    except (OSError, ValueError) as cause:
+        step = "Give another address as --health, or stop the process that listens there"
+        raise error(Code.CANNOT_BUILD_AN_ACCESS_POINT, f"cannot listen: {cause}", next_step=step) from cause
+
     try:
         yield server.sockets[0].getsockname()[1]
     finally:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 from sqlglot import Token, TokenType, exp
 from sqlglot.errors import ParseError
 from sqlglot.parser import Parser
@@ -161,7 +163,9 @@ class _Reader:
         if len(parts) == 1:
             return tree.Property(name=parts[0], **place)
         if len(parts) > 2 or parts[0] not in ("header", "property"):
-            step = f'A property with a dot in its name is written in quotes: "{".".join(parts)}"'
+            before = re.search(r"(?:\w+-)*\Z", self._text[: place["start"]][-100:])  # as in dead-letter.reason
+            name = (before[0] if before else "") + ".".join(parts)
+            step = f'A property with a dot in its name is written in quotes: "{name}"'
             raise self._refuse(node, f"{parts[0]} is neither header nor property", step)
         if parts[0] == "property":
             return tree.Property(name=parts[1], **place)

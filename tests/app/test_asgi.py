@@ -107,6 +107,13 @@ async def test_both_servers_answer_head_as_get_without_a_body(path: str) -> None
         assert await ask(port, f"HEAD {path} HTTP/1.1\r\n\r\n".encode()) == whole + b"\r\n\r\n"
 
 
+async def test_a_health_port_that_is_taken_is_refused_with_advice() -> None:
+    get = Endpoints(application()).get
+    async with served(get, "127.0.0.1", 0) as port:
+        with pytest.raises(oms.OMSRuntimeException, match=rf"cannot listen.*{port}.*--health"):
+            await served(get, "127.0.0.1", port).__aenter__()
+
+
 def counting(url: str) -> oms.App:
     app = oms.App(url)
     app.window("clicks", sends_to="totals", size=10, time="at", idle=None, sql="select count(*) as n from clicks")

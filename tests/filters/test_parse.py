@@ -106,3 +106,9 @@ def test_the_case_of_keywords_and_the_layout_do_not_matter(seed: int) -> None:
         text.replace(" AND ", "\n and\t").replace(" OR ", " /* or */ or ").replace("NOT ", "not ")
     )
     assert other.evaluate(row) is compile_condition(text).evaluate(row)
+
+
+@pytest.mark.parametrize("name", ["order.id", "dead-letter.transaction"])
+def test_the_advice_to_quote_a_name_with_a_dot_has_the_whole_name(name: str) -> None:
+    with pytest.raises(OMSRuntimeException, match=f'in quotes: "{name}"'):
+        parse(f"price > 1 AND {name} = 'x'")
