@@ -3,7 +3,6 @@
 import asyncio
 import json
 import math
-import time
 from datetime import UTC, datetime
 
 import httpx
@@ -21,7 +20,7 @@ from openmessaging.runtime.listener import retry_delay
 from openmessaging.tasks.request import single_request
 from tests.waiting import PATIENCE
 
-IN_MILLISECONDS = time.time() * 1000
+IN_MILLISECONDS = 1_799_000_000_000.0
 YEAR_9999 = datetime(9999, 12, 31, tzinfo=UTC)
 TOO_FAR = [IN_MILLISECONDS, YEAR_9999, math.inf, -math.inf, math.nan]
 STORED_DUE_TIMES_MS = [10**14 + 1, int(YEAR_9999.timestamp() * 1000), int(IN_MILLISECONDS * 1000), 9 * 10**18]
