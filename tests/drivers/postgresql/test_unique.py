@@ -220,6 +220,18 @@ async def test_the_commit_enqueues_the_newest_call_of_a_cancelled_burst(new_shop
 
 
 @read_committed
+async def test_a_long_burst_in_one_transaction_rewrites_no_row(new_shop, begin):
+    shop = new_shop(unique=False, debounce=Debounce(0.01, key=lambda text="": "all"))
+    await shop.send()
+    connection = begin()
+    for _ in range(3):
+        await shop.enqueue_in(connection)
+
+    # Each further enqueue would have to read through all the versions of such a row.
+    assert connection.execute("SELECT relname FROM pg_stat_xact_user_tables WHERE n_tup_upd > 0").fetchall() == []
+
+
+@read_committed
 async def test_overlapping_transactions_cannot_hold_a_job_for_ever(shop, begin):
     await shop.send()
     earlier, later = begin(), begin()
