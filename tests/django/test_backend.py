@@ -1,6 +1,7 @@
 """The backend for `django.tasks`."""
 
 import asyncio
+import json
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -13,13 +14,14 @@ from django.core.management import CommandError, call_command, get_commands
 from django.db import transaction
 from django.tasks import default_task_backend, signals, task, task_backends
 from django.tasks.exceptions import InvalidTask, InvalidTaskBackend, TaskResultDoesNotExist
-from django.test import override_settings
+from django.test import RequestFactory, override_settings
 from django.utils import timezone
 from django.utils.module_loading import import_string
 
 import openmessaging as oms
 from openmessaging.app.describe.feature_calls import feature_calls
 from openmessaging.cli import root
+from openmessaging.dashboard import Dashboard
 from openmessaging.django import registry
 from openmessaging.django.backend import app_of
 from openmessaging.django.calling import priority_of
@@ -298,6 +300,20 @@ def test_an_eager_backend_returns_the_finished_result(name, shop, heard):
         for result in (chosen.enqueue(1), async_to_sync(chosen.aenqueue)(1)):
             assert result.return_value == chosen.get_result(result.id).return_value == [1, {}]
     assert heard == ["READY", "RUNNING", "SUCCESSFUL"] * 2
+
+
+async def test_a_mounted_dashboard_shows_the_jobs_of_tasks_that_its_process_has_not_used(shop):
+    async with app_of("default").sending():
+        result = await shop.echo.aenqueue(1)
+
+        # Another entry has an app of its own, in which no task is declared yet.
+        with override_settings(TASKS={"default": entry(title="site")}, ALLOWED_HOSTS=["testserver"]):
+            site = task_backends["default"].app
+            patterns, _, _ = Dashboard(site, allow=lambda _: True).urls
+            async with site.sending():
+                response = await asyncio.to_thread(patterns[0].callback, RequestFactory().get("/v1/jobs"), "v1/jobs")
+
+    assert [job["id"] for job in json.loads(response.content)["jobs"]] == [result.id]
 
 
 def test_hooks_add_properties(shop, start):

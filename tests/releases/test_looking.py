@@ -4,15 +4,19 @@ import json
 import sys
 from contextlib import closing
 
+import httpx
 import psycopg2
 import pytest
 import redis
 
+import openmessaging as oms
+from openmessaging.cli.options import connection
 from openmessaging.drivers.postgresql import migrations
 from openmessaging.runtime.drivers import resolve
+from openmessaging.server.standalone import dashboard
 from tests.cli.conftest import invoke, logging_as_before
 from tests.released import FOURTH, since
-from tests.releases.shop import HOUR
+from tests.releases.shop import HOUR, PATIENCE
 from tests.releases.upgrading import on
 
 pytestmark = pytest.mark.slow
@@ -40,9 +44,32 @@ LOOKS = {
     "job count": "echo",
     "job errors": "out of paper",
     "job show done": "done",
+    "job show done --app looked_at:app": "done",
+    "job count --app looked_at:app": "echo",
     "check looked_at:app": "can run",
 }
 """Commands, each with a text that it shows after `fill`."""
+PAGES = {
+    "namespaces": "default",
+    "queues": "default://orders",
+    "queues/orders": "default://orders",
+    "queues/orders/delayed": "",
+    "queues/orders/messages": "two pizzas",
+    "groups": "default://tasks",
+    "queues/tasks/groups/default": "default://tasks",
+    "queues/tasks/groups/default/dead-letters": "out of paper",
+    "schedules": "billing",
+    "schedules/billing": "billing",
+    "jobs": "out of paper",
+    "jobs?state=failed": "out of paper",
+    "jobs/done": "echo",
+    "jobs/failed": "out of paper",
+    "job-counts": "echo",
+    "job-errors": "out of paper",
+    "job-timeline": "echo",
+    "job-workers": "default://tasks",
+}
+"""The same for the routes of `oms dashboard`."""
 
 
 async def fill(shop):
@@ -78,7 +105,7 @@ def version(url, postgresql_server):
 
     def read():
         dsn = f"postgresql://postgres@127.0.0.1:{postgresql_server.database_port}/local"
-        with closing(psycopg2.connect(dsn)) as connection, connection.cursor() as cursor:
+        with closing(psycopg2.connect(dsn)) as database, database.cursor() as cursor:
             cursor.execute("SELECT FROM pg_namespace WHERE nspname = %s", [schema])
             if not cursor.rowcount:
                 return None
@@ -102,6 +129,25 @@ def test_looking_at_postgresql_shows_everything_and_keeps_the_schemas_version(re
     command("delayed", "list", "orders")
     assert "two pizzas" in command("sql", "select * from orders")
     assert version() == before
+
+
+@with_each_release
+@on("postgresql+emulated")
+async def test_a_dashboard_shows_everything_and_keeps_the_schemas_version(release, url, version):
+    release.run(fill)
+    before = version()
+
+    where, attributes, emulate = connection(url, create=False)
+    async with (
+        oms.connect(where, attributes, emulate=emulate) as access_point,
+        dashboard(access_point, "127.0.0.1", 0) as address,
+        httpx.AsyncClient(base_url=f"{address}/v1/", timeout=PATIENCE, trust_env=False) as client,
+    ):
+        for route, expected in PAGES.items():
+            response = await client.get(route)
+            assert response.is_success, f"{route}: {response.text}"
+            assert expected in response.text, route
+            assert version() == before, route
 
 
 @with_each_release
