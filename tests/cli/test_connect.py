@@ -369,8 +369,9 @@ def test_replay_says_why_unreadable_input_stays(oms_cli: Oms):
 
 
 def test_the_status_of_an_applied_pipeline_imports_none_of_its_modules(oms_cli: Oms):
-    Path("steps.py").write_text("def read(context, *, size: int):\n    yield size\n")
-    oms_cli("connect", "apply", write(source={"type": "steps:read", "size": 1}))
-    del sys.modules["steps"]
+    # Not `steps`: once other tests have put the examples on the path, a second module of that name gets another.
+    Path("applied.py").write_text("def read(context, *, size: int):\n    yield size\n")
+    oms_cli("connect", "apply", write(source={"type": "applied:read", "size": 1}))
+    del sys.modules["applied"]
     oms_cli("connect", "status", "p")
-    assert "steps" not in sys.modules
+    assert "applied" not in sys.modules
