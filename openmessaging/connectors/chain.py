@@ -84,7 +84,7 @@ class Chain:
     @cached_property
     def guard(self) -> Guard | None:
         """What checks that hidden values stay hidden; None if no step hides any."""
-        if not any(step.hides or step.selects_fields for step in self.steps):
+        if not any(step.may_hide for step in self.steps):
             return None
         return Guard(self.steps, self._ends)
 

@@ -80,6 +80,8 @@ class Context:
     """Tells whether the transforms of a source may select or route rows by a column."""
     _withheld: Callable[[Record], Collection[str]] | None = field(default=None, init=False, repr=False, compare=False)
     """Returns the columns of a record's table that the transforms of a source hide, and that no offset should have."""
+    _ignored: Callable[[Record], Collection[str]] | None = field(default=None, init=False, repr=False, compare=False)
+    """Returns the columns of a record's table that the transforms of a source remove without reading them."""
     _changed: asyncio.Event = field(default_factory=asyncio.Event, init=False, repr=False, compare=False)
 
     def commit(self, offsets: Mapping[str, Any]) -> None:

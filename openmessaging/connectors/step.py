@@ -61,10 +61,13 @@ class Step:
         self.selects_fields: bool = getattr(built_in, "_selects_fields", False)
         self.keeps_fields: bool = getattr(built_in, "_keeps_fields", False)
         self.unpacks_values: bool = getattr(built_in, "_unpacks_values", self.is_custom)
+        self.invents_names: bool = getattr(built_in, "_invents_names", False)
         self.works_on_key: bool = getattr(built_in, "_on_key", False)
 
         self.hides = bool(self.hidden_fields or self.kept_fields)
         """Whether it masks or removes fields that its settings name, or fail to name."""
+        self.may_hide = self.hides or self.selects_fields
+        """Whether a value may be missing from its results on purpose."""
         self.hides_data = self.hides and not self.works_on_key
         self.check_result: Callable[[Record], None] | None = None
         """Is called with each record that it makes, and raises ConnectException if that must not go on."""

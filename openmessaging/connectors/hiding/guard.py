@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterator, Mapping, Sequence
-from functools import partial
+from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
+from functools import lru_cache, partial
 from typing import Any
 
 from msgspec.structs import replace
 
 from openmessaging.connectors.captured import ADDED, MIGRATIONS, read_added, table_of, write_added
 from openmessaging.connectors.hiding import renames
-from openmessaging.connectors.hiding.leaks import Leak, Way, find_leaks
+from openmessaging.connectors.hiding.leaks import Leak, Way, find_leaks, letters_of
 from openmessaging.connectors.hiding.renames import Definition, Doubt
-from openmessaging.connectors.hiding.trace import Trace, merged, surely_skips
+from openmessaging.connectors.hiding.trace import Trace, merged, structs_in, will_apply
 from openmessaging.connectors.interface import ConnectException
 from openmessaging.connectors.migrations import names_in, names_of, note_of, read_migrations, write_migrations
 from openmessaging.connectors.pipeline.copies import Ends
@@ -40,12 +40,13 @@ class Guard:
         self._steps = steps
         self._ends = ends
         self._depth = 1 + max((path.count(".") for step in steps for path in step.hidden_fields), default=0)
+        self._may_matter = _name_test(steps)
         self._leaks: dict[Hashable, list[Leak]] = {}
         """By the first step and the shape of a record."""
         self._traces: dict[Hashable, Trace] = {}
         self._notes: dict[Hashable, dict[str, str]] = {}
-        self._checked: dict[str, Hashable] = {}
-        """The columns and migrations of each table's last row."""
+        self._checked: dict[str, tuple[Hashable, list[Doubt]]] = {}
+        """The columns and migrations of each table's last row, and the doubts about them."""
         self._saved: set[Definition] = set()
         self._guessed: list[tuple[Leak, str, str]] = []
         """The leaks that the results of the current record must rule out, each with the table and the value."""
@@ -106,8 +107,8 @@ class Guard:
     def _check_shape(self, start: int, table: str, record: Record, *, is_table: bool) -> None:
         """Check a record that is about to pass through the steps from the number `start` on."""
         columns = _column_names(record.schema) if record.schema else ()
-        fields = _shape(record.data, self._depth)
-        shape = start, table, record.queue, columns, fields, _shape(record.key, 1), _shape(record.extensions, 1)
+        fields = self._shape(record.data, self._depth)
+        shape = start, table, record.queue, columns, fields, _key_shape(record), tuple(record.extensions or ())
         leaks = self._leaks.get(shape)
         if leaks is None:
             leaks = self._find_leaks(start, record, is_table=is_table)
@@ -116,11 +117,23 @@ class Guard:
         for leak in leaks:
             # A table's next row may meet the condition. Other records need not have the same fields.
             is_for_others = not is_table and leak.way is not Way.CONDITION
-            if is_for_others and surely_skips(self._steps[start:], leak.step, record):
+            if is_for_others and will_apply(self._steps[start:], leak.step, record) is False:
                 continue
             if not leak.is_guessed:
                 raise ConnectException(leak.explain(table))
             self._guessed.append((leak, table, str(_value_at(record, leak))))
+
+    def _shape(self, value: Any, depth: int) -> Hashable:
+        """Return the names of a value's fields that may matter, down to some depth."""
+        if isinstance(value, list):
+            value = merged(structs_in(value))
+        if not isinstance(value, dict):
+            return None
+
+        names = tuple(filter(self._may_matter, value))
+        if depth == 1:
+            return names
+        return tuple([(name, self._shape(value[name], depth - 1)) for name in names])
 
     def _find_leaks(self, start: int, record: Record, *, is_table: bool) -> list[Leak]:
         trace = Trace(self._steps[start:], record, self._depth)
@@ -138,14 +151,24 @@ class Guard:
 
     def _check_definition(self, table: str, row: Record, note: str | None, *, is_table: bool) -> None:
         columns = _column_names(row.schema or UNKNOWN)
-        if not columns or self._checked.get(table) == (columns, note):
+        if not columns:
             return
 
-        for step, text in self._doubts(table, row, note, is_table=is_table):
-            if is_table or not surely_skips(self._steps, step, row):
+        checked, doubts = self._checked.get(table, (None, []))
+        is_new = checked != (columns, note)
+        if is_new:
+            doubts = list(self._doubts(table, row, note, is_table=is_table))
+
+        # A file's rows pass until one meets the condition of a step that is in doubt.
+        for step, text in doubts:
+            if is_table or will_apply(self._steps, step, row) is not False:
                 raise ConnectException(text)
 
-        self._checked[table] = columns, note
+        self._checked[table] = (columns, note), doubts
+        if is_new and not doubts:
+            self._keep_definition(table, row, columns, is_table=is_table)
+
+    def _keep_definition(self, table: str, row: Record, columns: tuple[str, ...], *, is_table: bool) -> None:
         last = self.definitions.get(table)
         trace = self._trace(row, columns)
         if not (is_table or trace.listed):  # a file of another kind
@@ -185,15 +208,27 @@ class Guard:
         return self._traces[shape]
 
 
-def _shape(value: Any, depth: int) -> Hashable:
-    """Return the names of a value's fields, down to some depth."""
-    if isinstance(value, list):
-        value = merged([item for item in value if isinstance(item, dict)])
-    if not isinstance(value, dict):
+def _name_test(steps: Sequence[Step]) -> Callable[[Any], bool]:
+    """Return a test of whether some step may name a field, in any spelling.
+
+    The other fields are no part of a record's shape. Otherwise optional fields would give each record its own.
+    """
+    built_in = [step for step in steps if not step.is_custom]
+    if any(step.may_read_any or step.invents_names for step in built_in):
+        return lambda _: True
+
+    texts = [text for step in built_in for text in (step.settings_text or "", *step.hidden_fields)]
+    named = " ".join(map(letters_of, texts))
+    return lru_cache(_CACHED)(lambda name: letters_of(str(name)) in named)
+
+
+def _key_shape(record: Record) -> Hashable:
+    """Return the names of a key's fields, each with whether the data has that field, and the same value in it."""
+    if not isinstance(record.key, dict):
         return None
-    if depth == 1:
-        return tuple(value)
-    return tuple([(name, _shape(item, depth - 1)) for name, item in value.items()])
+
+    data = record.data if isinstance(record.data, dict) else {}
+    return tuple([(name, name in data, str(data.get(name)) == str(value)) for name, value in record.key.items()])
 
 
 def _value_at(record: Record, leak: Leak) -> Any:

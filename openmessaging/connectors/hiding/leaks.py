@@ -79,9 +79,11 @@ def find_leaks(trace: Trace, ends: Ends, *, is_table: bool) -> list[Leak]:
         for visit in run.visits:
             if visit.step.hides and not visit.is_guessed:
                 leaks += _misspelt(visit, run.passing - named)
+
+            key_becomes_columns = is_table and ends.writes_tables and "" not in run.data
             if visit.step.works_on_key:
                 leaks += _left_in_data(visit, run) if is_table else ()
-            elif ends.passes_keys and (visit.step.hides or (is_table and ends.writes_tables and "" not in run.data)):
+            elif ends.passes_keys and (visit.step.hides or key_becomes_columns):
                 leaks += _copied(visit, run, trace.key_only)
 
     return list(dict.fromkeys(leaks))
@@ -94,6 +96,11 @@ def folded(name: str) -> str:
     return _SEPARATORS.sub("", plain)
 
 
+def letters_of(text: str) -> str:
+    """Return the letters and digits of a text, as all its spellings have them."""
+    return "".join(filter(str.isalnum, folded(text)))
+
+
 def _misspelt(visit: Visit, unlisted: set[Origin]) -> Iterator[Leak]:
     """Yield the values that pass because a step lacks a field, which it has under another name."""
     step = visit.step
@@ -102,8 +109,8 @@ def _misspelt(visit: Visit, unlisted: set[Origin]) -> Iterator[Leak]:
             continue
         for path, origins in visit.fields.items():
             for origin in sorted(origins & unlisted):
-                # The second name is the column's own, before any step has renamed it.
-                if _is_spelling(wanted, path, visit) or folded(wanted) == folded(".".join(origin)):
+                was_renamed = folded(wanted) == folded(".".join(origin)) and not visit.has_fields(path)
+                if was_renamed or _is_spelling(wanted, path, visit):
                     yield Leak(Way.SPELLING, step, origin, wanted, path)
 
     if step.works_on_key or not visit.hidden:
@@ -121,8 +128,8 @@ def _is_spelling(wanted: str, path: str, visit: Visit) -> bool:
         return True
 
     above = [wanted[:at] for at, letter in enumerate(wanted) if letter == "."]
-    has_fields = any(each.startswith(f"{path}.") for each in visit.fields)
-    return not has_fields and any(each not in visit.fields and folded(each) == folded(path) for each in above)
+    is_above = any(each not in visit.fields and folded(each) == folded(path) for each in above)
+    return is_above and not visit.has_fields(path)
 
 
 def _copied(visit: Visit, run: Run, key_only: set[Origin]) -> Iterator[Leak]:
@@ -134,6 +141,8 @@ def _copied(visit: Visit, run: Run, key_only: set[Origin]) -> Iterator[Leak]:
     hidden = visit.hidden | {origin for origin in key_only if origin[0] in step.hidden_fields}
     if not step.masks:
         hidden = hidden - run.chosen
+    if step.selects_fields:  # an expression such as `to_number` keeps a column, but not its marker
+        hidden = {origin for origin in hidden if not (origin[0] in run.data and step.mentions(origin[0]))}
 
     for name, origins in run.key.items():
         for origin in sorted(origins & hidden):

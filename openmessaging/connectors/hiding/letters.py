@@ -1,4 +1,7 @@
-"""Takes hidden values out of the dead letters and errors of records that have not passed the transforms."""
+"""Takes hidden values out of the dead letters and errors of records that have not passed the transforms.
+
+A dead letter may be the only copy of its record, so it keeps what a replay needs.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,7 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
-from openmessaging.connectors.hiding.trace import Origin, Trace, Visit, surely_skips
+from openmessaging.connectors.hiding.trace import Origin, Trace, Visit, may_be_read, will_apply
 from openmessaging.connectors.step import Step, TransformError
 from openmessaging.records.record import Record
 
@@ -24,28 +27,32 @@ _COLUMN = re.compile(r"column '(?P<column>.+?)' cannot hold .*", re.DOTALL)
 
 
 class Cleared(NamedTuple):
-    """A record without its hidden values."""
+    """A record without the hidden values that a replay can do without."""
 
     record: Record
-    is_enough: bool
-    """Whether the steps make the same of it as of the whole record."""
+    keeps_hidden: bool
+    """Whether it may still have one."""
 
 
 def without_hidden(steps: Sequence[Step], record: Record) -> Cleared:
-    """Return a record in which the values that the steps would have hidden are masked or null."""
+    """Return a record in which hidden values are masked or null, as far as the steps still make the same of it."""
     data, key = record.data, record.key
-    is_enough = True
+    keeps_hidden = False
     for visit in _hiding_visits(steps, record):
         if _is_out_of_reach(visit, record):
-            return Cleared(replace(record, data={}, key=None), False)
+            keeps_hidden = True
+            continue
 
+        is_certain = will_apply(steps, visit.step, record) is True
         for origin in visit.hidden:
-            data = _blanked(data, origin, visit.step)
-            key = _blanked(key, origin, visit.step)
-        if visit.hidden and _may_be_needed(steps, visit):
-            is_enough = False
+            is_needed = may_be_read(steps, visit, origin) or _may_be_read_in_key(steps, record, origin)
+            if is_certain and not is_needed:
+                data = _blanked(data, origin, visit.step)
+                key = _blanked(key, origin, visit.step)
+            else:
+                keeps_hidden = True
 
-    return Cleared(replace(record, data=data, key=key), is_enough and key == record.key)
+    return Cleared(replace(record, data=data, key=key), keeps_hidden)
 
 
 def without_hidden_row(steps: Sequence[Step], body: bytes, table: str) -> bytes:
@@ -103,7 +110,7 @@ def redact_source_error(steps: Sequence[Step], text: str) -> str:
 
 def _hiding_visits(steps: Sequence[Step], record: Record) -> Iterator[Visit]:
     for visit in Trace(steps, record, _ALL_LEVELS).visits:
-        if visit.step.hides_data and not surely_skips(steps, visit.step, record):
+        if visit.step.hides_data and will_apply(steps, visit.step, record) is not False:
             yield visit
 
 
@@ -116,13 +123,13 @@ def _is_out_of_reach(visit: Visit, record: Record) -> bool:
     return visit.follows_parsing and any(path not in visit.fields for path in paths)
 
 
-def _may_be_needed(steps: Sequence[Step], visit: Visit) -> bool:
-    """Return whether a step may read a value before it is hidden."""
-    step = visit.step
-    names = {origin[0] for origin in visit.hidden}
-    names.update(path for path, origins in visit.fields.items() if origins & visit.hidden)
-    is_read = any(each.may_read_any or any(map(each.mentions, names)) for each in steps[: steps.index(step)])
-    return is_read or not names.isdisjoint(step.tested_fields)
+def _may_be_read_in_key(steps: Sequence[Step], record: Record, origin: Origin) -> bool:
+    """Return whether the key has a hidden value too, where even a later step may read it."""
+    if not isinstance(record.key, dict) or origin[0] not in record.key:
+        return False
+
+    readers = [step for step in steps if not step.hides or (step.masks and step.works_on_key)]
+    return any(step.may_read_any or step.mentions(origin[0]) for step in readers)
 
 
 def _blanked(value: Any, origin: Origin, step: Step) -> Any:

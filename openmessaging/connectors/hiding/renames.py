@@ -66,7 +66,8 @@ def possible_renames(
         text = (
             f"{label} has lost {_columns(lost_hidden)}, which the transform {step.name} hides, and has gained "
             f"{_columns(suspects)}, whose values would pass. After a rename, list both the old and the new name in "
-            "that transform. If the old column was dropped, remove its name"
+            "that transform. If the old column was dropped, remove its name, or limit the transform with `when` to the "
+            "records that still have it"
         )
         yield step, text
 

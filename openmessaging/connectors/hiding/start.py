@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
-from difflib import get_close_matches
 from typing import NamedTuple
 
 from openmessaging.connectors import plugins
@@ -19,8 +18,12 @@ from openmessaging.connectors.step import Step
 from openmessaging.connectors.validation import InvalidPipeline
 from openmessaging.records.record import Record
 
-_TYPO = 0.8
-"""How alike two names must be for one to count as a mistake for the other, as `emial` and `email` are."""
+_SHORTEST_TYPO = 5
+"""Shorter names that differ in a letter, such as `pin` and `pan`, are usually different words."""
+_NEXT_STEP = (
+    "Correct the name, or remove it if its column was dropped. If a migration is about to bring the column, start the "
+    "pipeline after that"
+)
 
 
 class Verdict(NamedTuple):
@@ -61,7 +64,7 @@ def check_tables(
 
 def hides_columns(pipeline: Pipeline, sink: Sink | None) -> bool:
     """Return whether the transforms of a sink, or else those before the queue, may hide columns of a database."""
-    return ends_of(pipeline).reads_tables and any(step.hides or step.selects_fields for step in _bind(pipeline, sink))
+    return ends_of(pipeline).reads_tables and any(step.may_hide for step in _bind(pipeline, sink))
 
 
 def _judge(
@@ -91,21 +94,50 @@ def _check_names(step: Step, traces: Mapping[str, Trace], matched: Collection[st
         return
 
     paths = [*step.hidden_fields, *step.kept_fields]
-    missing = [path for path in paths if path not in matched and not any(visit.named(path) for _, visit in visits)]
+    passing = {folded(name) for trace in traces.values() for name in _passing_names(trace)}
+    columns = {origin[0] for trace in traces.values() for origin in trace.origins}
+    hidden_anyway = {path for path in step.hidden_fields if path in columns and folded(path) not in passing}
+    found = {path for path in paths for _, visit in visits if visit.named(path)}
+    missing = [path for path in paths if path not in {*found, *matched, *hidden_anyway}]
+
     tables = ", ".join(dict.fromkeys(name or "the query" for name, _ in visits)) or "any table that its `when` selects"
-    exposed = {folded(column): column for name, _ in visits for column in traces[name].exposed}
-    hides_nothing = not step.kept_fields and set(missing) == set(paths)
+    exposed = sorted({column for name, _ in visits for column in traces[name].exposed})
+    hides_nothing = not step.kept_fields and missing == paths
 
     for path in missing:
         cause = f"The transform {step.name} names {path!r}, but there is no such column in {tables}"
-        similar = get_close_matches(folded(path), exposed, 1, _TYPO) if path in step.hidden_fields else []
-        if similar:
-            column = exposed[similar[0]]
-            verdict.faults.append(f"{cause}, and {column!r} would pass. Correct the name, or remove it")
-        elif hides_nothing:
-            verdict.faults.append(f"{cause}, so it hides nothing. Correct the name, or remove the transform")
+        meant = [column for column in exposed if path in step.hidden_fields and _is_typo(path, column)]
+        is_for_another_table = not visits and passing.isdisjoint([folded(path), folded(path.partition(".")[0])])
+        if meant:
+            verdict.faults.append(f"{cause}, and {meant[0]!r} would pass. {_NEXT_STEP}")
+        elif hides_nothing and not is_for_another_table:
+            verdict.faults.append(f"{cause}, so it hides nothing. {_NEXT_STEP}")
         else:
             verdict.warnings.append(f"{cause}. Check its spelling, unless a migration is about to bring the column")
+
+
+def _passing_names(trace: Trace) -> set[str]:
+    """Return the names of the columns that pass, in the table and in the result."""
+    return trace.exposed | {name for run in trace.runs for name, origins in run.data.items() if origins}
+
+
+def _is_typo(name: str, column: str) -> bool:
+    """Return whether a name is that of a column with two letters swapped, or with one wrong, missing or added.
+
+    Related columns differ in a digit, a plural or a letter at one end, as `phone2`, `emails` and `user_ip` do.
+    """
+    shorter, longer = sorted((folded(name), folded(column)), key=len)
+    if len(longer) < _SHORTEST_TYPO or longer == f"{shorter}s":
+        return False
+
+    for at, letter in enumerate(longer):
+        before, after = longer[:at], longer[at + 1 :]
+        is_missing = shorter == before + after
+        is_swapped = shorter == before + after[:1] + letter + after[1:]
+        is_wrong = bool(before and after) and shorter == before + shorter[at : at + 1] + after
+        if letter.isalpha() and (is_missing or is_swapped or is_wrong):
+            return True
+    return False
 
 
 def _definitions(earlier: list[Step], steps: list[Step], table: _Table) -> Iterator[Definition]:

@@ -49,9 +49,13 @@ class Visit(NamedTuple):
 
         above = [name for name in self.fields if path.startswith(f"{name}.")]
         nearest = max(above, key=len, default=None)
-        if nearest is None or any(name.startswith(f"{nearest}.") for name in self.fields):
+        if nearest is None or self.has_fields(nearest):
             return set()
         return self.fields[nearest]
+
+    def has_fields(self, path: str) -> bool:
+        """Return whether the fields inside a field are known."""
+        return any(name.startswith(f"{path}.") for name in self.fields)
 
 
 @dataclass
@@ -138,7 +142,7 @@ class Trace:
     def _marked(self, value: Any, origin: Origin, depth: int) -> Any:
         if depth and isinstance(value, dict) and (value or not origin):
             return {name: self._marked(item, (*origin, str(name)), depth - 1) for name, item in value.items()}
-        if depth and isinstance(value, list) and (rows := [item for item in value if isinstance(item, dict)]):
+        if depth and isinstance(value, list) and (rows := structs_in(value)):
             return [self._marked(merged(rows), origin, depth)]
         return self._marker(origin or ("",))
 
@@ -173,7 +177,7 @@ class Trace:
                 continue
 
             made = self._apply(step, probe, run)
-            if step.hides or step.selects_fields:
+            if step.may_hide:
                 fields, hidden = self._compare(step, probe, made or probe)
                 run.visits.append(Visit(step, fields, hidden, is_exact, run.is_guessed, has_parsed))
 
@@ -208,12 +212,22 @@ class Trace:
         return self._by_field(before), self._found_in(before) - self._found_in(after)
 
 
+def structs_in(array: list[Any]) -> list[dict[Any, Any]]:
+    """Return the structs in an array, and in the arrays within it."""
+    structs = []
+    for item in array:
+        if isinstance(item, dict):
+            structs.append(item)
+        elif isinstance(item, list):
+            structs += structs_in(item)
+    return structs
+
+
 def merged(rows: list[dict[Any, Any]]) -> dict[Any, Any]:
     """Return one struct with the fields of all items of an array."""
     fields = {}
     for name, values in by_name(rows).items():
-        inner = [each for value in values for each in (value if isinstance(value, list) else [value])]
-        structs = [each for each in inner if isinstance(each, dict)]
+        structs = structs_in(values)
         is_array = any(isinstance(value, list) for value in values)
         fields[name] = None if not structs else structs if is_array else merged(structs)
     return fields
@@ -229,22 +243,59 @@ def withheld(steps: Sequence[Step], row: Record) -> set[str]:
     return columns
 
 
-def surely_skips(steps: Sequence[Step], step: Step, row: Record) -> bool:
-    """Return whether the condition of one of the steps is false for a row, and no earlier step can change that."""
-    earlier = steps[: steps.index(step)]
-    has_inputs = isinstance(row.data, dict) and row.data.keys() >= set(step.tested_fields)
-    if earlier and (step.may_read_any or not has_inputs):
-        return False
+def ignored(steps: Sequence[Step], row: Record) -> set[str]:
+    """Return the columns of a table that steps always remove unread, so that their values change no result."""
+    by_run = []
+    for run in Trace(steps, row).runs:
+        removals = [visit for visit in run.visits if visit.step.hides_data and not visit.step.masks]
+        unread = {origin for visit in removals for origin in visit.hidden if not may_be_read(steps, visit, origin)}
+        by_run.append({origin[0] for origin in unread - run.passing})
+    return set.intersection(*by_run) if by_run else set()
 
-    for each in earlier:
-        may_change = each.effect is not None or each.may_read_any or any(map(each.mentions, step.tested_fields))
-        if may_change and not each.is_filter:
-            return False
+
+def may_be_read(steps: Sequence[Step], visit: Visit, origin: Origin) -> bool:
+    """Return whether a value that a step hides may be read first, by its condition or by an earlier step."""
+    names = {origin[0], *(path for path, origins in visit.fields.items() if origin in origins)}
+    if not names.isdisjoint(visit.step.tested_fields):
+        return True
+
+    earlier = steps[: steps.index(visit.step)]
+    return any(each.may_read_any or any(map(each.mentions, names)) for each in earlier)
+
+
+def will_apply(steps: Sequence[Step], step: Step, record: Record) -> bool | None:
+    """Return whether the condition of one of the steps holds when a record comes to it; None if that is not known."""
+    if not step.scope:
+        return True
+
+    for earlier in steps[: steps.index(step)]:
+        if earlier.is_filter:
+            continue
+        if earlier.is_custom:
+            return None
+
+        try:
+            made = earlier.transform(record) if earlier.applies(record) else record
+        except (ValueError, TypeError, LookupError):
+            if _may_change_outcome(earlier, step):
+                return None
+            continue
+
+        if not isinstance(made, Record):  # it was split
+            return None
+        record = made
 
     try:
-        return not step.applies(row)
+        return step.applies(record)
     except TransformError:
-        return False
+        return None
+
+
+def _may_change_outcome(earlier: Step, step: Step) -> bool:
+    """Return whether an earlier step that has failed could, once it is corrected, change what a condition reads."""
+    only_converts = earlier.keeps_fields and not earlier.unpacks_values and earlier.effect is None
+    reads_any = earlier.may_read_any or step.may_read_any
+    return not only_converts or reads_any or any(map(earlier.mentions, step.tested_fields))
 
 
 def _call(step: Step, probe: Record) -> Record:

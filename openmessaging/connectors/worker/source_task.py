@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 from collections import ChainMap, Counter
-from collections.abc import Awaitable, Callable, Mapping, MutableMapping
+from collections.abc import Awaitable, Callable, Mapping, MutableMapping, Sequence
 from copy import copy
 from functools import partial
 from time import monotonic
@@ -21,12 +21,13 @@ from openmessaging.connectors.converters import JsonConverter
 from openmessaging.connectors.following.checks import check_start
 from openmessaging.connectors.following.rules import depends_on
 from openmessaging.connectors.hiding.letters import redact_source_error, without_hidden, without_hidden_row
-from openmessaging.connectors.hiding.trace import withheld
+from openmessaging.connectors.hiding.trace import ignored, withheld
 from openmessaging.connectors.interface import BadChange, BadRecord, ConnectException
 from openmessaging.connectors.manifest import CaughtUp
-from openmessaging.connectors.pipeline.copies import CDC, copy_of
+from openmessaging.connectors.pipeline import Stage
+from openmessaging.connectors.pipeline.copies import copy_of, ends_of
 from openmessaging.connectors.recopy import SNAPSHOT
-from openmessaging.connectors.step import TransformError
+from openmessaging.connectors.step import Step, TransformError
 from openmessaging.connectors.worker import compacted, findings
 from openmessaging.connectors.worker.adapters import Item, Source
 from openmessaging.connectors.worker.dead_letters import INCOMPLETE, STAGES, Original, queue_of
@@ -68,7 +69,6 @@ _QUIET = 2.0
 """Seconds without an error after which a restarted source counts as running, even if it has no input."""
 _LOOK_AGAIN = 60.0
 """Seconds after which a queue may have become a compacted one."""
-_LACKS_HIDDEN = "it lacks values that a transform hides"
 
 Entry = Message | tuple[str, Any]
 """A message, or the partition and offset that the source has reached with the messages before it."""
@@ -92,8 +92,11 @@ class SourceTask(Task):
         self._queue = self.pipeline.queues[0]
         self._hides = any(step.hides_data for step in self._transforms.steps)
         if self._hides:
-            self.context._withheld = self._withheld
-        self._reads_tables = self.step.type in (*CDC, "sql")
+            self.context._withheld = partial(self._columns, withheld)
+            self.context._ignored = partial(self._columns, ignored)
+        self._warned_stages: set[Stage] = set()
+        """The stages whose dead letters have kept a hidden value."""
+        self._reads_tables = ends_of(self.pipeline).reads_tables
         self._full_names: dict[str, str] = {}
         self._committed: dict[str, bytes] = {}
         """The entries of the offsets that this task has stored last."""
@@ -149,9 +152,9 @@ class SourceTask(Task):
                 retried += 1
             await self.errors.wait(failure)
 
-    def _withheld(self, outline: Record) -> set[str]:
-        """Return the hidden columns of a table. The source calls this from its own thread."""
-        return withheld(self._transforms.steps, replace(outline, queue=self._queue))
+    def _columns(self, select: Callable[[Sequence[Step], Record], set[str]], outline: Record) -> set[str]:
+        """Return the columns of a table that `select` finds. The source calls this from its own thread."""
+        return select(self._transforms.steps, replace(outline, queue=self._queue))
 
     async def _note_edits(self) -> None:
         """Tell readers if the transforms place rows differently than in the last run."""
@@ -205,9 +208,8 @@ class SourceTask(Task):
                         entries += self._finding(UNLOGGED + table, item, offsets)
                 elif isinstance(item, BadRecord):
                     self.status.read += 1
-                    entries.append(
-                        self._letter(RecordError("poll", self._redacted(item.error)), self._unreadable(item))
-                    )
+                    failure = RecordError("poll", self._redacted(item.error))
+                    entries.append(self._letter(failure, self._unreadable(item)))
                     if isinstance(item, BadChange):
                         mark = lost_change(item.table)
                         entries.append(mark)
@@ -378,30 +380,50 @@ class SourceTask(Task):
         return Original(body, key, properties, queue, record.partition, record.offset)
 
     def _untransformed(self, record: Record) -> Original:
-        """Return a record that a transform has failed for, without the values that the transforms hide."""
+        """Return a record that a transform has failed for, without the hidden values that a replay can do without."""
         guard = self._transforms.guard
         if guard is None or not self._hides:
             return self._original(record)
 
-        cleared, is_enough = without_hidden(self._transforms.steps, record)
+        cleared, keeps_hidden = without_hidden(self._transforms.steps, record)
+        if keeps_hidden:
+            self._warn_of_letters("transform", "a replay needs them")
         if record.extensions:
             cleared.extensions = record.extensions | guard.without_defaults(record, record.extensions)
-        original = self._original(cleared)
-        if is_enough:
-            return original
-        return original._replace(properties={**(original.properties or {}), INCOMPLETE: _LACKS_HIDDEN})
+        return self._original(cleared)
 
     def _unreadable(self, bad: BadRecord) -> Original:
-        """Return input that the source could not read, as far as it is known to have no hidden value."""
-        body = bad.body
-        if self._hides and self._reads_tables:
-            table = bad.table if isinstance(bad, BadChange) else str(self.step.settings.get("table") or "")
-            body = without_hidden_row(self._transforms.steps, body, table)
-        elif self._hides:
-            body = b""
-
-        properties = None if body == bad.body else {INCOMPLETE: _LACKS_HIDDEN}
+        """Return input that the source could not read. It loses its hidden values if the source still has them."""
+        body = self._clear_input(bad) if self._hides else bad.body
+        properties = None if body == bad.body else {INCOMPLETE: "it lacks values that a transform hides"}
         return Original(body, None, properties, self.pipeline.queue, bad.partition, bad.offset)
+
+    def _clear_input(self, bad: BadRecord) -> bytes:
+        if self._reads_tables:
+            table = bad.table if isinstance(bad, BadChange) else str(self.step.settings.get("table") or "")
+            return without_hidden_row(self._transforms.steps, bad.body, table)
+
+        file_stays = self.step.type == "file" and not self.step.settings.get("follow")  # a log is rotated away
+        if file_stays:
+            return b""
+
+        self._warn_of_letters("poll", "they may be the only copy of input that cannot be read")
+        return bad.body
+
+    def _warn_of_letters(self, stage: Stage, reason: str) -> None:
+        """Say once for a stage that its dead letters keep hidden values."""
+        if stage in self._warned_stages or not self.errors.tolerates(stage):
+            return
+
+        self._warned_stages.add(stage)
+        logger.warning(
+            "%s: dead letters in %s keep values that a transform hides, because %s. Limit who may read that queue, or "
+            "stop at such a record with `errors: {stages: {%s: {tolerance: none}}}`",
+            self.key,
+            queue_of(self.pipeline, stage),
+            reason,
+            stage,
+        )
 
     def _redacted(self, failure: Exception) -> Exception:
         """Return an error of the source, or another in its place if it quotes a hidden value."""

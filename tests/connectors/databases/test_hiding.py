@@ -3,15 +3,17 @@
 import asyncio
 
 import pytest
+from msgspec.structs import replace
 
 import openmessaging as oms
 from openmessaging import blocking
 from openmessaging.connectors.interface import ConnectException
+from openmessaging.connectors.pipeline import Errors
 from openmessaging.connectors.testing import preview
 from tests.connectors.databases.servers import MYSQL, POSTGRES, execute
 from tests.connectors.lazy import LazyModule
-from tests.connectors.records.test_hiding import NO_KEY, SECRET, exclude, include, mask
-from tests.connectors.worker.support import in_memory, pipeline, run, running, stored
+from tests.connectors.records.test_hiding import NO_KEY, SECRET, exclude, include, key_of, mask, rename
+from tests.connectors.worker.support import Connect, in_memory, pipeline, run, running, stored
 from tests.waiting import until_async
 
 streaming = LazyModule("openmessaging.streaming")
@@ -184,6 +186,100 @@ async def test_the_spellings_of_all_tables_are_checked_before_the_first_row(capt
 async def test_a_name_that_no_table_has_is_refused(capture, transform, text):
     capture.add_user(1)
     await capture.refuses(text, transform)
+
+
+def faults(sqlite, tmp_path, shared, **sink):
+    """Return the reasons why a pipeline that polls a table with similar columns would not start."""
+    url = f"sqlite:///{tmp_path}/source.db"
+    execute(url, "CREATE TABLE t (id int PRIMARY KEY, pin, email, phone, name, user_id, created_at, line1)")
+    source = {"type": "sql", "url": url, "table": "t"}
+    return preview.check_hiding(pipeline(source=source, transforms=shared, sink={"type": "sql", "url": sqlite, **sink}))
+
+
+@pytest.mark.parametrize("name", ["emails", "phone2", "names", "user_ip", "created_by", "line2", "username"])
+def test_the_name_of_a_related_column_is_no_typo(sqlite, tmp_path, caplog, name):
+    assert not faults(sqlite, tmp_path, [mask("pin", name)])
+    assert f"names {name!r}" in caplog.text
+
+
+@pytest.mark.parametrize("name", ["emial", "emali", "emil", "emaill", "emeil", "phnoe", "user_di"])
+def test_a_typo_is_refused(sqlite, tmp_path, name):
+    (fault,) = faults(sqlite, tmp_path, [mask("pin", name)])
+    assert "would pass" in fault
+
+
+@pytest.mark.parametrize("name", ["email", "contact", "name.first"])
+def test_a_condition_that_misses_the_table_of_a_column_is_refused(sqlite, tmp_path, name):
+    (fault,) = faults(sqlite, tmp_path, [rename(email="contact"), mask(name, when="extensions.table == 'T'")])
+    assert "hides nothing" in fault
+
+
+@pytest.mark.parametrize(
+    ("transforms", "sink"),
+    [
+        ([include("id"), mask("email")], {}),
+        ([exclude("email")], {"transforms": [mask("email")]}),
+        ([], {"when": "extensions.table == 'other'", "transforms": [mask("email")]}),
+        ([mask("iban", when="extensions.table == 'later'")], {}),
+    ],
+    ids=str,
+)
+def test_a_transform_that_has_nothing_to_hide_yet_is_not_refused(sqlite, tmp_path, transforms, sink):
+    assert not faults(sqlite, tmp_path, transforms, **sink)
+
+
+@pytest.mark.parametrize(
+    ("transform", "differs"),
+    [(include("id", "name"), False), (exclude("name", "pin"), False), (mask("name", "pin"), True)],
+)
+async def test_a_copy_differs_only_by_the_columns_that_it_has(postgres, sqlite, tmp_path, caplog, transform, differs):
+    setup = Setup(postgres, sqlite, tmp_path / "store")
+    setup.execute(USERS)
+    setup.add_user(1)
+    await setup.copy(1, transform)
+
+    setup.execute("ALTER TABLE users ADD pin text DEFAULT 'none', ALTER name TYPE char(30)")
+    async with setup.connect() as mq, running(mq, setup.pipeline(transform)):
+        await until_async(
+            lambda: Connect(mq).offsets(setup.pipeline(transform)),
+            lambda offsets: "pin" in repr(offsets.source["table:public.users"]),
+        )
+
+    (warning,) = [each for each in warnings(caplog) if "may differ" in each] or [""]
+    assert ("the column pin was added" in warning) == differs
+    assert ("the type of name" in warning) == ("name" not in transform.get("exclude", ()))
+
+
+async def test_a_generated_column_before_a_hidden_one_stops_nothing(postgres, sqlite, tmp_path):
+    setup = Setup(postgres, sqlite, tmp_path / "store")
+    setup.execute(
+        "CREATE TABLE users (id int PRIMARY KEY, twice int GENERATED ALWAYS AS (2 * id) STORED, email text, n int)"
+    )
+    for number in (1, 2):
+        setup.execute(f"INSERT INTO users (id, email) VALUES ({number}, '{SECRET}')")
+        await setup.copy(number, mask("email"))
+    await setup.assert_hidden()
+
+
+async def test_a_change_whose_key_is_hidden_is_replayed_without_it(postgres, sqlite, tmp_path):
+    setup = Setup(postgres, sqlite, tmp_path / "store")
+    setup.tables = ["salaries"]
+    setup.execute(SALARIES, "ALTER TABLE salaries REPLICA IDENTITY FULL")
+    setup.execute(f"INSERT INTO salaries VALUES ('{SECRET}', 1, 500)")
+
+    def casting_to(kind):
+        made = setup.pipeline({"type": "cast", "fields": {"amount": kind}}, key_of("id"), exclude("tax"))
+        return replace(made, errors=Errors("all"))
+
+    failing = casting_to("int8")
+    async with setup.connect() as mq:
+        async with running(mq, failing):
+            await until_async(lambda: stored(mq, f"{failing.name}.dead-letter"), bool)
+        await Connect(mq).replay(casting_to("int32"))
+
+    await setup.copy(1, key_of("id"), exclude("tax"))
+    assert await setup.copied() == [(1, 500)]
+    await setup.assert_hidden()
 
 
 async def test_a_sink_that_has_run_refuses_a_name_that_no_table_has(capture):

@@ -6,6 +6,7 @@ import pytest
 
 from openmessaging.connectors.builtin.sql.rows import RowFormat
 from openmessaging.connectors.captured import ADDED, MIGRATIONS, read_added, write_added
+from openmessaging.connectors.hiding import guard
 from openmessaging.connectors.interface import ConnectException
 from openmessaging.connectors.migrations import Migration, read_migrations, write_migrations
 from openmessaging.connectors.pipeline.flow import Flow
@@ -147,6 +148,18 @@ def test_a_key_that_is_meant_to_pass_does(transforms):
     assert made.key == {"tax": SECRET, "year": "2025"}
 
 
+def test_a_map_may_convert_a_column_of_the_key():
+    (made,) = arrived(flow([{"type": "map", "expression": "{id: to_number(data.id)}"}]), row(id="1"))
+    assert made.data == {"id": 1}
+
+
+def test_a_key_is_checked_again_when_it_has_the_hidden_value():
+    way = flow([mask("tax")], FILE)
+    arrived(way, Record({"tax": None}, key={"tax": "unknown"}))
+    with pytest.raises(ConnectException, match="key has it too"):
+        arrived(way, Record({"tax": SECRET}, key={"tax": SECRET}))
+
+
 def test_a_sink_that_writes_no_key_may_leave_out_its_columns():
     sink = {"type": "stdout", "transforms": [include("year")]}
     assert [each.data for each in arrived(flow([], sink=sink), salary())] == [{"year": "2025"}]
@@ -171,6 +184,8 @@ def test_another_spelling_in_a_second_table_stops_the_chain(flow_of, transform, 
         ([mask("user.email")], {"user": {"Email": SECRET}}),
         ([mask("user.email")], {"User": {"email": SECRET}}),
         ([mask("users.email")], {"users": [{"n": 1}, {"Email": SECRET}]}),
+        ([mask("users.email")], {"users": [[{"Email": SECRET}]]}),
+        ([{"type": "pattern_rename", "pattern": "^x", "replacement": "E"}, mask("email")], {"xmail": SECRET}),
         ([{"type": "flatten", "delimiter": "_"}, mask("user.email")], {"user": {"email": SECRET}}),
         ([rename(email="contact"), mask("email")], {"email": SECRET}),
         ([{"type": "parse_json"}, mask("email")], json.dumps({"Email": SECRET})),
@@ -180,9 +195,28 @@ def test_another_spelling_in_a_second_table_stops_the_chain(flow_of, transform, 
     ids=str,
 )
 def test_another_spelling_without_a_definition_stops_the_chain(transforms, data):
+    way = flow(transforms, FILE)
+    if isinstance(data, dict):
+        arrived(way, Record({"other": 1}))
+
     with pytest.raises(ConnectException, match=r"List '|Use that spelling") as caught:
-        arrived(flow(transforms, FILE), Record(data))
+        arrived(way, Record(data))
     assert SECRET not in str(caught.value)
+
+
+def test_the_error_names_the_nested_field_to_list():
+    with pytest.raises(ConnectException, match=r"List 'user\.Email'"):
+        arrived(flow([mask("user.email")], FILE), Record({"user": {"Email": SECRET, "id": 1}}))
+
+
+def test_optional_fields_do_not_have_each_record_traced(monkeypatch):
+    traces = []
+    find_leaks = guard.find_leaks
+    monkeypatch.setattr(guard, "find_leaks", lambda *given, **more: traces.append(given) or find_leaks(*given, **more))
+
+    records = [Record({"user": {"email": SECRET, f"seen_{n}": 1}, f"tag_{n}": {n: 1}}) for n in range(20)]
+    assert SECRET not in repr(arrived(flow([mask("user.email")], FILE), *records))
+    assert len(traces) == 1
 
 
 @pytest.mark.parametrize(
@@ -190,6 +224,8 @@ def test_another_spelling_without_a_definition_stops_the_chain(transforms, data)
     [
         ([exclude("_id")], {"id": 1}),
         ([exclude("t")], {"t": SECRET, "T": 1}),
+        ([rename(n="number"), exclude("t", when="data.t")], {"n": 1, "T": 1}),
+        ([mask("email", "phone", "name")], {"emails": 2, "phone2": "none", "names": 3}),
         ([mask("email"), mask("Email")], {"Email": SECRET}),
         ([mask("email"), include("id")], {"id": 1, "Email": SECRET}),
         ([lowers, mask("email")], {"Email": SECRET}),

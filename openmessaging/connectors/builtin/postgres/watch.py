@@ -7,9 +7,11 @@ says so at every start until the table is copied again.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
+from functools import partial
 from typing import Any, NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 from psycopg2 import errors
 
 from openmessaging.connectors.builtin.postgres import wal
@@ -19,6 +21,7 @@ from openmessaging.connectors.builtin.postgres.publication import Publication, r
 from openmessaging.connectors.builtin.sql.cdc import Unlogged, copy_again, is_captured
 from openmessaging.connectors.builtin.sql.rows import Batch
 from openmessaging.connectors.interface import Checkpoint, ConnectException, Context
+from openmessaging.records.record import Record
 from openmessaging.system.logs import get_logger
 
 log = get_logger(__name__)
@@ -266,11 +269,11 @@ class Watch:
             for part in table.parts
             if part.oid in kept and part.file != kept[part.oid].file and part.altered_by != old.truncated_by
         ]
-        altered = list(column_changes(old, new, was_rewritten=bool(rewritten), places_by=self._context._places_by))
-        yield from altered
+        changes = partial(column_changes, was_rewritten=bool(rewritten), places_by=self._context._places_by)
+        yield from changes(*self._as_copied(table, old, new))
         if not table.is_partitioned:
             # PostgreSQL refuses SET UNLOGGED only for a table that a publication lists by name.
-            if not altered and table.oid not in publication.tables:
+            if not any(changes(old, new)) and table.oid not in publication.tables:
                 toast = kept[table.oid].toast
                 if table.parts[0].toast != toast if toast else rewritten:
                     yield "it was rewritten, as by SET UNLOGGED and back, between which no changes are logged"
@@ -286,6 +289,26 @@ class Watch:
                     yield f"the partition {part.name} was attached with rows"
             elif part.attached_by != kept[part.oid].attached_by:
                 yield f"the partition {part.name} was detached for a while"
+
+    def _as_copied(self, table: Table, old: Definition, new: Definition) -> tuple[Definition, Definition]:
+        """Return two definitions of a table without the columns that the transforms leave out of both."""
+        copied = self._copied_columns(table, old) | self._copied_columns(table, new)
+
+        def reduced(definition: Definition) -> Definition:
+            columns = {number: column for number, column in definition.columns.items() if number in copied}
+            return replace(definition, columns=columns)
+
+        return reduced(old), reduced(new)
+
+    def _copied_columns(self, table: Table, definition: Definition) -> set[int]:
+        """Return the numbers of the columns that make a difference to a copy."""
+        if self._context._ignored is None:
+            return set(definition.columns)
+
+        data = dict.fromkeys(column.name for column in definition.columns.values())
+        row = Record(data, extensions={"schema": table.schema, "table": table.name})
+        ignored = set(self._context._ignored(row)) - set(definition.key)
+        return {number for number, column in definition.columns.items() if column.name not in ignored}
 
     def _came_with_rows(self, part: Part) -> bool:
         """Whether a new partition has rows from before it was one. They would be at its start."""

@@ -55,6 +55,8 @@ class Transform:
     """Whether it only replaces values, so that each field stays where it is."""
     _unpacks_values = False
     """Whether its result can have fields that were inside a value."""
+    _invents_names = False
+    """Whether it gives fields names that are neither in its settings nor spellings of the old ones."""
 
 
 class PartTransform(Transform, ABC):

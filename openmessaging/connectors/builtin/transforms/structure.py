@@ -89,6 +89,8 @@ class PatternRename(_Rearrange):
         part: Whether the transform applies to the record's `data` or to its `key`.
     """
 
+    _invents_names = True
+
     def __init__(self, *, pattern: str, replacement: str, part: Part = "data") -> None:
         super().__init__(part)
         self._rename = lru_cache(4096)(partial(regex(pattern, replacement).sub, replacement))
