@@ -31,9 +31,14 @@ def register_command(app: Declared) -> None:
     _run_by_command.add(app)
 
 
+def is_run_by_command(app: Declared) -> bool:
+    """Whether this process is a worker of `oms run`, which replaces it when it asks for that."""
+    return app in _run_by_command
+
+
 def is_whole_program(app: Declared) -> bool:
     """Whether this process runs nothing beside an app or after it, as a worker of `oms run` or by its script."""
-    if app in _run_by_command:
+    if is_run_by_command(app):
         return True
 
     last = _last_statement_of_script()

@@ -50,9 +50,10 @@ class Inherited:
         names = _outgoing_connections(sockets) | dict.fromkeys(self._pipes, "the pipes to a subprocess")
         self._needed = {descriptor: name for descriptor, name in names.items() if descriptor not in harmless}
 
-        self.connections = sorted(set(self._needed.values()))
+        self._pools = [f"the psycopg pool {name!r}" for name in libraries.psycopg_pool_names()]
+
+        self.connections = self._names_except(set())
         """The names of the connections that jobs may need, and that forks lose."""
-        self.connections += [f"the psycopg pool {name!r}" for name in libraries.psycopg_pool_names()]
 
         self.databases = _sqlite_databases(opened)
         """The names of the SQLite databases. Forks keep them: SQLite shares locks and descriptors within a process."""
@@ -80,8 +81,16 @@ class Inherited:
 
     def lost_names(self) -> list[str]:
         """Name the connections that no child has."""
-        kept = self.kept_names()
-        return [name for name in self.connections if name not in kept]
+        return self._names_except(self._kept)
+
+    def missed_names(self, *, in_first_child: bool) -> list[str]:
+        """Name the connections that a child lacks, except those that only the worker's own code is known to use."""
+        of_worker = self._users.used_by_worker() - self._users.used_by_children()
+        return self._names_except(of_worker | self._kept if in_first_child else of_worker)
+
+    def _names_except(self, left_out: set[Descriptor]) -> list[str]:
+        names = {name for descriptor, name in self._needed.items() if descriptor not in left_out}
+        return sorted(names) + self._pools
 
     def hand_over(self) -> None:
         """In the worker, give up the connections that are meant for the first child. The fork server still has them."""
@@ -121,8 +130,15 @@ class Inherited:
         if not self._dead or self._users.used_by_children().isdisjoint(self._dead):
             return
 
-        for function, needed in self._users.needed_by_children():
-            if names := sorted(self._dead[each] for each in needed & self._dead.keys()):
+        # A rare use must not stop all other jobs. It counts only if a new worker would give its child the connection.
+        self._refuse_uses_of(set(self._dead), in_every_call=True)
+        if self._forks > 1 and self._kept and self._users.can_be_restarted():
+            numbers = {each.number for each in self._kept}
+            self._refuse_uses_of({each for each in self._dead if each.number in numbers}, in_every_call=False)
+
+    def _refuse_uses_of(self, dead: set[Descriptor], *, in_every_call: bool) -> None:
+        for function, needed in self._users.needed_by_children(in_every_call=in_every_call):
+            if names := sorted(self._dead[each] for each in needed & dead):
                 text = f"{function} uses {names[0]}, which was open before the fork and cannot be shared"
                 raise ConnectionNotInherited(text)
 

@@ -161,7 +161,7 @@ class Pool:
     def problems(self) -> list[str]:
         """Return the reason why no job can run, if there is one."""
         if self._failure is None or self._count_serving():
-            return []
+            return self._method.problems()
         return [f"no child process can start: {text_of(self._failure)}"]
 
     def restart_reason(self) -> str | None:
@@ -201,6 +201,8 @@ class Pool:
 
             if call.cancelled:
                 raise asyncio.CancelledError
+
+            self._method.record_call(has_failed=isinstance(answer, Raised))
             if isinstance(answer, Raised):
                 raise answer.exception()
             if isinstance(answer, TaskReturned):

@@ -1,23 +1,33 @@
 """Finds the descriptors that functions can get at, by following the names in their code. It runs none of that code.
 
 The search goes through global variables, closures, attributes and the app's own functions. It ends at the objects of
-libraries, and misses what the code finds by a computed name.
+libraries, and misses what the code finds by a computed name, as with `getattr`.
 """
 
 from __future__ import annotations
 
 import dis
 import gc
+import inspect
 import site
 import sys
 import sysconfig
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
-from functools import partial
-from types import CodeType, FrameType, FunctionType, MemberDescriptorType, MethodType, ModuleType
+from functools import cache, partial
+from types import (
+    CellType,
+    CodeType,
+    FrameType,
+    FunctionType,
+    MemberDescriptorType,
+    MethodType,
+    ModuleType,
+)
 from typing import Any
 
 from openmessaging.app.run.pool import libraries
+from openmessaging.app.run.pool.paths import Paths
 from openmessaging.system.descriptors import Descriptor
 
 _MAX_OBJECTS = 20_000
@@ -27,8 +37,10 @@ _MAX_ITEMS = 100
 _MAX_DEPTH = 8
 """How many references may lie between a library's object and its socket."""
 _IMPLICIT_METHODS = ("__call__", "__enter__", "__exit__", "__aenter__", "__aexit__", "__getattr__", "__getitem__")
-_RECONNECTING = {"connect", "reconnect", "ping", "create_connection"}
+_RECONNECTING = {"connect", "reconnect", "ping", "create_connection", "cache_clear"}
 """Code that has one of these names may replace a connection that it finds closed."""
+_CACHED_FUNCTION = type(cache(len))
+_NAMING_OPCODES = {*dis.hasname, *dis.hasconst}
 _LIBRARY_FOLDERS = (sysconfig.get_path("stdlib"), *site.getsitepackages(), site.getusersitepackages())
 
 
@@ -38,15 +50,25 @@ def may_use(functions: Iterable[object]) -> set[Descriptor]:
     return search.descriptors(lambda _kind: True)
 
 
-def relies_on(functions: Iterable[object]) -> set[Descriptor]:
-    """Return the descriptors that some functions use, and that neither they nor their libraries would open again."""
+def relies_on(functions: Iterable[object], *, in_every_call: bool) -> set[Descriptor]:
+    """Return the descriptors that some functions use, and that neither they nor their libraries would open again.
+
+    With `in_every_call`, a use does not count if a function can return without it.
+    """
     functions = list(functions)
     whole = _Search(functions)
     if whole.names & _RECONNECTING:
         return set()
 
-    search = _Search(functions, skipped=whole.assigned)
-    return search.descriptors(partial(libraries.stays_closed, names=whole.names))
+    search = _Search(functions, skipped=whole.assigned, in_every_call=in_every_call)
+
+    def is_needed(kind: type) -> bool:
+        # Code that only passes an object on, or looks at its attributes, does not miss the connection.
+        methods = search.names.difference(_IMPLICIT_METHODS)
+        is_called = any(callable(getattr(kind, name, None)) for name in methods)
+        return is_called and libraries.stays_closed(kind, whole.names)
+
+    return search.descriptors(is_needed)
 
 
 def is_library(module_name: object) -> bool:
@@ -60,10 +82,11 @@ def is_library(module_name: object) -> bool:
 class _Search:
     """What some functions can name, without the variables and attributes in `skipped`, which is like `assigned`.
 
+    With `in_every_call`, it reads only the instructions that a function cannot return without.
     Classes are told by `type`, because `isinstance` would make a lazy proxy create its object.
     """
 
-    def __init__(self, functions: Iterable[object], skipped: Iterable[str] = ()) -> None:
+    def __init__(self, functions: Iterable[object], skipped: Iterable[str] = (), in_every_call: bool = False) -> None:
         self.names = set(_IMPLICIT_METHODS)
         """The names and strings in the code. Any of them may be the name of an attribute, or the key of a dict."""
         self.assigned: set[str] = set()
@@ -71,15 +94,20 @@ class _Search:
 
         self._of_libraries: list[object] = []
         self._skipped = set(skipped)
+        self._in_every_call = in_every_call
         self._unread = list(functions)
         self._packages = {_package_of(getattr(each, "__module__", None)) for each in self._unread}
         self._seen: dict[int, object] = {}
         self._namespaces: list[dict[Any, Any]] = []
+        self._dicts: list[dict[Any, Any]] = []
+        """The namespaces in which the code may also find a member by a key that it computes."""
+        self._held_by_us: set[int] = set()
+        """The ids of what our own objects hold. All functions share `app.state`, so only its named members count."""
 
         # Code that is read later may name a member of an object that was found earlier.
         while self._unread:
             self._read_all()
-            self._unread = [each for each in self._named_members() if id(each) not in self._seen]
+            self._unread = self._unseen(self._named_members()) or self._unseen(self._members_by_computed_key())
             if len(self._seen) >= _MAX_OBJECTS:
                 break
 
@@ -124,11 +152,25 @@ class _Search:
                 with suppress(Exception):  # An object that resists a look is left out.
                     self._read(value)
 
+    def _unseen(self, values: Iterable[object]) -> list[object]:
+        return [each for each in values if id(each) not in self._seen]
+
     def _named_members(self) -> Iterator[object]:
         for namespace in self._namespaces:
             for name in namespace.keys() & self.names:
                 if f".{name}" not in self._skipped:
                     yield namespace.get(name)
+
+    def _members_by_computed_key(self) -> Iterator[object]:
+        for members in self._dicts:
+            if members.keys().isdisjoint(self.names):
+                yield from self._any_of(members.values())
+
+    def _any_of(self, items: Iterable[object]) -> list[object]:
+        """Return the items to search if the code picks one. Of several functions, none runs in every call."""
+        if self._in_every_call:
+            return [each for each in items if not callable(each) and not self._is_of_app(type(each).__module__)]
+        return list(items)
 
     def _read(self, value: Any) -> None:
         kind = type(value)
@@ -154,26 +196,30 @@ class _Search:
             self._read_instance(value)
 
     def _read_function(self, function: FunctionType) -> None:
-        for cell in function.__closure__ or ():
-            self._unread += gc.get_referents(cell)
-        self._unread += [vars(function).get("__wrapped__"), *(function.__defaults__ or ())]
+        cells = dict(zip(function.__code__.co_freevars, function.__closure__ or (), strict=True))
+        self._unread += function.__defaults__ or ()
         self._unread += (function.__kwdefaults__ or {}).values()
 
         # A decorator copies `__module__` to its wrapper, whose globals tell where it was really written.
         if self._is_of_app(function.__globals__.get("__name__")):
-            self._read_code(function.__code__, function.__globals__)
+            self._read_code(function.__code__, function.__globals__, cells)
+        else:
+            self._unread += [vars(function).get("__wrapped__"), *gc.get_referents(*cells.values())]
 
-    def _read_code(self, code: CodeType, variables: dict[str, Any]) -> None:
-        self.names.update(code.co_names)
-        for constant in code.co_consts:
-            if isinstance(constant, str):
-                self.names.add(constant)
-            elif isinstance(constant, CodeType):
-                self._read_code(constant, variables)
+    def _read_code(self, code: CodeType, variables: dict[str, Any], cells: dict[str, CellType]) -> None:
+        connections = {name for name in code.co_names if libraries.stays_closed(type(variables.get(name)), set())}
+        paths = Paths(code, known_true=connections)
 
-        for instruction in dis.get_instructions(code):
+        for instruction in paths.unavoidable() if self._in_every_call else paths.possible():
             name = instruction.argval
+            if instruction.opcode in _NAMING_OPCODES and isinstance(name, str):
+                self.names.add(name)
+
             match instruction.opname:
+                case "LOAD_CONST" if isinstance(name, CodeType) and not self._in_every_call:
+                    self._read_code(name, variables, cells)
+                case "LOAD_DEREF" if name in cells:
+                    self._unread += gc.get_referents(cells[name])
                 case "LOAD_GLOBAL" if name not in self._skipped:
                     self._unread.append(variables.get(name))
                 case "IMPORT_NAME":
@@ -202,10 +248,13 @@ class _Search:
             return
 
         if isinstance(collection, dict):
-            self._namespaces.append(collection.copy())
-            self._unread += [each for key, each in collection.copy().items() if type(key) is not str]
+            members = collection.copy()
+            self._namespaces.append(members)
+            if id(collection) not in self._held_by_us:
+                self._dicts.append(members)
+            self._unread += self._any_of(each for key, each in members.items() if type(key) is not str)
         else:
-            self._unread += collection
+            self._unread += self._any_of(collection)
 
     def _read_instance(self, instance: object) -> None:
         kind = type(instance)
@@ -214,11 +263,25 @@ class _Search:
         self._read_class(kind)
 
         if _is_ours(kind):  # Such as a task, whose function does not run when it is enqueued.
-            return
-        if "__wrapped__" in attributes:  # Such as a function with `functools.cache`, which holds its results.
+            self._held_by_us.update(map(id, attributes.values()))
+        elif kind is _CACHED_FUNCTION:
+            self._read_cached_function(instance)
+        elif "__wrapped__" in attributes:
             self._unread += [attributes["__wrapped__"], *gc.get_referents(instance)]
         elif not all(self._is_of_app(base.__module__) for base in kind.__mro__[:-1]):
             self._of_libraries.append(instance)
+
+    def _read_cached_function(self, cached: Any) -> None:
+        """Read the results of a function with `functools.cache`, and its code unless that will not run again."""
+        function = inspect.unwrap(cached)
+        for held in gc.get_referents(cached):
+            if held is not cached.__wrapped__ and held is not vars(cached):
+                self._unread.append(held)
+
+        has_results = cached.cache_info().currsize > 0
+        takes_arguments = function.__code__.co_argcount > len(function.__defaults__ or ())
+        if not has_results or (takes_arguments and not self._in_every_call):
+            self._unread.append(cached.__wrapped__)
 
     def _is_of_app(self, module_name: object) -> bool:
         """Return whether a module is the app's own: it is not installed, or is in the package of the functions."""

@@ -17,6 +17,8 @@ from openmessaging.runtime.failures import text_of
 
 logger = logging.getLogger("openmessaging.app")
 ADVICE = "Open connections in the app's lifespan or in the job"
+FAILURES_TO_SUSPECT = 3
+"""If forks lack a connection and this many calls fail before one succeeds, the worker is not ready."""
 
 
 class StartMethod:
@@ -33,7 +35,13 @@ class StartMethod:
         self._entry_module = entry.module_of(app)
         self._recipe = b""
         self._is_announced = False
-        self._is_reported = False
+        self._children_started = 0
+
+        self._has_succeeded = False
+        """Whether a call has succeeded in a child that has the same connections as the present ones."""
+        self._failures = 0
+        self._missed: list[str] = []
+        """The connections that are suspected of making every call fail."""
 
         self._launchers: list[Launcher] = []
         self._fallback: Launcher | None = None
@@ -92,9 +100,35 @@ class StartMethod:
     def confirm(self) -> None:
         """Keep this method, since a child has started. The first time, log which connections forks lose or share."""
         self._fallback = None
-        if self._inherited is not None and not self.imports and not self._is_reported:
-            self._is_reported = True
+        if self._inherited is None or self.imports:
+            return
+
+        self._children_started += 1
+        if self._children_started == 1:
             self._report_forks(self._inherited)
+        elif self._children_started == 2 and self._inherited.kept_names():  # They have ended with the first child.
+            self._has_succeeded = False
+            self._failures = 0
+
+    def record_call(self, *, has_failed: bool) -> None:
+        """Take note of a call's outcome. That shows the need for a connection where reading the code could not."""
+        if not has_failed:
+            self._has_succeeded = True
+            self._missed = []
+        if self._has_succeeded or self._inherited is None or self.imports:
+            return
+
+        self._failures += 1
+        if self._failures == FAILURES_TO_SUSPECT and self._inherited.connections:
+            self._missed = self._inherited.missed_names(in_first_child=self._children_started == 1)
+            for problem in self.problems():
+                logger.error("the worker is not ready until a job succeeds: %s. %s", problem, ADVICE)
+
+    def problems(self) -> list[str]:
+        """Return the likely reason why every call has failed, if there is one."""
+        if not self._missed:
+            return []
+        return [f"every job has failed in child processes, which do not have {', '.join(self._missed)}"]
 
     def _report_forks(self, inherited: Inherited) -> None:
         if kept := inherited.kept_names():

@@ -42,6 +42,10 @@ class ConnectionUsers:
         """Return whether the process does nothing but run the app, unlike a web server or a test."""
         return entry.is_whole_program(self._app)
 
+    def can_be_restarted(self) -> bool:
+        """Return whether `oms run` would replace the worker, so that a new import opens the connections again."""
+        return entry.is_run_by_command(self._app)
+
     def used_by_worker(self) -> set[Descriptor]:
         """Return the descriptors that the worker's own functions, its lifespan or its threads may use."""
         callees: list[TaskDefinition | Callee] = [*self._in_worker, *self._chosen.services, *self._chosen.routes]
@@ -52,10 +56,10 @@ class ConnectionUsers:
         """Return the descriptors that the functions in children may use."""
         return reach.may_use(chain.from_iterable(map(self._code_of, self._in_children)))
 
-    def needed_by_children(self) -> Iterator[tuple[str, set[Descriptor]]]:
+    def needed_by_children(self, *, in_every_call: bool) -> Iterator[tuple[str, set[Descriptor]]]:
         """Yield the name of each function that runs in children, and the descriptors without which it would fail."""
         for callee in self._in_children:
-            yield key_of(callee), reach.relies_on(self._code_of(callee))
+            yield key_of(callee), reach.relies_on(self._code_of(callee), in_every_call=in_every_call)
 
     def _code_of(self, callee: TaskDefinition | Callee) -> list[object]:
         # A function may get the app as an argument, and find a connection in its `state`.

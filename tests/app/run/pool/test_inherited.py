@@ -16,6 +16,7 @@ import requests
 import sqlalchemy
 
 import openmessaging as oms
+from openmessaging.app.run.pool.starting import FAILURES_TO_SUSPECT
 from tests.app.run.pool.test_pool import ended, result
 from tests.waiting import PATIENCE
 
@@ -57,6 +58,39 @@ async def test_a_worker_whose_jobs_need_its_connection_does_not_start(app, port)
         with pytest.raises(oms.OMSRuntimeException, match=reason):
             await app.start()
         assert ask(connection) == of_worker
+
+
+async def test_a_rare_use_of_the_connection_keeps_no_job_from_running(app, port):
+    with closing(http.client.HTTPConnection("127.0.0.1", port)) as connection:
+        ask(connection)
+
+        @app.task(retry=oms.Backoff(max_delivery=1))
+        def work(is_rare: bool = False):
+            return ask(connection) if is_rare else "done"
+
+        async with app:
+            for _ in range(FAILURES_TO_SUSPECT):
+                assert app.health().ready
+                assert (await (await work.aenqueue(True)).ajob(wait=PATIENCE)).state == "failed"
+
+            [reason] = app.health().reasons
+            assert "every job has failed in child processes, which do not have a connection to 127.0.0.1" in reason
+
+            assert await result(work) == "done"
+            await (await work.aenqueue(True)).ajob(wait=PATIENCE)
+            assert app.health().ready
+
+
+async def test_failed_jobs_are_not_blamed_on_a_connection_that_only_the_worker_uses(app, port):
+    with closing(http.client.HTTPConnection("127.0.0.1", port)) as connection:
+        ask(connection)
+        app.task(lambda: ask(connection), name="ask", run_in="thread")
+        divide = app.task(lambda: 1 / 0, name="divide", retry=oms.Backoff(max_delivery=1))
+
+        async with app:
+            for _ in range(FAILURES_TO_SUSPECT):
+                assert (await ended(divide)).state == "failed"
+            assert app.health().ready
 
 
 async def test_a_task_that_is_declared_late_cannot_use_a_connection_of_its_worker(app, port, caplog):
@@ -346,8 +380,9 @@ def use():
         ("", ("--max-jobs", "1"), PATIENCE, 2),
         (CRASH.format("os._exit(1)"), (), PATIENCE, 1),
         (CRASH.format("threading.Event().wait()"), (), 3, 1),
+        ("ask = use; use = lambda: importer and ask()", ("--max-jobs", "1"), PATIENCE, 2),
     ],
-    ids=["max jobs", "crash", "time limit"],
+    ids=["max jobs", "crash", "time limit", "use in a branch"],
 )
 def test_the_worker_is_replaced_with_the_child_that_had_its_connection(run, tail, option, time_limit, done):
     jobs, log = run(TCP + METRICS + tail, (*ALONE, *option), first_time_limit=time_limit)

@@ -11,7 +11,7 @@ from openmessaging.system.descriptors import Descriptor
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="children are forks only on Linux")
 PRELUDE = """
-import functools, types, urllib3
+import contextlib, functools, socket, threading, types, urllib3
 import openmessaging as oms
 
 app = oms.App("memory://never-opened")
@@ -34,13 +34,14 @@ repository = Repository(db)
 def search(monkeypatch):
     """Return whether the function `job` in some source may use the connection `db`, and whether it relies on it."""
 
-    def search(source):
+    def search(source, *, in_every_call=True):
         module = ModuleType("shop")
         monkeypatch.setitem(sys.modules, "shop", module)
         with socket.socket() as module.db:
             exec(PRELUDE + source, vars(module))
             descriptor = Descriptor.of(module.db.fileno())
-            return descriptor in reach.may_use([module.job]), descriptor in reach.relies_on([module.job])
+            needed = reach.relies_on([module.job], in_every_call=in_every_call)
+            return descriptor in reach.may_use([module.job]), descriptor in needed
 
     return search
 
@@ -49,8 +50,7 @@ def search(monkeypatch):
     "source",
     [
         "def job(): db.sendall(b'')",
-        "def job(): return [db.recv(n) for n in range(2)]",
-        "def job(connection=db): pass",
+        "def job(connection=db): connection.sendall(b'')",
         "def job(): repository.save()",
         "def job(): Repository(db).save()",
         "def save(where): where.save()\ndef job(): save(repository)",
@@ -60,11 +60,39 @@ def search(monkeypatch):
         "given = [db]\nopened = functools.cache(lambda: given.pop())\nopened()\ndef job(): opened().sendall(b'')",
         "job = functools.partial(Repository.save, repository)",
         "job = repository.save",
-        "import contextlib\n@contextlib.contextmanager\ndef using(): yield db\ndef job():\n with using(): pass",
+        "@contextlib.contextmanager\ndef using(): yield db\ndef job():\n with using() as each: each.recv(1)",
+        "shards = {'east': db}\ndef job(region): shards[region].sendall(b'')",
+        "@functools.cache\ndef get(): return db or socket.create_connection(())\nget()\ndef job(): get().recv(1)",
+        "def opened():\n global db\n if db is None: db = socket.socket()\n return db\ndef job(): opened().recv(1)",
+        "def job():\n if db: db.sendall(b'')",
+        "def job(n):\n if n < 0: raise ValueError\n db.sendall(b'')",
+        "def job():\n with threading.Lock(): db.sendall(b'')",
+        "def job():\n try: db.sendall(b'')\n except OSError: print(); raise",
+        "def job():\n try: db.sendall(b'')\n finally: print()",
+        "def timed(function): return lambda: function()\n@timed\ndef job(): db.sendall(b'')",
     ],
 )
 def test_a_function_relies_on_a_connection_that_it_names(search, source):
     assert search(source) == (True, True)
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "def job(n):\n if n > 100: db.sendall(b'')",
+        "def job(n):\n if n < 100: return\n repository.save()",
+        "def job(n): return [db.recv(1) for _ in range(n)]",
+        "def job():\n try: print()\n except OSError: db.sendall(b'')",
+        "def job():\n try: db.sendall(b'')\n except OSError: pass",
+        "def job():\n with contextlib.suppress(OSError): db.sendall(b'')",
+        "def audit(where, n):\n if n: where.sendall(b'')\ndef job(n): audit(db, n)",
+        "handlers = {'rare': lambda: db.sendall(b''), 'usual': print}\ndef job(kind): handlers[kind]()",
+        "def quiet(f):\n def call():\n  try: f()\n  except OSError: pass\n return call\n@quiet\ndef job(): db.recv(1)",
+    ],
+)
+def test_a_function_that_can_return_without_a_connection_needs_it_only_in_some_calls(search, source):
+    assert search(source) == (True, False)
+    assert search(source, in_every_call=False) == (True, True)
 
 
 @pytest.mark.parametrize(
@@ -88,6 +116,8 @@ def test_other_functions_do_not_use_it(search, source):
         "def job():\n global db\n db = db or None",
         "def job(): repository.save() or repository.repair()",
         "def job(): db.ping(reconnect=True)",
+        "def job():\n global db\n if db is None or db.fileno() < 0: db = socket.socket()\n db.recv(1)",
+        "@functools.cache\ndef opened(): return db\nopened()\ndef job(): opened.cache_clear(); opened().recv(1)",
         "client = urllib3.PoolManager()\nclient.hidden = [db]\ndef job(): client.request()",
     ],
 )
