@@ -18,6 +18,7 @@ from msgspec.structs import replace
 
 from openmessaging.model.errors import OMSDestinationException, OMSSecurityException, OMSUnsupportException
 from openmessaging.model.jobs.call import GROUP, GroupStep, JoinStep, Steps, TaskCall, TaskStep, id_prefix, read_call
+from openmessaging.model.jobs.records import waiting_key
 from openmessaging.model.jobs.types import JobRow
 from openmessaging.tasks.client import JobClient
 from openmessaging.tasks.job import Job
@@ -75,12 +76,19 @@ async def membership(app: TaskOwner, task: str, job: Job[Any]) -> Membership:
     if await _has_marked_job(app, task, job.id):
         return Membership.MEMBER
 
+    own_call = await _call_of(app, job)
+    is_a_step = job.task == GROUP or (own_call is not None and _is_a_step(app, job, own_call))
+
+    has_run_without_waiting = own_call is not None and job.attempt > 0 and waiting_key(job.id) not in own_call.notes
+    if has_run_without_waiting and not is_a_step:
+        return Membership.UNRELATED
+
     # These calls show the steps whose last id was chosen, and those that a release before 0.6.0 has enqueued.
     calls = await _newest_calls(app, task)
     if any(_leads_to(call, job.id) for call in calls):
         return Membership.MEMBER
 
-    if await _is_a_step(app, job) or any(map(_leads_into_unmarked_group, calls)):
+    if is_a_step or any(map(_leads_into_unmarked_group, calls)):
         return Membership.UNCERTAIN
     return Membership.UNRELATED
 
@@ -109,15 +117,27 @@ async def _newest_calls(app: TaskOwner, task: str) -> list[TaskCall]:
     return calls
 
 
-async def _is_a_step(app: TaskOwner, job: Job[Any]) -> bool:
-    """Return whether a job is known to belong to some chain or group."""
-    if job.task == GROUP:
-        return True
-    if job.queue is None:
-        return False
+async def _call_of(app: TaskOwner, job: Job[Any]) -> TaskCall | None:
+    """Return the stored call of a job, or None if it has none, as a listener's job or a skipped step."""
+    if job.queue is None or job.task == GROUP:
+        return None
 
     record = await app._job_record(job.id, job.queue)
-    return bool(_call_in(record.call).part_of)
+    return _call_in(record.call) if record.call else None
+
+
+def _is_a_step(app: TaskOwner, job: Job[Any], call: TaskCall) -> bool:
+    """Return whether a job's call shows that it belongs to some chain or group."""
+    if call.part_of or call.after:
+        return True
+
+    # Before 0.6.0, only the note in which a step has waited tells that. A delayed job has such a note too.
+    if waiting_key(job.id) in call.notes:
+        return not call.due_ms and call.burst is None
+
+    # In 0.4.0, a step that still waits differs from a job only in that it lacks the result of the one before it.
+    task = app._task_registry().by_name.get(job.task or "")
+    return task is not None and job.attempt == 0 and bool(task.parameters.mismatch(call))
 
 
 def _marked_id(last_id: str, task: str, queue: str) -> str:

@@ -57,7 +57,6 @@ async def test_a_task_finds_the_chains_and_groups_that_a_release_has_stored(rele
         assert await shop.echo.handle(ended).aresult() == ["ended"]
         assert (await shop.echo.handle(chain).ajob()).state == "waiting"
         assert await shop.echo.handle(unwanted).acancel()
-        assert not await shop.always_raises.handle(chain).acancel()
         with pytest.raises(oms.OMSDestinationException, match=r"app\.handle"):
             await shop.echo.handle(after_group).acancel()
 
@@ -65,6 +64,31 @@ async def test_a_task_finds_the_chains_and_groups_that_a_release_has_stored(rele
         assert await shop.echo.handle(chain).aresult(PATIENCE) == "waiting"
         assert await asyncio.to_thread(shop.echo.handle(members).result, PATIENCE) == ["waiting"] * 2
         assert (await shop.echo.handle(unwanted).ajob()).state == "cancelled"
+
+
+@with_each_release
+@on_each_store
+async def test_a_task_tells_a_released_chain_that_it_cannot_find_from_a_lone_job(release, shop):
+    async def enqueue(shop):
+        async with shop.app:
+            ended = await shop.echo.step("ended").then(shop.echo).aenqueue()
+            lone = await shop.echo.aenqueue("lone")
+            members = await group([shop.fails_until_upgrade.step("member")]).aenqueue()
+            for each in (ended, lone, members):
+                await each.ajob(wait=PATIENCE)
+
+        async with shop.app.sending():
+            waiting = await shop.echo.step("waiting").then(shop.echo).aenqueue()
+        return [each.id for each in (ended, waiting, lone)]
+
+    *chains, lone = release.run(enqueue)
+    async with shop.app.sending():
+        # A task that has no job in them is in the same position as one whose job lies behind too many newer ones.
+        for chain in chains:
+            with pytest.raises(oms.OMSDestinationException, match=r"app\.handle"):
+                await shop.always_raises.handle(chain).acancel()
+
+        assert (await shop.fails_until_upgrade.handle(lone).ajob()).state == "unknown"
 
 
 @pytest.mark.parametrize("then", since(FIFTH), indirect=True)
