@@ -1,6 +1,7 @@
 """A value that a transform hides does not leave its chain, and a correct chain is neither stopped nor warned of."""
 
 import json
+import re
 
 import pytest
 
@@ -20,6 +21,11 @@ SQL = {"type": "sql", "url": "sqlite:///unused.db"}
 FILE = {"type": "file", "path": "unused"}
 NO_KEY = {"type": "set_null", "part": "key"}
 IN_GERMANY = "data.country == 'DE'"
+
+
+def case_id(value):
+    """Return a test's id. It has no function's address, since all processes of a parallel run need the same ids."""
+    return re.sub(r" at 0x[0-9a-fA-F]+", "", str(value))
 
 
 def mask(*fields, **settings):
@@ -106,7 +112,7 @@ def salary():
         [{"type": "header_from", "fields": {"tax": "tax"}}, mask("tax"), NO_KEY],
         [mask("tax", part="key")],
     ],
-    ids=str,
+    ids=case_id,
 )
 def test_a_hidden_column_passes_in_no_key_or_header(flow_of, transforms):
     with pytest.raises(ConnectException, match=r"hides the column 'tax' of public\.t"):
@@ -127,7 +133,7 @@ def test_a_hidden_column_passes_in_no_key_or_header(flow_of, transforms):
         [mask("tax"), {"type": "header_from", "fields": {"tax": "tax"}}, NO_KEY],
         [exclude("tax"), {"type": "filter", "drop": "extensions.table == 't'"}],
     ],
-    ids=str,
+    ids=case_id,
 )
 def test_a_chain_that_also_changes_the_key_runs(flow_of, transforms):
     assert SECRET not in repr(arrived(flow_of(transforms), salary()))
@@ -141,7 +147,7 @@ def test_a_chain_that_also_changes_the_key_runs(flow_of, transforms):
         [mask("tax", when="extensions.table == 'other'")],
         [{"type": "map", "expression": "{number: data.tax, year: data.year}"}],
     ],
-    ids=str,
+    ids=case_id,
 )
 def test_a_key_that_is_meant_to_pass_does(transforms):
     (made,) = arrived(flow(transforms), salary())
@@ -169,7 +175,7 @@ def test_a_sink_that_writes_no_key_may_leave_out_its_columns():
 
 
 @pytest.mark.parametrize("spelling", ["Email", "EMAIL", "e_mail", "E-Mail", " email ", "\uff45mail"])
-@pytest.mark.parametrize("transform", [mask("email"), exclude("email"), mask("email", when=IN_GERMANY)], ids=str)
+@pytest.mark.parametrize("transform", [mask("email"), exclude("email"), mask("email", when=IN_GERMANY)], ids=case_id)
 def test_another_spelling_in_a_second_table_stops_the_chain(flow_of, transform, spelling):
     way = flow_of([transform])
     arrived(way, row(id="1", country="DE", email=SECRET))
@@ -192,7 +198,7 @@ def test_another_spelling_in_a_second_table_stops_the_chain(flow_of, transform, 
         ([parses, exclude("email")], json.dumps({"Email": SECRET})),
         ([mask("email", when=IN_GERMANY)], {"Country": "DE", "email": SECRET}),
     ],
-    ids=str,
+    ids=case_id,
 )
 def test_another_spelling_without_a_definition_stops_the_chain(transforms, data):
     way = flow(transforms, FILE)
@@ -232,7 +238,7 @@ def test_optional_fields_do_not_have_each_record_traced(monkeypatch):
         ([{"type": "change_case", "to": "snake"}, mask("email")], {"Email": SECRET}),
         ([mask("name", when="data.kind == 'user'")], {"kind": "product", "Name": "tea"}),
     ],
-    ids=str,
+    ids=case_id,
 )
 def test_a_similar_name_that_reveals_nothing_passes(transforms, data):
     (made,) = arrived(flow(transforms, FILE), Record(data))
@@ -267,7 +273,7 @@ def migrate(way, *definitions):
         ([mask("email")], "id contact country email", "'contact' of public.t has the place of 'email'"),
         ([mask("email")], "id country email", "'country' of public.t has the place of 'email'"),
     ],
-    ids=str,
+    ids=case_id,
 )
 def test_what_may_be_a_rename_stops_the_chain(flow_of, transforms, after, text):
     way = flow_of(transforms)
@@ -288,7 +294,7 @@ def test_what_may_be_a_rename_stops_the_chain(flow_of, transforms, after, text):
         ([mask("email", when=f"{IN_GERMANY} || data.land == 'DE'")], ["id email land"]),
         ([mask("email", when="extensions.table == 'other'")], ["id contact country"]),
     ],
-    ids=str,
+    ids=case_id,
 )
 def test_a_migration_that_reveals_nothing_stops_nothing(flow_of, transforms, later):
     assert len(migrate(flow_of(transforms), "id email country", *later)) == 1 + len(later)

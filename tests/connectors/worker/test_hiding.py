@@ -7,7 +7,7 @@ import pytest
 from openmessaging.connectors.interface import BadRecord, ConnectException
 from openmessaging.connectors.worker.dead_letters import INCOMPLETE
 from openmessaging.records.record import Record
-from tests.connectors.records.test_hiding import NO_KEY, SECRET, exclude, include, mask, observes
+from tests.connectors.records.test_hiding import NO_KEY, SECRET, case_id, exclude, include, mask, observes
 
 from .support import Collected, Connect, in_memory, pipeline, run, stored
 
@@ -83,7 +83,7 @@ async def test_a_dead_letter_lacks_a_hidden_value_of_the_key():
         ([observes, mask("card")], {"card": ""}),
         ([{"type": "insert_field", "expressions": {"size": "length(data.card)"}}, exclude("card")], {"size": 4}),
     ],
-    ids=str,
+    ids=case_id,
 )
 async def test_a_dead_letter_keeps_only_the_hidden_values_that_a_replay_needs(tmp_path, caplog, transforms, expected):
     source = source_of(tmp_path, "a.jsonl", json.dumps({"n": 2.5, "card": "4111", "pin": SECRET}) + "\n")
