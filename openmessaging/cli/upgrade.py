@@ -6,13 +6,15 @@ import asyncio
 import logging
 from collections.abc import Iterator
 from contextlib import contextmanager
+from typing import cast
 
 import click
 import msgspec
 
 from openmessaging.cli.options import confirm, connection, store_options, yes_option
 from openmessaging.cli.output import counted, print_json
-from openmessaging.model.access_point import UPGRADE_AT, AccessPoint, UpgradeTime
+from openmessaging.model.access_point import UPGRADE_AT, UpgradeTime
+from openmessaging.model.jobs.table import JobTable
 from openmessaging.model.spi import Capability
 from openmessaging.runtime.aio.access_point import connect
 from openmessaging.runtime.drivers import resolve
@@ -81,16 +83,17 @@ async def _upgrade(url: str | None, *, finish: bool, yes: bool) -> Report | None
         report = Report(finish, old_queues, await kept_state_queues(driver, old_queues))
 
         if finish:
-            confirm(_question(resolve(where, attributes), report), yes)
+            table = cast(JobTable, driver.job_table)
+            confirm(_question(resolve(where, attributes).url, report, table.refuses_emulating_release), yes)
             await finish_upgrade(driver, old_queues)
         return report
 
 
-def _question(system: AccessPoint, report: Report) -> str:
-    if system.driver == "redis":
-        effect = f"0.4.0 must never run on {system.url} again. Redis cannot refuse it, and it would run cancelled jobs."
+def _question(url: str, report: Report, is_refused: bool) -> str:
+    if is_refused:
+        effect = f"0.4.0 will be refused on {url}, and there is no way back."
     else:
-        effect = f"0.4.0 will be refused on {system.url}, and there is no way back."
+        effect = f"0.4.0 must never run on {url} again. This system cannot refuse it, and it would run cancelled jobs."
 
     queues = _listed(_KEPT, report.kept_queues) + _listed("These queues will be deleted:", report.old_queues)
     return f"{queues}{effect} Finish the upgrade?"

@@ -209,7 +209,7 @@ def test_upgrading_says_what_it_has_changed_and_which_queues_wait_for_a_worker(u
 
 @on("redis")
 def test_the_question_says_that_redis_cannot_refuse_the_fourth_release(url):
-    assert "Redis cannot refuse it" in command(url, "upgrade", "--finish", answer="n\n", code=1).stderr
+    assert "cannot refuse it" in command(url, "upgrade", "--finish", answer="n\n", code=1).stderr
 
 
 @on("directory")

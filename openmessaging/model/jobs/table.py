@@ -199,6 +199,9 @@ class JobSource(Protocol):
 class JobTable(Protocol):
     """The rows of all jobs of one system. Calls raise as `Driver.send` does."""
 
+    refuses_emulating_release: bool
+    """Whether `end_old_formats` also keeps 0.4.0 out, which depends on what that release reads when it connects."""
+
     async def adopt(self, queue: str, group: str, *, is_worker: bool) -> Adoption:
         """Make a group the owner of a queue's rows, and import a bounded part of what is stored without them.
 

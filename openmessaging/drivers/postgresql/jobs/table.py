@@ -39,6 +39,8 @@ class PostgresJobTable:
         create: the partitions of a queue that its first use creates, or None if that is not allowed.
     """
 
+    refuses_emulating_release = True
+
     def __init__(
         self,
         pool: Pool,

@@ -76,6 +76,8 @@ class _Letter(NamedTuple):
 class RedisJobTable:
     """A `JobTable`. It has one connection for scripts, and one on which its workers and waiters are woken."""
 
+    refuses_emulating_release = False
+
     def __init__(
         self,
         catalog: Catalog,
