@@ -8,9 +8,9 @@ from typing import NamedTuple
 
 from openmessaging.connectors import plugins
 from openmessaging.connectors.captured import table_of
-from openmessaging.connectors.hiding.leaks import find_leaks, folded
+from openmessaging.connectors.hiding.leaks import find_leaks, folded, letters_of
 from openmessaging.connectors.hiding.renames import Definition
-from openmessaging.connectors.hiding.trace import Trace
+from openmessaging.connectors.hiding.trace import Trace, Visit
 from openmessaging.connectors.interface import ConnectException, RetriableException
 from openmessaging.connectors.pipeline import Pipeline, Sink
 from openmessaging.connectors.pipeline.copies import Ends, ends_of
@@ -90,6 +90,9 @@ def _judge(
 def _check_names(step: Step, traces: Mapping[str, Trace], matched: Collection[str], verdict: Verdict) -> None:
     """Add to a verdict what follows from the names in a step that no table has, or has had."""
     visits = [(name, visit) for name, trace in traces.items() for visit in trace.visits if visit.step is step]
+    if qualified := list(_qualified_names(step, traces, visits, matched)):
+        verdict.faults.extend(qualified)
+        return
     if not all(visit.is_exact for _, visit in visits):
         return
 
@@ -114,6 +117,36 @@ def _check_names(step: Step, traces: Mapping[str, Trace], matched: Collection[st
             verdict.faults.append(f"{cause}, so it hides nothing. {_NEXT_STEP}")
         else:
             verdict.warnings.append(f"{cause}. Check its spelling, unless a migration is about to bring the column")
+
+
+def _qualified_names(
+    step: Step, traces: Mapping[str, Trace], visits: list[tuple[str, Visit]], matched: Collection[str]
+) -> Iterator[str]:
+    """Yield a fault for each name such as `public.users.email` whose column passes."""
+    for path in step.hidden_fields:
+        may_be_field = path in matched or any(visit.is_guessed or visit.named(path) for _, visit in visits)
+        if may_be_field:
+            continue
+
+        for table in dict.fromkeys(name for name, _ in visits):
+            columns = {origin[0] for run in traces[table].runs for origin in run.passing}
+            passing = set(map(letters_of, columns | _passing_names(traces[table])))
+            unlisted = [name for name in _without_table(path, table) if name not in step.hidden_fields]
+            if meant := [name for name in unlisted if letters_of(name.partition(".")[0]) in passing]:
+                yield (
+                    f"The transform {step.name} names {path!r}, but a dot leads to a nested field, so {meant[0]!r} of "
+                    f"{table or 'the query'} would pass. Name the column without its table. To hide it in one table "
+                    "only, add a `when` that tests `extensions.table`"
+                )
+
+
+def _without_table(path: str, table: str) -> Iterator[str]:
+    """Yield what follows a table's name or a wildcard in a path. In a query, any name may be that of a table."""
+    parts = path.split(".")
+    bare = letters_of(table.rpartition(".")[2])
+    for at, part in enumerate(parts[:-1]):
+        if not table or "*" in part or letters_of(part) == bare:
+            yield ".".join(parts[at + 1 :])
 
 
 def _passing_names(trace: Trace) -> set[str]:

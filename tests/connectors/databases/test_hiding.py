@@ -208,6 +208,18 @@ def test_a_typo_is_refused(sqlite, tmp_path, name):
     assert "would pass" in fault
 
 
+@pytest.mark.parametrize("name", ["public.t.email", "shop.public.T.Email", '"t"."email"', "*.email", "public.t.name.a"])
+@pytest.mark.parametrize("earlier", [[], [{"type": "parse_json", "fields": ["line1"]}]], ids=["first", "after parsing"])
+def test_a_name_with_its_table_is_refused(sqlite, tmp_path, earlier, name):
+    (fault,) = faults(sqlite, tmp_path, [*earlier, exclude("phone", name)])
+    assert "without its table" in fault
+
+
+@pytest.mark.parametrize("names", [("email", "public.t.email"), ("pin", "billing.email"), ("name.a", "t.name.a")])
+def test_a_name_with_a_dot_that_reveals_nothing_is_not_refused(sqlite, tmp_path, names):
+    assert not faults(sqlite, tmp_path, [exclude(*names)])
+
+
 @pytest.mark.parametrize("name", ["email", "contact", "name.first"])
 def test_a_condition_that_misses_the_table_of_a_column_is_refused(sqlite, tmp_path, name):
     (fault,) = faults(sqlite, tmp_path, [rename(email="contact"), mask(name, when="extensions.table == 'T'")])
