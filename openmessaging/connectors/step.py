@@ -69,6 +69,8 @@ class Step:
         self.may_hide = self.hides or self.selects_fields
         """Whether a value may be missing from its results on purpose."""
         self.hides_data = self.hides and not self.works_on_key
+        self.check_input: Callable[[Record], None] | None = None
+        """Is called with each record that it is about to change, and raises ConnectException if it must not."""
         self.check_result: Callable[[Record], None] | None = None
         """Is called with each record that it makes, and raises ConnectException if that must not go on."""
 
@@ -172,6 +174,9 @@ class Step:
 
     def run(self, record: Record, transform: Callable[[Record], Any] | None = None) -> list[Record]:
         """Return the records that the transform makes of one, whatever the condition says."""
+        if self.check_input is not None:
+            self.check_input(record)
+
         try:
             partial = record.operation is not None and lacks_columns(record)
             if self.is_custom:  # libraries such as orjson refuse floats that keep their digits

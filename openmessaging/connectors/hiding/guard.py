@@ -12,6 +12,7 @@ from openmessaging.connectors.captured import ADDED, MIGRATIONS, read_added, tab
 from openmessaging.connectors.hiding import renames
 from openmessaging.connectors.hiding.leaks import Leak, Way, find_leaks, letters_of
 from openmessaging.connectors.hiding.renames import Definition, Doubt
+from openmessaging.connectors.hiding.texts import check_texts, nested_paths
 from openmessaging.connectors.hiding.trace import Trace, merged, structs_in, will_apply
 from openmessaging.connectors.interface import ConnectException
 from openmessaging.connectors.migrations import names_in, names_of, note_of, read_migrations, write_migrations
@@ -51,8 +52,11 @@ class Guard:
         self._guessed: list[tuple[Leak, str, str]] = []
         """The leaks that the results of the current record must rule out, each with the table and the value."""
 
-        # No definition shows the fields that a step makes from values, so its results are checked as well.
         for index, step in enumerate(steps):
+            if paths := nested_paths(step):
+                step.check_input = partial(check_texts, steps[index:], paths)
+
+            # No definition shows the fields that a step makes from values, so its results are checked as well.
             if step.unpacks_values and any(later.hides for later in steps[index + 1 :]):
                 step.check_result = partial(self._check_result, index + 1)
 

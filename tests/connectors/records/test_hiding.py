@@ -215,6 +215,65 @@ def test_the_error_names_the_nested_field_to_list():
         arrived(flow([mask("user.email")], FILE), Record({"user": {"Email": SECRET, "id": 1}}))
 
 
+PACKED = json.dumps({"ssn": SECRET, "city": "Ulm"})
+PARSE = {"type": "parse_json", "fields": ["p"]}
+
+
+@pytest.mark.parametrize(
+    ("transforms", "value"),
+    [
+        ([exclude("p.ssn")], PACKED),
+        ([mask("p.ssn")], PACKED.encode()),
+        ([mask("p.ssn")], [{"ssn": SECRET}, PACKED]),
+        ([mask("p.ssn")], PACKED.replace("ssn", r"\u0053SN")),
+        ([mask("p.ssn")], PACKED[:-5]),
+        ([mask("p.user.ssn")], {"user": PACKED}),
+        ([include("id", "p.city")], PACKED),
+        ([exclude("p.ssn", rename={"p": "q"})], PACKED),
+        ([mask("p.ssn"), PARSE], PACKED),
+        ([PARSE, mask("p.ssn")], json.dumps(PACKED)),
+        ([mask("p.ssn"), mask("p.ssn")], PACKED),
+    ],
+    ids=case_id,
+)
+def test_a_hidden_field_in_a_text_of_json_stops_the_chain(transforms, value):
+    way = flow(transforms, FILE)
+    arrived(way, Record({"id": 1, "p": None}))
+    with pytest.raises(ConnectException, match="parse_json") as caught:
+        arrived(way, Record({"id": 2, "p": value}))
+    assert SECRET not in str(caught.value)
+
+
+def test_a_later_row_of_a_table_may_have_its_json_as_text(flow_of):
+    table = RowFormat(
+        {"id": (TEXT, str), "p": (Schema(FieldType.JSON), lambda same: same)}, ("id",), "public", "t", None
+    )
+    way = flow_of([exclude("p.ssn")])
+    arrived(way, table.record({"id": "1", "p": {"ssn": SECRET}}, "create"))
+    with pytest.raises(ConnectException, match=r"'p' of public\.t .* parse_json"):
+        arrived(way, table.record({"id": "2", "p": PACKED}, "create"))
+
+
+@pytest.mark.parametrize(
+    ("transforms", "value"),
+    [
+        ([PARSE, mask("p.ssn")], PACKED),
+        ([mask("p.ssn"), PARSE, mask("p.ssn")], PACKED),
+        ([exclude("p.ssn", "p")], PACKED),
+        ([mask("p.ssn"), include("id")], PACKED),
+        ([mask("p.ssn", when="data.id == `2`")], '{"ssn": "public"}'),
+        ([mask("p.ssn")], "has no ssn"),
+        ([mask("p.ssn")], '{"city": "Ulm"}'),
+        ([include("p.city")], "[deleted]"),
+        ([include("p", "p.city")], '{"city": "Ulm"}'),
+    ],
+    ids=case_id,
+)
+def test_a_text_that_reveals_nothing_passes(transforms, value):
+    (made,) = arrived(flow(transforms, FILE), Record({"id": 1, "p": value}))
+    assert SECRET not in repr(made)
+
+
 def test_optional_fields_do_not_have_each_record_traced(monkeypatch):
     traces = []
     find_leaks = guard.find_leaks
