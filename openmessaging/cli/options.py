@@ -31,6 +31,9 @@ Function = TypeVar("Function", bound=Callable[..., Any])
 _BARE = re.compile(r"\s*([\w.-]+)\s*=\s*(?!(?:true|false|null)\s*$)([^\W\d][\w-]*)\s*", re.IGNORECASE)
 
 json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+NO_STORE = "there is no store in"
+"""How the error for a directory without a store begins."""
+
 url_option = click.option(
     "--url", envvar="OMS_URL", metavar="URL", help="A directory, or a URL such as kafka://HOST.  [env: OMS_URL]"
 )
@@ -98,7 +101,7 @@ def connection(url: str | None, create: bool) -> tuple[str, dict[str, Any], list
         and not os.path.isdir(os.path.join(access_point.path or "", "log"))
     ):
         step = "Give another --url or OMS_URL; `oms send` and `oms queue create` make a new store"
-        raise error(Code.CANNOT_BUILD_AN_ACCESS_POINT, f"there is no store in {access_point.path}", next_step=step)
+        raise error(Code.CANNOT_BUILD_AN_ACCESS_POINT, f"{NO_STORE} {access_point.path}", next_step=step)
     options: dict[str, Any] = {"auto_create": create}
     if access_point.driver == "embedded":
         from openmessaging.drivers.embedded.factory import IF_OWNER

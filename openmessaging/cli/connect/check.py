@@ -10,15 +10,16 @@ from time import monotonic
 import click
 
 from openmessaging.cli.browse import browse
-from openmessaging.cli.connect.common import Command, file_argument, files_argument, note
+from openmessaging.cli.connect.common import Command, file_argument, files_argument, note, system_options, systems
 from openmessaging.cli.failure import FAILED, NOTHING
-from openmessaging.cli.options import connected, json_option, store_options
+from openmessaging.cli.options import NO_STORE, connected, json_option
 from openmessaging.cli.output import counted, escape_controls, print_json
 from openmessaging.connectors.lint import checked, lint
 from openmessaging.connectors.pipeline import Pipeline
 from openmessaging.connectors.pipeline.flow import QUEUE
-from openmessaging.connectors.secrets import redact_values
+from openmessaging.connectors.secrets import redact, redact_values
 from openmessaging.connectors.testing import preview
+from openmessaging.model.errors import Code, OMSRuntimeException
 from openmessaging.model.message import Message
 
 
@@ -73,27 +74,33 @@ def test(files: tuple[str, ...], as_json: bool) -> int:
     type=click.FloatRange(0, min_open=True),
     default=30,
     show_default=True,
-    help="Seconds to wait for the source, and for each sink.",
+    help="Seconds to wait for the source, for the store, and for each sink.",
 )
-@store_options
-def dry_run(file: str, count: int, timeout: float, url: str | None, as_json: bool) -> int:
+@system_options
+def dry_run(file: str, count: int, timeout: float, url: str | None, state: str | None, as_json: bool) -> int:
     """Connect to the source and the sinks, and show the first records as they would arrive. Nothing is written.
 
-    The source is read from the beginning, ignoring stored offsets. Only a pipeline without a source uses --url. The
-    exit code is 1 if a record or sink fails, and 3 if no record comes.
+    The source is read from the beginning, ignoring stored offsets. Give the --url and --state of earlier runs, so that
+    a hidden column that was renamed since then is noticed. A pipeline without a source reads its queue at --url. The
+    exit code is 1 if the pipeline would not start or a record or sink fails, and 3 if no record comes.
     """
     pipeline = checked(file, resolve=True)
     if pipeline.source:
         records = asyncio.run(preview.read_source(pipeline, count, timeout))
     else:
         records = asyncio.run(preview.read_messages(pipeline, _oldest(pipeline, count, url)))
-    errors = preview.check_hiding(pipeline)
-    transformed = preview.transform(pipeline, [] if errors else records)  # they would show what is to be hidden
+
+    history = asyncio.run(_history(pipeline, state or url, timeout))
+    errors = preview.check_hiding(pipeline, history)
+    transformed = preview.transform(
+        pipeline, [] if errors else records, history
+    )  # they would show what is to be hidden
     outcomes = [preview.Outcome(redact_values(each.arrived), each.error) for each in transformed]
     if not as_json:
         for number, outcome in enumerate(outcomes, 1):
             for line in _lines(outcome, pipeline):
                 print(f"{number:>{len(str(len(outcomes)))}}  {escape_controls(line)}")
+    errors += preview.check_following(pipeline, history)
     errors += asyncio.run(preview.try_sinks(pipeline, timeout))
     if as_json:
         print_json({"records": outcomes, "errors": errors})
@@ -105,6 +112,26 @@ def dry_run(file: str, count: int, timeout: float, url: str | None, as_json: boo
 
 
 COMMANDS = (lint_files, test, dry_run)
+
+
+async def _history(pipeline: Pipeline, url: str | None, timeout: float) -> preview.History:
+    """Return what earlier runs have stored. A dry run also works where there is no store, or none within reach."""
+    has_transforms = pipeline.transforms or any(sink.transforms or sink.when for sink in pipeline.sinks.values())
+    if not has_transforms:
+        return preview.History()
+
+    try:
+        async with asyncio.timeout(timeout), systems(url, None) as (mq, _):
+            return await preview.read_history(pipeline, mq)
+    except OMSRuntimeException as cause:
+        if cause.code == Code.CANNOT_BUILD_AN_ACCESS_POINT and cause.reason.startswith(NO_STORE):
+            return preview.History()
+        reason = redact(cause.reason)
+    except TimeoutError:
+        reason = f"no answer within {timeout:g} s"
+
+    note(f"warning: cannot read the state of earlier runs, so a renamed hidden column would be shown: {reason}")
+    return preview.History()
 
 
 def _oldest(pipeline: Pipeline, count: int, url: str | None) -> list[tuple[str, Message]]:

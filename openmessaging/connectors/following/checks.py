@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 
 from openmessaging.connectors import plugins, step
-from openmessaging.connectors.following.follower import NEEDS_OLD_ROWS
+from openmessaging.connectors.following.follower import how_to_get_old_rows
 from openmessaging.connectors.following.memory import Memory
 from openmessaging.connectors.following.rows import Copy, Effect
 from openmessaging.connectors.following.search import KeyUnknown, Search
@@ -79,7 +79,8 @@ def _key_faults(pipeline: Pipeline) -> Iterator[Fault]:
             row.queue = pipeline.queue
             if row.key is not None and (name := _lacking_key(row, origin.logs_old_rows, shared, sinks)):
                 cause = f"{name} makes the key of {origin.label} from a column whose old value it does not get"
-                yield Fault((), f"{cause}, so changed and deleted rows would stay in the copy. {NEEDS_OLD_ROWS}")
+                advice = how_to_get_old_rows(row)
+                yield Fault((), f"{cause}, so changed and deleted rows would stay in the copy. {advice}")
 
 
 def _lacking_key(row: Record, is_logged: bool, shared: list[step.Step], sinks: list[list[step.Step]]) -> str | None:

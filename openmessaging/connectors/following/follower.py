@@ -7,6 +7,7 @@ pass under the same operation, so that a condition on the operation moves no row
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
@@ -27,10 +28,8 @@ from openmessaging.records.record import Record
 MOST_ROUTES_OF_AN_UPDATE = 32
 """An update without its old row costs one delete for each destination of a route. A route with more destinations than
 this gets no such deletes."""
-NEEDS_OLD_ROWS = (
-    "Put the transform before the queue of a postgres_cdc or mysql_cdc source and before any function without "
-    "places_rows = True, and on PostgreSQL run ALTER TABLE ... REPLICA IDENTITY FULL"
-)
+_PLAIN_NAME = re.compile(r"[a-z_][a-z0-9_]*")
+"""A name that PostgreSQL reads the same without quotes."""
 
 
 class _Found(NamedTuple):
@@ -254,8 +253,20 @@ class Follower:
         if change.operation != "create":
             self._doubts.warn(
                 f"The transform {transform} filters, routes or keys the rows of {_table(change)} by a column whose old "
-                f"value it does not get. If that column changes, the old row stays in the copy. {NEEDS_OLD_ROWS}"
+                f"value it does not get. If that column changes, the old row stays in the copy. "
+                f"{how_to_get_old_rows(change)}"
             )
+
+
+def how_to_get_old_rows(change: Record) -> str:
+    """Return the advice for a transform that needs the old rows of a change's table."""
+    extensions = change.extensions or {}
+    names = [extensions[part] for part in ("schema", "table") if extensions.get(part)]
+    table = ".".join(name if _PLAIN_NAME.fullmatch(name) else '"' + name.replace('"', '""') + '"' for name in names)
+    return (
+        "Put the transform before the queue of a postgres_cdc or mysql_cdc source and before any function without "
+        f"places_rows = True, and on PostgreSQL run ALTER TABLE {table or '...'} REPLICA IDENTITY FULL"
+    )
 
 
 def _inferred(delete: Record, cause: Inferred) -> Record:

@@ -9,6 +9,7 @@ from typing import Any, Self
 
 from openmessaging.connectors import chain, plugins
 from openmessaging.connectors.captured import take_notes
+from openmessaging.connectors.hiding.renames import Definition
 from openmessaging.connectors.pipeline import Pipeline, Sink, Step
 from openmessaging.connectors.pipeline.copies import copy_of, ends_of, reads, wants
 from openmessaging.connectors.step import Step as BoundStep
@@ -47,6 +48,12 @@ class Flow:
 
     def __exit__(self, *_: object) -> None:
         self._chains.close()
+
+    def recall(self, definitions: Mapping[str | None, Mapping[str, Definition]]) -> None:
+        """Take over the tables' definitions from earlier runs, by sink, and under None for the source."""
+        for name, each in [(None, self._shared), *self._sinks.items()]:
+            if each.guard:
+                each.guard.definitions.update(definitions.get(name, {}))
 
     def process(self, record: Record) -> dict[str, list[Record]]:
         """What arrives of a record, by sink. A record for a queue that no sink reads is listed under `queue`."""

@@ -11,15 +11,21 @@ import msgspec
 
 from openmessaging.connectors import plugins
 from openmessaging.connectors.converters import SchemaNeeded
+from openmessaging.connectors.following.checks import check_start
+from openmessaging.connectors.hiding.renames import Definition
 from openmessaging.connectors.hiding.start import check_tables
 from openmessaging.connectors.interface import BadRecord, Checkpoint, ConnectException, Context
 from openmessaging.connectors.pipeline import SINK, Pipeline
 from openmessaging.connectors.pipeline.flow import Flow, as_json
 from openmessaging.connectors.secrets import redact
+from openmessaging.connectors.validation import InvalidPipeline
 from openmessaging.connectors.worker import Sink, Source
+from openmessaging.connectors.worker.definitions import definitions_of
+from openmessaging.connectors.worker.store import standalone_store
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.message import Message
 from openmessaging.records.record import Record
+from openmessaging.runtime.aio.access_point import AccessPoint
 from openmessaging.system.logs import get_logger
 
 log = get_logger(__name__)
@@ -30,6 +36,25 @@ class Outcome(msgspec.Struct):
 
     arrived: dict[str, list[dict[str, Any]]] = {}
     error: str | None = None
+
+
+class History(msgspec.Struct, frozen=True):
+    """What earlier runs of a pipeline have stored, as far as its checks depend on that."""
+
+    has_run: bool = False
+    definitions: dict[str | None, dict[str, Definition]] = {}
+    """The last definition of each table, by sink, and under None for the source."""
+
+
+_FIRST_RUN = History()
+
+
+async def read_history(pipeline: Pipeline, mq: AccessPoint) -> History:
+    """Return the history of a pipeline, from the system that has its state."""
+    async with standalone_store(mq, None, create=False) as store:
+        await store.offsets.refresh()
+        definitions = {name: each.read() for name, each in definitions_of(store, pipeline).items()}
+        return History(bool(store.source_offsets(pipeline.name)), definitions)
 
 
 async def read_source(pipeline: Pipeline, count: int, timeout: float) -> list[Record | BadRecord]:
@@ -70,9 +95,12 @@ async def read_messages(pipeline: Pipeline, messages: Iterable[tuple[str, Messag
         await converter.close()
 
 
-def transform(pipeline: Pipeline, records: Iterable[Record | BadRecord]) -> Iterator[Outcome]:
+def transform(
+    pipeline: Pipeline, records: Iterable[Record | BadRecord], history: History = _FIRST_RUN
+) -> Iterator[Outcome]:
     """The outcome of each record."""
     with Flow(pipeline) as flow:
+        flow.recall(history.definitions)
         for record in records:
             if isinstance(record, BadRecord):
                 yield Outcome(error=redact(str(record.error)))
@@ -83,14 +111,24 @@ def transform(pipeline: Pipeline, records: Iterable[Record | BadRecord]) -> Iter
                 yield Outcome(error=redact(str(cause)))
 
 
-def check_hiding(pipeline: Pipeline) -> list[str]:
-    """Return the reasons why the transforms that hide columns would keep a pipeline from its first start."""
+def check_hiding(pipeline: Pipeline, history: History = _FIRST_RUN) -> list[str]:
+    """Return the reasons why the transforms that hide columns would keep a pipeline from starting."""
     with _naming_failures("source"):
-        verdicts = check_tables(pipeline).values()
+        verdicts = check_tables(pipeline, history.definitions).values()
 
     for text in (text for verdict in verdicts for text in verdict.warnings):
         log.warning("%s", text)
     return [text for verdict in verdicts for text in verdict.faults]
+
+
+def check_following(pipeline: Pipeline, history: History) -> list[str]:
+    """Return the reasons why a pipeline would not start because its sinks could not follow the source's changes."""
+    with _naming_failures("source"):
+        try:
+            check_start(pipeline, has_run=history.has_run)
+        except InvalidPipeline as refusal:
+            return [redact(str(fault)) for fault in refusal.faults]
+    return []
 
 
 async def try_sinks(pipeline: Pipeline, timeout: float) -> list[str]:

@@ -46,14 +46,20 @@ class Definitions:
         return self._prefix + sha256(table.encode()).hexdigest()[:32]
 
 
+def definitions_of(store: Store, pipeline: Pipeline) -> dict[str | None, Definitions]:
+    """Return the definitions of each sink's chain, and under None those of the source's."""
+    chains: dict[str | None, Definitions] = {None: Definitions(store, f"{pipeline.name}/{SOURCE}")}
+    chains.update({name: Definitions(store, f"{pipeline.name}/{name}") for name in pipeline.sinks})
+    return chains
+
+
 async def check_source(store: Store, pipeline: Pipeline) -> None:
     """Raise ConnectException if a source's transforms would not hide the columns of its tables.
 
     At the first start, the transforms of the sinks count too. The definitions of new tables are stored for all of
     them, so that a rename is noticed even in a table that has had no row yet.
     """
-    definitions = {None: Definitions(store, f"{pipeline.name}/{SOURCE}")}
-    chains = definitions | {name: Definitions(store, f"{pipeline.name}/{name}") for name in pipeline.sinks}
+    chains = definitions_of(store, pipeline)
     known = {name: each.read() for name, each in chains.items()}
     verdicts = await asyncio.to_thread(check_tables, pipeline, known)
 

@@ -1,6 +1,8 @@
 """A pipeline is checked against its database's tables, and stops before a hidden value reaches a queue or a target."""
 
 import asyncio
+import json
+from functools import partial
 
 import pytest
 from msgspec.structs import replace
@@ -10,6 +12,7 @@ from openmessaging import blocking
 from openmessaging.connectors.interface import ConnectException
 from openmessaging.connectors.pipeline import Errors
 from openmessaging.connectors.testing import preview
+from tests.cli.conftest import Oms
 from tests.connectors.databases.servers import MYSQL, POSTGRES, execute
 from tests.connectors.lazy import LazyModule
 from tests.connectors.records.test_hiding import NO_KEY, SECRET, exclude, include, key_of, mask, rename
@@ -337,4 +340,35 @@ async def test_a_replica_identity_is_the_key_that_counts(postgres, sqlite, tmp_p
     setup = Setup(postgres, sqlite, tmp_path / "store")
     setup.tables = ["salaries"]
     await setup.copy(1, exclude("tax"), exclude("tax", part="key"))
+    await setup.assert_hidden()
+
+
+async def test_a_dry_run_knows_that_a_new_key_needs_the_old_row(postgres, sqlite, tmp_path):
+    setup = Setup(postgres, sqlite, tmp_path / "store")
+    setup.tables = ["Salaries"]
+    setup.execute(SALARIES.replace("salaries", '"Salaries"'), f"""INSERT INTO "Salaries" VALUES ('{SECRET}', 1, 50)""")
+    given = setup.pipeline(key_of("id"), include("id", "amount"))
+    statement = 'ALTER TABLE public."Salaries" REPLICA IDENTITY FULL'
+
+    file = tmp_path / "salaries.yaml"
+    file.write_text(json.dumps(given.to_dict()))
+    dry_run = partial(Oms(setup.directory), "connect", "dry-run", str(file), "--max", "1")
+    assert statement in (await asyncio.to_thread(dry_run, code=1)).stderr
+    await setup.refuses(statement, key_of("id"), include("id", "amount"))
+    assert not await asyncio.to_thread(preview.check_following, given, preview.History(has_run=True))
+
+    setup.execute(statement)
+    await asyncio.to_thread(dry_run)
+
+
+@pytest.mark.parametrize("kind", ["text", "jsonb"])
+async def test_json_in_a_text_is_refused_until_it_is_parsed(postgres, sqlite, tmp_path, kind):
+    setup = Setup(postgres, sqlite, tmp_path / "store")
+    text = json.dumps({"ssn": SECRET, "city": "Ulm"})
+    value = json.dumps(text) if kind == "jsonb" else text
+    setup.execute(f"CREATE TABLE users (id int PRIMARY KEY, p {kind})", f"INSERT INTO users VALUES (1, '{value}')")
+    await setup.refuses("parse_json", exclude("p.ssn"))
+
+    await setup.copy(1, {"type": "parse_json", "fields": ["p"], "when": "type(data.p) == 'string'"}, exclude("p.ssn"))
+    assert "Ulm" in repr(await setup.copied())
     await setup.assert_hidden()

@@ -258,6 +258,8 @@ def test_a_later_row_of_a_table_may_have_its_json_as_text(flow_of):
     ("transforms", "value"),
     [
         ([PARSE, mask("p.ssn")], PACKED),
+        ([{**PARSE, "when": "type(data.p) == 'string'"}, mask("p.ssn")], PACKED),
+        ([{**PARSE, "when": "type(data.p) == 'string'"}, mask("p.ssn")], {"ssn": SECRET}),
         ([mask("p.ssn"), PARSE, mask("p.ssn")], PACKED),
         ([exclude("p.ssn", "p")], PACKED),
         ([mask("p.ssn"), include("id")], PACKED),
