@@ -63,7 +63,8 @@ def _may_reveal(step: Step, path: str, origin: Origin, text: str) -> bool:
 
     if path in step.hidden_fields:
         unescaped = _ESCAPE.sub(lambda match: chr(int(match[1], 16)), text)
-        return _letters(path.rpartition(".")[2]) in _letters(unescaped)
+        name = _letters(path.rpartition(".")[2])
+        return any(_letters(before).endswith(name) for before in _END_OF_NAME.split(unescaped)[:-1])
 
     is_kept_whole = any(".".join(origin[: at + 1]) in step.kept_fields for at in range(len(origin)))
     return not is_kept_whole

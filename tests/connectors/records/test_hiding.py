@@ -265,7 +265,7 @@ def test_a_later_row_of_a_table_may_have_its_json_as_text(flow_of):
         ([mask("p.ssn"), include("id")], PACKED),
         ([mask("p.ssn", when="data.id == `2`")], '{"ssn": "public"}'),
         ([mask("p.ssn")], "has no ssn"),
-        ([mask("p.ssn")], '{"city": "Ulm"}'),
+        ([mask("p.ssn")], '{"lacks": "ssn", "ssn_checked": true}'),
         ([include("p.city")], "[deleted]"),
         ([include("p", "p.city")], '{"city": "Ulm"}'),
     ],

@@ -104,6 +104,8 @@ def test_every_transform_keeps_the_schema_true_and_its_input_unchanged(count, ca
                     made = transform(Record(row, row, queue="q", timestamp=0, schema=schema, key_schema=schema))
                 except TransformError as error:
                     refusal = error.__cause__
+                except ConnectException as error:  # a nested field cannot be hidden in a text
+                    refusal = None if "has JSON as text" in str(error) else error
                 assert isinstance(refusal, ValueError | None), case
                 for record in made:
                     assert record.schema or case[0] == "set_null"
