@@ -24,6 +24,7 @@ MAX_DELAY_MS = 100 * 366 * 86_400_000
 """A century."""
 MAX_DELAYED_BATCH = 512
 """Maximum delayed messages per batch; small, so that delivering one does not read thousands."""
+_YEAR_10000_MS = 253_402_300_800_000
 
 
 def ms_of(moment: datetime | float, field: str) -> int:
@@ -39,17 +40,17 @@ def ms_of(moment: datetime | float, field: str) -> int:
 
 
 def due_ms_at(moment: datetime | float, field: str) -> int:
-    """Convert a due time as `ms_of` does. Raises `Code.BAD_PARAMETER` also if it is more than a century from now."""
+    """Convert a due time as `ms_of` does. Raises `Code.BAD_PARAMETER` also if it is after the year 9999."""
     at_ms = ms_of(moment, field)
     check_due(at_ms, field)
     return at_ms
 
 
 def check_due(at_ms: int, field: str) -> None:
-    """Raise `Code.BAD_PARAMETER` for a due time that is more than a century from now."""
-    if at_ms - clock.time_ns() // 1_000_000 > MAX_DELAY_MS:
+    """Raise `Code.BAD_PARAMETER` for a due time after the year 9999, which no `datetime` can show."""
+    if at_ms >= _YEAR_10000_MS:
         step = "Give an earlier time. If it is a number, check its unit"
-        text = f"{field}: {at_ms // 1000} seconds since the epoch is more than a century from now"
+        text = f"{field}: {at_ms // 1000} seconds since the epoch is after the year 9999"
         raise bad_argument(text, next_step=step, field=field)
 
 

@@ -22,7 +22,7 @@ from tests.waiting import PATIENCE
 
 IN_MILLISECONDS = 1_799_000_000_000.0
 YEAR_9999 = datetime(9999, 12, 31, tzinfo=UTC)
-TOO_FAR = [IN_MILLISECONDS, YEAR_9999, math.inf, -math.inf, math.nan]
+TOO_FAR = [IN_MILLISECONDS, YEAR_9999.timestamp() + 86_400, math.inf, -math.inf, math.nan]
 STORED_DUE_TIMES_MS = [10**14 + 1, int(YEAR_9999.timestamp() * 1000), int(IN_MILLISECONDS * 1000), 9 * 10**18]
 
 on_job_tables = pytest.mark.parametrize(
@@ -62,6 +62,17 @@ async def test_messages_and_schedules_refuse_the_same_times(moment, tmp_path):
             await producer.reschedule("q", sent.message_id, deliver_at=moment)
         with pytest.raises(oms.OMSRuntimeException, match="start"):
             await access_point.resource_manager().create_schedule("s", "q", b"", cron="* * * * *", start=moment)
+
+
+@on_job_tables
+async def test_a_job_can_be_parked_until_the_year_9999(new_app):
+    app = new_app()
+    task = app.task(remind)
+    async with app.sending():
+        handle = await task.using(deliver_at=YEAR_9999).aenqueue()
+
+        assert (await handle.ajob()).due_at == YEAR_9999
+        assert await handle.acancel()
 
 
 async def test_a_lifetime_beyond_a_century_has_no_end(new_app):
