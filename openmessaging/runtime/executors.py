@@ -182,7 +182,8 @@ def _locate_sqlalchemy(connection: Any) -> Address:
 
 
 def _sqlalchemy_in_transaction(connection: Any) -> bool:
-    return getattr(connection.connection.dbapi_connection, "autocommit", False) is not True
+    dbapi_connection = connection.connection.dbapi_connection
+    return getattr(dbapi_connection, "autocommit", False) is not True  # DB-API does not require this attribute.
 
 
 async def _async_sqlalchemy(connection: Any, statement: Statement) -> Any:

@@ -7,7 +7,7 @@ import pytest
 
 from openmessaging import blocking, connect, runtime
 
-NOT_DRIVERS = {"os", "asyncio", "listener", "value", "coroutine", "library", "database_error"}
+NOT_DRIVERS = {"os", "asyncio", "listener", "value", "coroutine", "library", "database_error", "dbapi_connection"}
 """Variables that are not drivers, and so may be inspected with `getattr`."""
 
 

@@ -43,7 +43,7 @@ def test_only_fields_are_matched(mq, caplog, query):
     with duckdb.connect() as database:
         for name, bodies in TABLES.items():
             database.register(name, pa.Table.from_pylist(bodies))
-        expected = database.execute(query, parameters).to_arrow_table().to_pylist()
+        expected = database.sql(query, params=parameters).to_arrow_table().to_pylist()
 
     assert streaming.sql(mq, query, parameters).to_pylist() == expected != []
     assert not caplog.messages
