@@ -73,5 +73,5 @@ async def _of_leftovers(queue: str, driver: Driver) -> list[Problem]:
         return []
 
     text = f"each change of a job in {queue} is also copied to the queues that 0.4.0 reads"
-    step = f"Once no process of 0.4.0 is left and you will not go back, `{FINISH}` deletes {', '.join(leftovers)}"
+    step = f"Once no process of 0.4.0 is left and you will not go back, `{FINISH}` deletes them: {', '.join(leftovers)}"
     return [Problem(text, step, fatal=False)]
