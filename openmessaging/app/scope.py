@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Sequence
 from openmessaging.app.declare.declared import Declared
 from openmessaging.model import dead_letter
 from openmessaging.model.destination import split_name
-from openmessaging.model.jobs.call import DEFAULT_QUEUE, GROUP
+from openmessaging.model.jobs.call import DEFAULT_QUEUE
 from openmessaging.model.jobs.records import CANCELLATIONS, NOTES, STATES
 from openmessaging.runtime.aio.consuming.consumer import matches
 from openmessaging.tasks.store.interface import JobQueue
@@ -17,13 +17,14 @@ logger = logging.getLogger("openmessaging.app")
 
 
 class AppScope:
-    """The parts of a system that an app declares. It follows later declarations, and takes the full names of queues.
+    """The queues, consumer groups, schedules and tasks that belong to an app.
 
-    An app that declares no function and names no queue for its tasks has its whole namespace.
+    The methods take the full names of queues, and also see what the app declares later. An app that declares no
+    function and names no queue for its tasks owns its whole namespace.
 
     Args:
         app: The app.
-        warn: Is told once of each thing that is left out although it may be the app's.
+        warn: Is called with a warning, once for each queue or task that is left out although it may be the app's.
     """
 
     def __init__(self, app: Declared, warn: Callable[[str], object] = logger.warning) -> None:
@@ -40,7 +41,7 @@ class AppScope:
 
     def has_group(self, queue: str, group: str | None) -> bool:
         """Return whether the app reads a queue in a group. None stands for any group."""
-        if self._is_bare():
+        if self._reads_nothing():
             return self.has_namespace(split_name(queue)[0])
         return any(matches(name, queue) and group in (None, own) for name, own in self._subscriptions())
 
@@ -50,7 +51,7 @@ class AppScope:
         return self.has_group(queue, None) or queue in declared or self.origin_of(queue) is not None
 
     def origin_of(self, queue: str) -> JobQueue | None:
-        """Return the queue and group of the app whose dead letters or job states a queue keeps, if it does."""
+        """If a queue keeps the dead letters or job states of one of the app's groups, return that group."""
         for group in sorted({group for _, group in self._subscriptions()}):
             endings = [dead_letter.queue_of("", group), *(f".{group}{kind}" for kind in (STATES, CANCELLATIONS, NOTES))]
             for ending in endings:
@@ -73,7 +74,10 @@ class AppScope:
         return name in self._app.tasks.by_name
 
     def own_queues(self, queues: Sequence[JobQueue]) -> list[JobQueue]:
-        """Select the app's queues of jobs, and warn of the others in its namespace that its group has read."""
+        """Select the app's job queues.
+
+        Another queue in the app's namespace and group causes a warning, since its tasks may just not be imported.
+        """
         own = []
         for queue in queues:
             is_in_namespace = split_name(queue.name)[0] == self._app.namespace
@@ -84,13 +88,13 @@ class AppScope:
                 self._warn_once(f"the jobs in {queue.name} are left out, since the app does not read there. {step}")
         return own
 
-    def spares(self, queue: JobQueue, task: str | None) -> bool:
+    def skips_in_bulk(self, queue: JobQueue, task: str | None) -> bool:
         """Return whether an action on many jobs must skip those of a task, and warn if so.
 
-        Apps should not share a queue, but two with default settings do. Only its name then tells whose a task is.
+        Two apps with default settings share a queue. Only the name of a task then tells which of them owns a job.
         """
         has_tasks_here = bool(self._app.tasks.by_name) and queue.name in self.task_queues()
-        if not has_tasks_here or task is None or task == GROUP or self.declares_task(task):
+        if not has_tasks_here or task is None or self.declares_task(task):
             return False
 
         step = "To include them, select that task by its name"
@@ -110,7 +114,7 @@ class AppScope:
             for queue in callee.queues:
                 yield self._full(queue), callee.group
 
-    def _is_bare(self) -> bool:
+    def _reads_nothing(self) -> bool:
         return next(self._subscriptions(), None) is None
 
     def _full(self, queue: str) -> str:

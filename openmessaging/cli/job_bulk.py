@@ -11,7 +11,7 @@ from openmessaging.cli.failure import FAILED, NOTHING
 from openmessaging.cli.job_options import Source
 from openmessaging.cli.options import confirm
 from openmessaging.cli.output import print_json
-from openmessaging.tasks.admin.bulk import Action, BulkResult, change_matching, without_spared
+from openmessaging.tasks.admin.bulk import Action, BulkResult, change_matching, without_undeclared_tasks
 from openmessaging.tasks.admin.selection import SEARCHED, Selection, select
 from openmessaging.tasks.catalog import Catalog
 
@@ -42,7 +42,7 @@ async def _count(selection: Selection, catalog: Catalog) -> BulkResult:
     total = BulkResult(cursor="")
     while total.cursor is not None:
         page = await select(catalog, selection, SEARCHED, total.cursor)
-        jobs = without_spared(catalog, selection, page.jobs)
+        jobs = await without_undeclared_tasks(catalog, selection, page.jobs)
         total.changed += len(jobs)
         total.skipped += len(page.jobs) - len(jobs)
         total.more = page.more

@@ -66,7 +66,7 @@ def escape_controls(text: str) -> str:
 
 
 def as_time(ms: int | None) -> str:
-    """A time in UTC. One that no calendar has is described, so that one row does not fail a whole table."""
+    """Format a time in UTC. A time outside the years 1 to 9999 is put in words, so that it does not fail a table."""
     if ms is None:
         return ""
 

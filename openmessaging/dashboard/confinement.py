@@ -24,7 +24,7 @@ _ELSEWHERE = "Use `oms dashboard` or the command line, which reach the whole sys
 
 
 class Confinement:
-    """Refuses the requests for what belongs to other apps, and leaves that out of lists."""
+    """Refuses requests for the queues, groups and schedules of other apps, and removes them from lists."""
 
     def __init__(self, scope: AppScope) -> None:
         self._scope = scope
@@ -42,7 +42,7 @@ class Confinement:
     # ---- requests ----------------------------------------------------------------------------------------------------
 
     async def _check(self, request: Request) -> None:
-        """Raise `ErrorKind.NOT_FOUND` for what is not the app's, and `Code.FORBIDDEN` for a change that others feel."""
+        """Raise `ErrorKind.NOT_FOUND` for another app's resource, and `Code.FORBIDDEN` for a change to a shared one."""
         given = request.input
         if "namespace" in request.params or isinstance(given, NewNamespace):
             raise error(Code.FORBIDDEN, "an app's dashboard cannot change namespaces", next_step=_ELSEWHERE)

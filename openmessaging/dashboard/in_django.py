@@ -35,9 +35,10 @@ def url_patterns(gateway: Gateway) -> list[URLPattern]:
 
 def _discover_tasks(gateway: Gateway) -> None:
     """Declare all tasks of `django.tasks`, as a worker does. They tell the dashboard which queues are the app's."""
-    registries = sys.modules.get("openmessaging.django.registry")  # Older versions of Django cannot import it.
-    if registries is not None:
-        registries.discover_tasks_of(gateway.app)
+    # The module needs `django.tasks`, which older versions of Django lack. It is loaded if the project uses it.
+    registry = sys.modules.get("openmessaging.django.registry")
+    if registry is not None:
+        registry.discover_tasks_of(gateway.app)
 
 
 def _ask(check: Check, request: HttpRequest) -> object:

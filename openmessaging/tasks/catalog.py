@@ -42,14 +42,14 @@ _SMALLEST_SCAN = 500
 
 
 class Scope(Protocol):
-    """What a catalog must know of an app to stay within it. `AppScope` describes the methods."""
+    """Tells a catalog which queues and jobs belong to an app. `AppScope` implements and documents the methods."""
 
     group: str
 
     def task_queues(self) -> list[str]: ...  # noqa: D102
     def has_group(self, queue: str, group: str | None) -> bool: ...  # noqa: D102
     def own_queues(self, queues: Sequence[JobQueue]) -> list[JobQueue]: ...  # noqa: D102
-    def spares(self, queue: JobQueue, task: str | None) -> bool: ...  # noqa: D102
+    def skips_in_bulk(self, queue: JobQueue, task: str | None) -> bool: ...  # noqa: D102
 
 
 class ListedJob(msgspec.Struct, frozen=True):
@@ -280,7 +280,7 @@ class Catalog:
         raise bad_argument(text, next_step="Name the app's group, which is `default` unless it sets one", field="group")
 
     async def _queues_of_app(self, scope: Scope, name: str | None, job_id: str) -> list[JobQueue]:
-        """Return what `JobStore.queues` does, within an app. Raises `ErrorKind.NOT_FOUND` for another app's queue."""
+        """Return the app's share of `JobStore.queues`. Raises `ErrorKind.NOT_FOUND` if `name` is another app's."""
         if name is not None and not scope.has_group(name, None):
             step = "Name one of its queues, or give the system's URL instead of the app"
             raise error(Code.DESTINATION_NOT_FOUND, f"the queue {name} does not belong to this app", next_step=step)
@@ -291,9 +291,10 @@ class Catalog:
         # Unless it is asked for by name, a store may overlook a queue in which no worker has run.
         if name is None:
             for missing in sorted(set(scope.task_queues()) - {each.name for each in found}):
-                if not job_id or not found:
-                    with suppress(OMSDestinationException, OMSSecurityException):
-                        found += await store.queues(missing)
+                if job_id and found:  # The search for one job needs no further queues.
+                    break
+                with suppress(OMSDestinationException, OMSSecurityException):
+                    found += await store.queues(missing)
 
         own = scope.own_queues(found)
         if not self.access_point.is_own:

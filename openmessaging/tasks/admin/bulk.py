@@ -14,8 +14,10 @@ import msgspec
 from msgspec.structs import replace
 
 from openmessaging.model.errors import Code, OMSRuntimeException, bad_argument
+from openmessaging.model.jobs.call import GROUP
 from openmessaging.model.jobs.types import JobState
 from openmessaging.tasks.admin.selection import PAGE, Selection, select
+from openmessaging.tasks.admin.waiting import task_of_a_member
 from openmessaging.tasks.catalog import Catalog, QueuedRow
 from openmessaging.tasks.store.interface import JobQueue
 
@@ -72,18 +74,27 @@ async def change_matching(catalog: Catalog, action: Action, selection: Selection
             return replace(result, more=True, cursor=page.jobs[start - 1].row.cursor)
 
         batch = page.jobs[start : start + _CONCURRENCY]
-        jobs = without_spared(catalog, selection, batch)
+        jobs = await without_undeclared_tasks(catalog, selection, batch)
         result.skipped += len(batch) - len(jobs)
         await _tally(result, (_change(catalog, action, job.id, queue, selection.group) for job, queue in jobs))
     return result
 
 
-def without_spared(catalog: Catalog, selection: Selection, jobs: list[QueuedRow]) -> list[QueuedRow]:
+async def without_undeclared_tasks(catalog: Catalog, selection: Selection, jobs: list[QueuedRow]) -> list[QueuedRow]:
     """Leave out the jobs of tasks that the catalog's app does not declare, unless the selection names their task."""
     scope = catalog.scope
     if scope is None or selection.task is not None:
         return jobs
-    return [each for each in jobs if not scope.spares(each.queue, each.row.task)]
+
+    declared = []
+    for job in jobs:
+        task = job.row.task
+        if task == GROUP:  # A group belongs to the app whose tasks it runs.
+            task = await task_of_a_member(catalog, job.queue, job.row.call) or GROUP
+
+        if not scope.skips_in_bulk(job.queue, task):
+            declared.append(job)
+    return declared
 
 
 async def change_by_id(

@@ -41,7 +41,7 @@ async def wait_reasons(catalog: Catalog, queue: JobQueue, job: JobRecord) -> lis
     if job.state not in (JobState.WAITING, JobState.RETRYING):
         return []
 
-    call = _call_of(job)
+    call = _call_of(job.call)
     reasons = await _earlier_steps(catalog, queue, call) + _own_reasons(job, call)
     if not reasons and job.task == GROUP:
         reasons.append(WaitReason("step", "the members of its group"))
@@ -61,9 +61,29 @@ async def wait_reasons(catalog: Catalog, queue: JobQueue, job: JobRecord) -> lis
     return reasons or [_turn(group)]
 
 
-def _call_of(job: JobRecord) -> TaskCall:
+async def task_of_a_member(catalog: Catalog, queue: JobQueue, group_call: bytes) -> str | None:
+    """Return the task of one of the jobs that a group waits for, or None if none of them can be found."""
+    addresses = list(_call_of(group_call).after)
+    seen = set()
+    while addresses:
+        address = addresses.pop()
+        if address in seen:
+            continue
+        seen.add(address)
+
+        member = await _find_step(catalog, queue, address)
+        if member is None:
+            continue
+        if member.task != GROUP:
+            return member.task
+        addresses += _call_of(member.call).after
+
+    return None
+
+
+def _call_of(body: bytes | None) -> TaskCall:
     try:
-        return read_call(job.call or b"{}")
+        return read_call(body or b"{}")
     except (ValueError, RecursionError):  # A worker will make it a dead letter.
         return TaskCall()
 
@@ -82,16 +102,19 @@ def _own_reasons(job: JobRecord, call: TaskCall) -> list[WaitReason]:
     return [WaitReason("time", "the time to which it was delayed", call.due_ms)]
 
 
-async def _earlier_steps(catalog: Catalog, queue: JobQueue, call: TaskCall) -> list[WaitReason]:
+async def _find_step(catalog: Catalog, queue: JobQueue, address: JobAddress) -> JobRecord | None:
     store = await catalog.store()
+    try:
+        found = await store.get([queue.sibling(address.queue)], address.id)
+    except _CANNOT_TELL:
+        return None
+    return next(iter(found.values()), None)
+
+
+async def _earlier_steps(catalog: Catalog, queue: JobQueue, call: TaskCall) -> list[WaitReason]:
     reasons = []
     for address in call.after[:MAX_AFTER]:
-        try:
-            found = await store.get([queue.sibling(address.queue)], address.id)
-        except _CANNOT_TELL:
-            found = {}
-
-        step = next(iter(found.values()), None)
+        step = await _find_step(catalog, queue, address)
         if step is None:
             reasons.append(WaitReason("step", "an earlier step that cannot be found", job=address))
         elif step.state in _UNFINISHED:

@@ -16,6 +16,7 @@ from starlette.routing import Mount
 import openmessaging as oms
 from openmessaging.cli.job import command
 from openmessaging.dashboard import Dashboard
+from openmessaging.jobs import group
 from tests.waiting import PATIENCE, until_async
 
 LAYOUTS = ["namespace", "queue"]
@@ -96,7 +97,7 @@ async def test_commands_see_only_the_jobs_of_their_app(two_teams):
         }
 
         assert [(row["task"], row["waiting"], row["failed"]) for row in await oms_job("count")] == [("shop.work", 2, 1)]
-        assert [group["task"] for group in (await oms_job("errors"))["errors"]] == ["shop.work"]
+        assert [each["task"] for each in (await oms_job("errors"))["errors"]] == ["shop.work"]
         assert (await oms_job("list", "--task", "hr.work"))["jobs"] == []
         assert (await oms_job("show", hr.failed.id))["state"] == "unknown"
 
@@ -149,14 +150,14 @@ async def test_a_mounted_dashboard_changes_no_queue_or_schedule_of_another_app(t
 
         namespace, _, queue = hr.queue.partition("://")
         place = {"namespace": namespace}
-        group = f"queues/{queue}/groups/{hr.app.group}"
+        group_path = f"queues/{queue}/groups/{hr.app.group}"
         async with browser_of(shop.app) as browser:
             refused = [
                 await browser.post(f"queues/{queue}/purge", params=place),
                 await browser.delete(f"queues/{queue}", params=place),
                 await browser.delete(f"queues/{queue}.{hr.app.group}.dead-letter", params=place),
-                await browser.delete(group, params=place),
-                await browser.post(f"{group}/dead-letters/redrive", params=place),
+                await browser.delete(group_path, params=place),
+                await browser.post(f"{group_path}/dead-letters/redrive", params=place),
                 await browser.delete(f"schedules/{other}"),
                 await browser.delete(f"namespaces/{namespace}"),
             ]
@@ -225,6 +226,16 @@ async def test_a_bulk_action_skips_an_undeclared_task_and_says_so(new_app, monke
             assert (result["changed"], result["skipped"]) == (0, 3)
 
         assert await mail.states() == ["failed", "waiting", "waiting", "waiting"]
+
+
+async def test_a_bulk_action_skips_a_group_of_undeclared_tasks(new_app, monkeypatch):
+    async with with_undeclared_task(new_app, monkeypatch) as (shop, mail):
+        own = await group([group([shop.task.step()])]).aenqueue()
+        other = await group([group([mail.task.step()])]).aenqueue()
+
+        await invoke("cancel", "--all", "--yes")
+        assert (await own.ajob()).state == "cancelled"
+        assert (await other.ajob()).state == "waiting"
 
 
 async def test_a_queue_that_may_be_the_apps_is_not_left_out_in_silence(new_app, monkeypatch, caplog):
