@@ -36,6 +36,10 @@ class Subscription(AnySubscription, Protocol):
         """Return whether a consumer of the group was woken and has not polled yet."""
         ...
 
+    def has_single_attempt(self) -> bool:
+        """Return whether the group delivers each message only once, whatever settings this consumer has asked for."""
+        ...
+
     def check_permission(self) -> None:
         """Raise OMSSecurityException if the user may no longer receive from the group."""
         ...

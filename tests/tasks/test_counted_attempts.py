@@ -1,4 +1,4 @@
-"""After a kill, an attempt counts for what had started, in whatever order, and not for what was only fetched."""
+"""After a worker is killed, only the jobs that it had started lose an attempt, in whatever order they started."""
 
 import os
 import signal
@@ -44,14 +44,14 @@ async def late():
 async def held():
     return await run("held")
 
-if is_doomed:  # Jobs are held up before their start, as by a debounce or a child process that is not ready.
+if is_doomed:  # Delay the start of jobs, as a debounce does, or a child process that is not ready.
     from openmessaging.tasks.worker.triage import Triage
 
     task_to_run = Triage.task_to_run
 
     async def delayed(triage, job):
         if job.task == "held":
-            await asyncio.sleep(1)  # A job table takes the attempt back in this time.
+            await asyncio.sleep(1)  # A job table needs this time to take back the attempt of a job that waits.
             note("holding")
             await asyncio.Event().wait()
         while job.task == "late" and not os.path.exists("events"):
@@ -63,12 +63,20 @@ if is_doomed:  # Jobs are held up before their start, as by a debounce or a chil
 
 CONSUMER = """
 import os, signal, sys
-import openmessaging as oms
 from openmessaging import blocking
 
 access_point = blocking.connect(sys.argv[1])
-consumer = access_point.create_pull_consumer("q", retry=oms.Backoff(max_delivery=1))
+consumer = access_point.create_pull_consumer("q")  # The group keeps the single attempt with which it was created.
 consumer.start()
+producer = access_point.create_producer()
+producer.start()
+
+# The messages of a consumer's first fetches are always reported one by one. These messages use up those fetches.
+for _ in range(10):
+    producer.send("q", b"-1")
+    consumer.receive().ack()
+
+producer.send([producer.create_message("q", b"%d" % number) for number in range(200)])
 while (message := consumer.receive()).data != b"150":
     message.ack()
 os.kill(os.getpid(), signal.SIGKILL)
@@ -100,7 +108,7 @@ def worker(directory, **variables):
 
 
 def python(directory, code, **variables):
-    """Run code beside the app, in a process that does not keep the directory of the store."""
+    """Run code with the app imported. It gets its own process, so that the test never owns the store's directory."""
     command = [sys.executable, "-c", f"from jobs import *\n{code}"]
     environment = {**child_environment(), **variables}
     done = subprocess.run(command, cwd=directory, env=environment, stdout=subprocess.PIPE, text=True, check=True)
@@ -129,8 +137,8 @@ def test_only_the_jobs_that_had_started_lose_their_attempt(url, tmp_path, tasks)
 @pytest.mark.slow
 @pytest.mark.parametrize("url", ["directory", "oms"], indirect=True)
 def test_a_pull_consumer_loses_a_single_attempt_only_for_the_message_that_it_had(url):
-    with blocking.connect(url) as access_point, access_point.create_producer() as producer:
-        producer.send([producer.create_message("q", b"%d" % number) for number in range(200)])
+    with blocking.connect(url) as access_point, access_point.create_pull_consumer("q", retry=Backoff(max_delivery=1)):
+        pass
 
     killed = subprocess.run([sys.executable, "-c", CONSUMER, url], env=child_environment(), check=False)
     assert killed.returncode == -signal.SIGKILL

@@ -289,6 +289,10 @@ class EmbeddedSubscription(SubscriptionDefaults):
         """Return whether a consumer of the group was woken and has not polled yet."""
         return self.group.id in self.runner.receivers.notified
 
+    def has_single_attempt(self) -> bool:
+        """Return whether the group delivers each message only once."""
+        return self.group.config.backoff.max_delivery == 1
+
     def check_permission(self) -> None:
         """Do nothing, since an embedded store has no accounts."""
 

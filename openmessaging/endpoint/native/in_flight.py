@@ -49,15 +49,13 @@ def holder_id(user: str, named: int, *, shares_directory: bool) -> int:
 class GroupMember:
     """A client's subscription to a consumer group."""
 
-    __slots__ = ("group", "has_one_attempt", "holder", "is_new", "reports_starts", "subscription")
+    __slots__ = ("group", "holder", "is_new", "reports_starts", "subscription")
 
     def __init__(self, subscription: Subscription, queue: str, group: str, holder: int) -> None:
         self.subscription = subscription
         self.group = queue, group
         self.holder = holder
         """What marks its leases in the store; 0 if the client does not resume leases."""
-        self.has_one_attempt = False
-        """Whether a message must not be delivered again once it has started."""
         self.is_new = True
         """Whether nothing was delivered yet. A message that crashed the previous process comes first."""
         self.reports_starts = False
@@ -110,7 +108,7 @@ class InFlightTracker:
         self._begun: dict[int, tuple[int, int]] = {}
         """Per lease, the half-open range of offsets being processed."""
         self._skipped: dict[int, Sequence[int]] = {}
-        """Per lease, the offsets in or before that range that have not started, if there are any."""
+        """Per lease, the offsets that have not started although a later one has. Most leases have no entry."""
         self._unconfirmed: set[int] = set()
         """The leases that were on their way when a connection ended."""
         self._prune_at = _MANY
@@ -173,13 +171,13 @@ class InFlightTracker:
 
     def report_mode(self, member: GroupMember) -> int:
         """Return how soon the client must report starting the messages being delivered now."""
-        at_once = member.is_new or member.has_one_attempt or member.group in self._crashes
+        at_once = member.is_new or member.group in self._crashes or member.subscription.has_single_attempt()
         member.is_new = False
         return AT_ONCE if at_once else SOON
 
     def begun(self, leases: Iterable[tuple[int, int, int]], skipped: Iterable[tuple[int, Sequence[int]]] = ()) -> None:
-        """Record messages about to be processed, as `Started` has them."""
-        gaps = dict(skipped)
+        """Record the messages that the client is about to process. The arguments are the fields of `Started`."""
+        skipped_by_lease = dict(skipped)
         for lease_id, first, end in leases:
             member = self._leases.get(lease_id)
             if member is None:
@@ -187,11 +185,14 @@ class InFlightTracker:
 
             member.reports_starts = True
             self._begun[lease_id] = first, end
-            if offsets := gaps.get(lease_id, ()):
-                self._skipped[lease_id] = offsets
+
+            not_started = skipped_by_lease.get(lease_id, ())
+            if not_started:
+                self._skipped[lease_id] = not_started
             else:
                 self._skipped.pop(lease_id, None)
-            member.record(lease_id, (first, end), offsets)
+
+            member.record(lease_id, (first, end), not_started)
 
     def enter(self) -> None:
         """Register a connection of the client."""
@@ -225,7 +226,7 @@ class InFlightTracker:
             member.subscription.release(lease_id, None)
         elif member.reports_starts:
             for offset in self._skipped.pop(lease_id, ()):
-                with contextlib.suppress(OMSRuntimeException):  # It was settled without a start.
+                with contextlib.suppress(OMSRuntimeException):  # The client may have settled it unstarted.
                     member.subscription.release(lease_id, (offset,))
             member.subscription.abandon(lease_id, *self._begun.pop(lease_id, (0, 0)), failed)
         else:

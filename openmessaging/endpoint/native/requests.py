@@ -399,11 +399,8 @@ class Requests:
         spec = msgspec.structs.replace(spec, outside=self._written is not None, holder=holder)
         subscription = await self._driver.subscribe(spec)
 
-        member = GroupMember(subscription, spec.destination, spec.group, holder)
-        member.has_one_attempt = spec.config.backoff.max_delivery == 1
-
         self._last_subscription += 1
-        self._members[self._last_subscription] = member
+        self._members[self._last_subscription] = GroupMember(subscription, spec.destination, spec.group, holder)
         return self._last_subscription
 
     async def _resume_leases(

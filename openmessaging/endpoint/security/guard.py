@@ -317,6 +317,7 @@ class GuardedSubscription(SubscriptionDefaults):
         self.inner = inner
         self.forget = inner.forget
         self.has_woken_consumer = inner.has_woken_consumer
+        self.has_single_attempt = inner.has_single_attempt
         self.ack = inner.ack
         self.nack = inner.nack
         self.reject = inner.reject

@@ -111,7 +111,7 @@ class Result:
 
     id = 1
     ack = nack = reject = release = abandon = lease_holders = extend = flush = close = print
-    forget = has_woken_consumer = print
+    forget = has_woken_consumer = has_single_attempt = print
 
 
 class Anything(DriverDefaults):
