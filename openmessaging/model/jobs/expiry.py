@@ -1,6 +1,6 @@
-"""Whether the holder of a unique key has expired, so that no enqueue may be merged into it.
+"""Decides whether the job that holds a unique key has expired, in which case no enqueue may be merged into it.
 
-The job tables decide this in their own languages, by the rule in `spec/tasks.md`.
+The job tables of PostgreSQL and Redis have the same rule in SQL and Lua. `spec/tasks.md` states it.
 """
 
 from __future__ import annotations
@@ -10,10 +10,10 @@ from openmessaging.model.jobs.types import JobRecord, JobState
 
 
 def is_too_late(job: JobRecord, taken_ms: int, now_ms: int) -> bool:
-    """Return whether a job's ttl is over when its running attempt began, or when its next can begin.
+    """Return whether a job's ttl had passed when its running attempt began, or will have when its next can begin.
 
     `taken_ms` is when the job took its key. If that was after its first attempt, it was retried by hand, and such a
-    job never expires. Nor does a debounced one here, since an enqueue gives it a new due time.
+    job never expires. A debounced job is never too late either, since an enqueue gives it a new due time.
     """
     try:
         call = read_call(job.call or b"{}")

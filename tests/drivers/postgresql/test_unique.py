@@ -18,10 +18,11 @@ from tests.drivers.postgresql.test_transactions import AWAITED, BLOCKING, engine
 from tests.waiting import PATIENCE, until_async
 
 LEVELS = ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"]
-TRIGGER = """
+ENQUEUE = "enqueue('reindex', unique_key => 'all')"
+TRIGGER = f"""
     CREATE FUNCTION reindex() RETURNS trigger LANGUAGE plpgsql AS $$
     BEGIN
-        PERFORM enqueue('reindex', unique_key => 'all');
+        PERFORM {ENQUEUE};
         RETURN NULL;
     END $$;
     CREATE TRIGGER reindex AFTER UPDATE ON products FOR EACH ROW EXECUTE FUNCTION reindex();
@@ -191,6 +192,17 @@ async def test_a_key_that_a_transaction_has_kept_from_being_freed_is_cleaned_up(
     assert shop.sql("SELECT job_id FROM job_locks UNION SELECT job_id FROM job_holds") == []
 
 
+async def test_cleaning_a_freed_key_again_does_not_fail_the_transaction_that_takes_it(shop, begin):
+    twin = await shop.send()
+    await shop.enqueue_in(begin())
+    async with shop.app.sending():
+        await twin.acancel()
+
+    connection = begin()
+    shop.sql("SELECT clean_jobs()")
+    assert (await shop.enqueue_in(connection)).id != twin.id
+
+
 async def test_a_commit_does_not_wait_for_the_transaction_that_has_taken_the_key_over(shop, begin):
     twin = await shop.send()
     committed = begin()
@@ -335,14 +347,15 @@ async def test_a_job_that_enqueues_itself_does_not_run_for_ever(url, dsn):
         assert await handle.aresult(PATIENCE) == handle.id
 
 
-async def test_a_job_whose_own_write_fires_its_trigger_runs_once(shop, url, begin, sql):
+@pytest.mark.parametrize("statement", ["UPDATE products SET price = price + 1", f"SELECT {ENQUEUE}"])
+async def test_a_job_that_enqueues_itself_in_sql_runs_once(shop, url, begin, sql, statement):
     sql(TRIGGER)
     app = oms.App(url)
 
     @app.task(name="reindex", unique="all")
     async def reindex() -> None:
         connection = begin()
-        connection.execute("UPDATE products SET price = price + 1")
+        connection.execute(statement)
         connection.commit()
 
     async with app:
@@ -376,3 +389,44 @@ async def test_a_triggers_change_is_seen_although_its_transaction_outlasts_the_j
         await shop.until_idle()
 
     assert shop.seen == ([20] if twin_is == "waiting" else [10, 20])
+
+
+@pytest.mark.parametrize(
+    ("argument", "seen", "warning_count"),
+    [(", follow_running => true", [10, 30], 0), (", follow_running => false", [10], 0), ("", [10], 1)],
+)
+async def test_a_trigger_chooses_whether_a_running_job_is_followed(shop, begin, sql, argument, seen, warning_count):
+    sql(TRIGGER.replace("'all'", "'all'" + argument))
+    shop.gate.clear()
+    await shop.send()
+
+    async with shop.app:
+        await until_async(lambda: shop.seen)
+        hints = []
+        connection = begin()
+        connection.add_notice_handler(lambda notice: hints.append(notice.message_hint))
+        for price in (20, 30):
+            connection.execute("UPDATE products SET price = %s", [price])
+            connection.commit()
+
+        shop.gate.set()
+        await shop.until_idle()
+
+    assert shop.seen == seen
+    assert len(hints) == warning_count
+    assert all("follow_running" in hint for hint in hints)
+
+
+async def test_each_enqueue_of_a_transaction_has_its_own_follow_running(shop, begin):
+    shop.gate.clear()
+    twin = await shop.send()
+
+    async with shop.app:
+        await until_async(lambda: shop.seen)
+        connection = begin()
+        connection.execute("SELECT enqueue('ping', follow_running => true)")
+        assert connection.execute(f"SELECT {ENQUEUE}").fetchone() == (twin.id,)
+        assert (await shop.enqueue_in(connection)).id != twin.id
+
+        connection.rollback()
+        shop.gate.set()

@@ -1,7 +1,7 @@
--- Who holds a unique key. An enqueue is merged only into a job that will still run.
+-- Decides which job holds a unique key. An enqueue is merged only into a job that will still run.
 
--- Returns whether a job's ttl is over when its running attempt began, or when its next can begin.
--- _taken_ms is when it took its key. If that was after its first attempt, it was retried by hand and never expires.
+-- Returns whether a job's ttl had passed when its running attempt began, or will have passed when its next can begin.
+-- _taken_ms is when the job took its key. If that is after its first attempt, it was retried by hand and never expires.
 CREATE FUNCTION is_too_late(_job job_rows, _taken_ms bigint) RETURNS boolean LANGUAGE plpgsql AS $$
 DECLARE
     _now bigint = now_ms();
@@ -29,6 +29,7 @@ BEGIN
     RETURN _start_ms >= _due_ms + (_call->>'ttl')::numeric * 1000;
 END $$;
 
+-- Returns whether the job that a lock names will still run, and so keeps its key.
 CREATE FUNCTION holds_key(_lock job_locks) RETURNS boolean LANGUAGE plpgsql AS $$
 DECLARE
     _job job_rows;
@@ -38,8 +39,8 @@ BEGIN
         RETURN is_live(_job.state) AND NOT _job.is_cancelled AND NOT is_too_late(_job, _lock.taken_ms);
     END IF;
 
-    -- A sender of 0.4.0 stores its lock first, and has ten seconds to send its job. Where there is no such sender,
-    -- this is a lock that a purge had to skip.
+    -- A sender of 0.4.0 stores its lock first, and has ten seconds to send its job. Such senders need the queue of
+    -- notes. Without that queue, a lock that has no job was left behind by a purge.
     RETURN _lock.taken_ms > now_ms() - 10000 AND EXISTS (
         SELECT FROM job_queues q JOIN queues notes ON notes.name = _lock.queue || '.' || owner || '.job-notes'
         WHERE q.name = _lock.queue
@@ -79,8 +80,11 @@ BEGIN
     END LOOP;
 END $$;
 
--- Frees one of a job's unique keys, or without _digest all of them. No worker may wait for an application's
--- transaction, so a lock that one of them uses is left to the cleaning. It is changed, which an old snapshot can tell.
+-- Frees one of a job's unique keys, or without _digest all of them.
+--
+-- A worker must not wait for an application's transaction. So a lock that a transaction shares is not deleted, but
+-- left to clean_jobs. It is updated, so that a transaction with an old snapshot notices the change. That happens only
+-- once, because each update makes such transactions fail.
 -- The concatenation keeps the planner from searching by the queue.
 CREATE OR REPLACE FUNCTION free_key(_queue text, _id text, _digest text = NULL) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
@@ -97,6 +101,6 @@ BEGIN
     INSERT INTO job_holds VALUES (_queue, _id, now_ms()) ON CONFLICT DO NOTHING;
     UPDATE job_locks SET taken_ms = 0 WHERE ctid = ANY (ARRAY(
         SELECT ctid FROM job_locks WHERE job_id = _id AND queue || '' = _queue AND digest = coalesce(_digest, digest)
-        FOR NO KEY UPDATE SKIP LOCKED
+        AND taken_ms <> 0 FOR NO KEY UPDATE SKIP LOCKED
     ));
 END $$;

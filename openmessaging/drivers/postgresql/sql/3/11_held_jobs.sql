@@ -1,5 +1,5 @@
--- Unique jobs that a claim must not start yet: those into which an open transaction has merged an enqueue, and those
--- that follow a job with the same key. A claim waits for neither, but puts them back for a while.
+-- Holds back unique jobs that must not start yet. A job is held while an open transaction has merged an enqueue into
+-- it, or while an earlier job with the same key runs. A claim does not wait for such a job, but puts it back.
 
 CREATE TABLE job_holds (
     queue text COLLATE "C",
@@ -55,7 +55,7 @@ BEGIN
     RETURN NULL;
 END $$;
 
--- Undoes a lease as if it had never been, and has its message wait. The group is locked.
+-- Undoes a lease without counting an attempt, and hides its message until _visible_ms. The caller has locked the group.
 CREATE FUNCTION put_back(_group groups, _lease deliveries, _visible_ms bigint) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
     UPDATE deliveries SET token = NULL, attempt = attempt - 1, visible_ms = _visible_ms
@@ -89,8 +89,8 @@ BEGIN
     RETURN _leased;
 END $$;
 
--- Leases messages whose jobs may start. Those that are held give their places to others, for enough rounds that every
--- priority gets its turn.
+-- Leases messages whose jobs may start. If some are held, it leases others in their place. The number of rounds is
+-- large enough that every priority gets its turn.
 CREATE FUNCTION lease_startable(
     _group groups, _limit int, _token bigint, _visible_ms bigint, _grace_ms bigint, _number bigint
 ) RETURNS deliveries[] LANGUAGE plpgsql AS $$
@@ -139,7 +139,7 @@ BEGIN
     RETURN _leased;
 END $$;
 
--- The cleaning also deletes the holds of jobs that have ended or are gone, and the keys that those could not free.
+-- clean_jobs also deletes the holds of jobs that have ended or are gone, and the keys that free_key had to leave.
 ALTER FUNCTION clean_jobs RENAME TO clean_job_rows;
 ALTER FUNCTION clean_job_rows RESET ALL;
 CREATE FUNCTION clean_jobs() RETURNS boolean LANGUAGE plpgsql AS $$

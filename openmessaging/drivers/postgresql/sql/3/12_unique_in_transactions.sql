@@ -1,13 +1,14 @@
 -- An enqueue in an application's transaction is merged only into a job that starts after the commit.
 --
--- It shares the lock on the key of a job that waits, which keeps claims from starting that job. If the job has started,
--- the enqueue makes a new one, which takes the key over and follows it. A job can still be cancelled, expire or start
--- in spite of the lock, so the commit looks at it once more, and stores the enqueue's own job if need be.
+-- If the job with the same key is waiting, the transaction takes a shared lock on that key, which keeps workers from
+-- claiming the job. If the job has started, the enqueue stores a new job, which takes the key over and waits for the
+-- first one to end. A job can still be cancelled, expire or start in spite of the lock. So the commit checks it once
+-- more, and stores a new job if necessary.
 --
--- The exception is a sender that may not follow a running job. That job takes its enqueue, unless it ends first.
+-- A sender can decline to follow a running job. Its enqueue is then merged into that job, unless the job ends first.
 
--- The enqueues that the commit has to check. No row is ever committed. None is updated either, because a transaction
--- reads through all the versions of a row that it has made.
+-- The merged enqueues that the commit has to check. The check deletes each row, so none is ever committed. Rows are
+-- never updated either, because a transaction has to read through all the versions of a row that it has made.
 CREATE TABLE job_merges (
     transaction_id bigint,
     queue text,
@@ -26,14 +27,14 @@ BEGIN
 
     BEGIN
         EXECUTE format('SELECT FROM %s WHERE ctid = $1 FOR SHARE NOWAIT', _table) USING _row;
-        RAISE no_data_found; -- Only a rollback frees the lock now. Workers would wait for it.
+        RAISE no_data_found; -- This rolls the block back, which frees the lock. Otherwise workers would wait for it.
     EXCEPTION
         WHEN no_data_found THEN RETURN false;
         WHEN serialization_failure OR lock_not_available THEN RETURN true;
     END;
 END $$;
 
--- Returns whether a job waits, and no worker has it. A job that was claimed ahead is waiting too, but has a lease.
+-- Returns whether a job is waiting and has no lease. A job that was fetched in advance is waiting, but has one.
 CREATE FUNCTION awaits_claim(_queue text, _id text) RETURNS boolean LANGUAGE plpgsql AS $$
 DECLARE
     _job record;
@@ -56,7 +57,7 @@ BEGIN
     RETURN FOUND;
 END $$;
 
--- Has the commit check that a job can still serve a request. Of a unique job's requests, the first is enough.
+-- Notes a merged request, so that the commit checks it. For a unique job, the transaction's first request is enough.
 CREATE FUNCTION check_at_commit(_request jsonb, _holder text) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
     IF _request ? 'is_committing' THEN
@@ -70,24 +71,28 @@ BEGIN
     END IF;
 END $$;
 
--- Returns whether a request makes a new job behind one that a worker has.
+-- Returns whether the sender of a request wants a running job to be followed by a new one, or null if it has not said.
+-- Clients say that in the request, and the public function enqueue in a setting.
+CREATE FUNCTION wants_to_follow(_request jsonb) RETURNS boolean LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN coalesce(_request->>'follows_running', nullif(current_setting('openmessaging.follow_running', true), ''));
+END $$;
+
+-- Returns whether a request may store a new job behind one that a worker has claimed.
 CREATE FUNCTION may_follow(_request jsonb, _holder text) RETURNS boolean LANGUAGE plpgsql AS $$
 BEGIN
     IF _request ? 'is_committing' THEN
         RETURN true;
     END IF;
 
-    -- A trigger cannot tell a running job's own writes from others, and following those would never end.
-    IF pg_trigger_depth() > 0 THEN
-        RETURN NOT EXISTS (
-            SELECT FROM job_rows WHERE queue = _request->>'queue' AND id = _holder AND state = 'running'
-        );
-    END IF;
-    RETURN _request->'follows_running' IS DISTINCT FROM 'false';
+    -- A sender in SQL may be the running job itself, for example through a trigger, and would then repeat it for ever.
+    RETURN coalesce(wants_to_follow(_request), NOT EXISTS (
+        SELECT FROM job_rows WHERE queue = _request->>'queue' AND id = _holder AND state = 'running'
+    ));
 END $$;
 
--- Merges a request into the holder of its unique key. Returns false if it has to try the key again, which it may
--- have taken over.
+-- Merges a request into the job that holds its unique key. Returns false if the key has changed hands, perhaps to the
+-- request's own job, and the caller has to try it again.
 CREATE FUNCTION merge_unique(_request jsonb, _holder text) RETURNS boolean LANGUAGE plpgsql AS $$
 DECLARE
     _queue text = _request->>'queue';
@@ -101,7 +106,8 @@ BEGIN
         RETURN true;
     END IF;
 
-    -- Overlapping transactions would hold a job for ever. So late ones let it go, and rely on their commits.
+    -- Overlapping transactions could hold a job for ever. After two seconds, further ones take no lock, and rely on the
+    -- check at their commit.
     _is_overdue = EXISTS (SELECT FROM job_holds WHERE job_id = _holder AND queue = _queue AND since_ms < _now - 2000);
     IF _request ? 'is_committing' OR NOT _is_overdue THEN
         IF NOT share_key(_queue, _digest, _holder) THEN
@@ -115,7 +121,8 @@ BEGIN
     END IF;
 
     IF NOT may_follow(_request, _holder) THEN
-        PERFORM check_at_commit(_request || '{"joins_run": true}', _holder);
+        _request = _request || jsonb_build_object('joins_run', true, 'warns', wants_to_follow(_request) IS NULL);
+        PERFORM check_at_commit(_request, _holder);
         RETURN true;
     END IF;
 
@@ -125,7 +132,8 @@ BEGIN
     RETURN false;
 END $$;
 
--- Returns as take_ids_and_key, but also lets a request join or end the burst of a debounced job.
+-- Takes a request's ids and unique key, and returns the conflict if there is one. A request for a debounced job can
+-- join or end its burst instead. _is_joined says that the request runs on an application's connection.
 CREATE OR REPLACE FUNCTION apply_conditions(_request jsonb, _is_joined boolean) RETURNS jsonb LANGUAGE plpgsql AS $$
 DECLARE
     _conflict jsonb;
@@ -187,10 +195,26 @@ EXCEPTION WHEN lock_not_available OR serialization_failure OR deadlock_detected 
     INSERT INTO job_holds VALUES (_request->>'queue', _request->'unique'->>1, now_ms(), _holder) ON CONFLICT DO NOTHING;
 END $$;
 
+-- Warns that a running job may miss a transaction's changes. A session does so once, to keep the server's log short.
+CREATE FUNCTION warn_of_running_job(_id text) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    IF current_setting('openmessaging.has_warned', true) = 'on' THEN
+        RETURN;
+    END IF;
+
+    PERFORM set_config('openmessaging.has_warned', 'on', false);
+    RAISE WARNING USING
+        MESSAGE = format('no job was enqueued, because the job %s has the same unique_key and is running', _id),
+        DETAIL = 'That job may not see what this transaction has written.',
+        HINT = 'Pass follow_running => true to run the task again after it, or false to accept this.';
+END $$;
+
+-- Runs at the commit for each merged enqueue, and enqueues again if its job can no longer serve it.
 CREATE FUNCTION check_merge() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
     DELETE FROM job_merges WHERE ctid = NEW.ctid;
     IF still_serves(NEW.request, NEW.job_id) THEN
+        PERFORM warn_of_running_job(NEW.job_id) WHERE NEW.request->'warns' = 'true';
         RETURN NULL;
     END IF;
 
@@ -214,5 +238,20 @@ CREATE OR REPLACE FUNCTION enqueue_in_transaction(_request text) RETURNS text LA
 BEGIN
     RETURN store_request('{"follows_running": false}' || _request::jsonb, true)::text;
 END $$;
+
+-- The public function gains the argument follow_running. The function of version 2 still builds the job.
+ALTER FUNCTION enqueue RENAME TO enqueue_job;
+COMMENT ON FUNCTION enqueue_job IS NULL;
+
+CREATE FUNCTION enqueue(
+    task text, args jsonb = '[]', kwargs jsonb = '{}', queue text = 'tasks', delay interval = NULL, priority int = NULL,
+    unique_key text = NULL, job_id text = NULL, limit_key text = NULL, follow_running boolean = NULL
+) RETURNS text LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+BEGIN
+    PERFORM set_config('openmessaging.follow_running', coalesce(follow_running::text, ''), true);
+    RETURN enqueue_job(task, args, kwargs, queue, delay, priority, unique_key, job_id, limit_key);
+END $$;
+
+COMMENT ON FUNCTION enqueue IS 'Enqueues a job in the current transaction, and returns its id.';
 
 PERFORM configure_entry_points('check_merge', 'enqueue_in_transaction');
