@@ -5,6 +5,7 @@ A handle holds only the job's id and queue. Each call asks the store, through th
 
 from __future__ import annotations
 
+import logging
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
@@ -19,6 +20,8 @@ from openmessaging.model.timing import Seconds, seconds
 from openmessaging.tasks.context import current
 from openmessaging.tasks.job import PROGRESS, RESULT_TIMEOUT, Job, decode_job
 from openmessaging.tasks.owner import TaskOwner
+
+logger = logging.getLogger("openmessaging.app")
 
 R_co = TypeVar("R_co", covariant=True)
 
@@ -181,6 +184,12 @@ class JobHandle(Generic[R_co]):
 
         self._require_state()
         if await self._is_hidden():
+            # The caller may have meant a chain from before 0.6.0, whose last step can look like a lone job.
+            logger.warning(
+                "the job %s was not cancelled, because it belongs to another task. If that is intended, as for the "
+                "last step of a chain, write app.handle(id).cancel()",
+                self.id,
+            )
             return False
 
         cancelled = await self._app.cancel_job(self.id, queue=self._queue)

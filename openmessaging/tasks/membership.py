@@ -1,8 +1,9 @@
 """Tells whether a task is part of a chain or a group, of which only the id is known.
 
-That id is the last job's, whose record does not name the steps before it. So `mark_members` names the chain in the
-`part_of` of each call, and gives one job of each other task an id that can be computed from the chain's. `membership`
-looks that job up. Its id alone would prove nothing, since an app may let its users choose ids.
+The id of a chain is that of its last job, whose record does not name the steps before it. So `mark_members` writes the
+chain's id into the `part_of` of each call. For each other task, it also gives one job an id that can be computed from
+the chain's id and the task's name. `membership` looks that job up and checks its `part_of`. The computed id alone would
+prove nothing, since an app may let its users choose ids.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from openmessaging.model.jobs.call import GROUP, GroupStep, JoinStep, Steps, Tas
 from openmessaging.model.jobs.records import waiting_key
 from openmessaging.model.jobs.types import JobRow
 from openmessaging.tasks.client import JobClient
-from openmessaging.tasks.job import Job
+from openmessaging.tasks.job import Job, JobState
 from openmessaging.tasks.owner import TaskOwner
 from openmessaging.tasks.store.interface import LIST_STEP, JobFilter, JobQueue
 from openmessaging.tasks.workflow import is_failure_handler
@@ -38,7 +39,9 @@ class Membership(Enum):
     MEMBER = auto()
     """A job of the task comes before that job, in one chain or group."""
     UNRELATED = auto()
+    """Nothing shows that the job belongs to a chain or a group."""
     UNCERTAIN = auto()
+    """The job may belong to a chain or a group, but no job of the task was found in it."""
 
 
 def mark_members(steps: Steps, last: TaskStep | GroupStep, chosen_ids: Container[str]) -> Steps:
@@ -77,13 +80,13 @@ async def membership(app: TaskOwner, task: str, job: Job[Any]) -> Membership:
         return Membership.MEMBER
 
     own_call = await _call_of(app, job)
-    is_a_step = job.task == GROUP or (own_call is not None and _is_a_step(app, job, own_call))
+    is_a_step = _is_a_step(app, job, own_call)
 
     has_run_without_waiting = own_call is not None and job.attempt > 0 and waiting_key(job.id) not in own_call.notes
     if has_run_without_waiting and not is_a_step:
         return Membership.UNRELATED
 
-    # These calls show the steps whose last id was chosen, and those that a release before 0.6.0 has enqueued.
+    # A chain has no marked job if its id was chosen, or if a release before 0.6.0 has enqueued it.
     calls = await _newest_calls(app, task)
     if any(_leads_to(call, job.id) for call in calls):
         return Membership.MEMBER
@@ -94,6 +97,7 @@ async def membership(app: TaskOwner, task: str, job: Job[Any]) -> Membership:
 
 
 async def _has_marked_job(app: TaskOwner, task: str, last_id: str) -> bool:
+    """Return whether the job that `mark_members` would have marked for a task exists, and is part of that chain."""
     tasks = app._task_registry()
 
     for queue in dict.fromkeys([*tasks.by_name[task].queues, *tasks.queues]):  # `using` can choose any of these.
@@ -105,6 +109,7 @@ async def _has_marked_job(app: TaskOwner, task: str, last_id: str) -> bool:
 
 
 async def _newest_calls(app: TaskOwner, task: str) -> list[TaskCall]:
+    """Return the calls of a task's newest jobs, up to `LIST_STEP` from each of its queues."""
     tasks = app._task_registry()
     if tasks.is_eager:
         return []
@@ -126,16 +131,22 @@ async def _call_of(app: TaskOwner, job: Job[Any]) -> TaskCall | None:
     return _call_in(record.call) if record.call else None
 
 
-def _is_a_step(app: TaskOwner, job: Job[Any], call: TaskCall) -> bool:
-    """Return whether a job's call shows that it belongs to some chain or group."""
+def _is_a_step(app: TaskOwner, job: Job[Any], call: TaskCall | None) -> bool:
+    """Return whether a job or its call shows that it belongs to some chain or group."""
+    if job.task == GROUP:
+        return True
+
+    if call is None:  # Some stores keep no call for a step that was skipped, because an earlier one has failed.
+        return job.task is not None and job.attempt == 0 and job.state in (JobState.FAILED, JobState.CANCELLED)
+
     if call.part_of or call.after:
         return True
 
-    # Before 0.6.0, only the note in which a step has waited tells that. A delayed job has such a note too.
+    # A step from before 0.6.0 shows only that it has waited in a note. A lone job does so too if it is delayed.
     if waiting_key(job.id) in call.notes:
         return not call.due_ms and call.burst is None
 
-    # In 0.4.0, a step that still waits differs from a job only in that it lacks the result of the one before it.
+    # A waiting step from 0.4.0 differs from a lone job only in that the previous result is missing from its arguments.
     task = app._task_registry().by_name.get(job.task or "")
     return task is not None and job.attempt == 0 and bool(task.parameters.mismatch(call))
 

@@ -139,11 +139,16 @@ class Workflow:
         if step.delay:
             call = replace(call, due_ms=self._now_ms + round(step.delay * 1000))
 
+        has_waited_for_a_step = waiting_key(step.id) in call.notes
+        if has_waited_for_a_step and not call.part_of and not then:
+            # Releases before 0.6.0 did not mark the last step of a chain. Once delayed, it would look like a lone job.
+            call = replace(call, part_of=step.id)
+
         delay_ms = max(call.due_ms - self._now_ms, 0)
         if delay_ms and self._tasks.options_of(step.task).keep_results:
             # A delayed message is in no queue yet, so a pending job lets it be found and cancelled.
             self.changes.pending.append(PendingJob(queue, step.id, step.task, replace(call, then=[])))
-            if waiting_key(step.id) not in call.notes:
+            if not has_waited_for_a_step:
                 call = replace(call, notes=[*call.notes, waiting_key(step.id)])
 
         self.changes.jobs.append(NewJob(queue, step.id, step.task, call, step.priority, delay_ms or None))

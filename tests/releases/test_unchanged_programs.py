@@ -91,6 +91,23 @@ async def test_a_task_tells_a_released_chain_that_it_cannot_find_from_a_lone_job
         assert (await shop.fails_until_upgrade.handle(lone).ajob()).state == "unknown"
 
 
+@with_each_release
+@on("directory", "postgresql")
+async def test_a_released_chain_is_not_taken_for_a_lone_job_once_its_last_step_is_delayed(release, shop):
+    async def enqueue(shop):
+        async with shop.app.sending():
+            chain = await shop.echo.step("page").then(shop.echo.using(delay=3600)).aenqueue()
+        return chain.id
+
+    chain = release.run(enqueue)
+    await shop.app.run(once=True)
+    assert shop.calls == ["page"]
+
+    async with shop.app.sending():
+        with pytest.raises(oms.OMSDestinationException, match=r"app\.handle"):
+            await shop.always_raises.handle(chain).acancel()
+
+
 @pytest.mark.parametrize("then", since(FIFTH), indirect=True)
 @on_each_store
 async def test_a_task_finds_its_chain_after_a_released_worker_has_run_it(release, shop):

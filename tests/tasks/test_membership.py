@@ -78,7 +78,7 @@ async def test_each_task_of_a_chain_or_group_finds_it(new_app):
             await assert_is_refused(press.unrelated.handle(job_id))
 
 
-async def test_a_lone_job_of_another_task_stays_unknown_beside_chains_and_groups(new_app):
+async def test_a_lone_job_of_another_task_stays_unknown_beside_chains_and_groups(new_app, caplog):
     press = Press(new_app())
     async with press.app:
         for steps, _ in press.shapes():
@@ -91,6 +91,27 @@ async def test_a_lone_job_of_another_task_stays_unknown_beside_chains_and_groups
             assert (await press.fetch.handle(job_id).ajob(wait=ENDLESS)).state == "unknown"
             assert not await press.fetch.handle(job_id).acancel()
         assert (await waiting.ajob()).state == "waiting"
+
+    assert f"the job {waiting.id} was not cancelled" in caplog.text
+
+
+async def assert_tells_a_skipped_step_from_a_lone_job(press):
+    async with press.app:
+        chain = await press.fetch.step(-1).then(press.publish).aenqueue()
+        assert (await chain.ajob(wait=PATIENCE)).state == "failed"
+        await assert_is_refused(press.unrelated.handle(chain.id))
+
+        cancelled = await press.publish.using(delay=3600).aenqueue(1)
+        await cancelled.acancel()
+        assert (await press.unrelated.handle(cancelled.id).ajob()).state == "unknown"
+
+
+async def test_a_skipped_step_is_not_taken_for_a_lone_job(new_app):
+    await assert_tells_a_skipped_step_from_a_lone_job(Press(new_app()))
+
+
+async def test_the_emulation_does_not_take_a_skipped_step_for_a_lone_job(emulated_jobs, tmp_path):
+    await assert_tells_a_skipped_step_from_a_lone_job(Press(oms.App(tmp_path)))
 
 
 async def test_the_first_task_cancels_a_chain(new_app):

@@ -99,7 +99,7 @@ class TaskCall(msgspec.Struct, frozen=True, omit_defaults=True):
     burst: Burst | None = None
     """Set if the job is debounced."""
     part_of: str = ""
-    """The id of the job's chain or group. With it, a task's handles can tell whether they may show that."""
+    """The id of the job's chain or group. `Task.handle` uses it to find the chains that a task is part of."""
 
 
 class TaskStep(msgspec.Struct, frozen=True, omit_defaults=True, tag="run", tag_field="step"):
