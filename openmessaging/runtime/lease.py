@@ -191,7 +191,7 @@ class Lease:
         self._first = first
         """No offset below this one is pending, so `begin` starts its search here."""
         self._behind = first
-        """The offset after the highest that has started."""
+        """One more than the highest offset that has started."""
         self._skipped: frozenset[int] = _NO_OFFSETS
         """The offsets below `_behind` that have not started."""
 
@@ -219,27 +219,32 @@ class Lease:
             self._report_up_to(behind, report_in_flight)
 
     def begin_only(self, offsets: Sequence[int]) -> None:
-        """Mark these messages as in flight, and not the earlier ones that are still to start."""
+        """Mark exactly these messages as in flight. Unlike `begin`, this leaves out earlier ones that still wait."""
         report_in_flight = self._report_in_flight
         if report_in_flight is None:
             return
 
         behind = max(offsets) + 1
         with self._mutex:
-            may_have_gaps = self._skipped or behind - self._behind > len(offsets) or min(offsets) < self._behind
-            if may_have_gaps and isinstance(report_in_flight, LeaseProgress):
-                passed = [each for each in range(self._behind, behind) if each in self.pending or each in self._failed]
-                self._skipped = self._skipped.union(passed).difference(offsets)
+            starts_in_order = min(offsets) == self._behind and behind - self._behind == len(offsets)
+            if not starts_in_order and isinstance(report_in_flight, LeaseProgress):
+                # A message that was released or nacked before it could start must not count as started either.
+                newly_in_range = range(self._behind, behind)
+                waiting = [each for each in newly_in_range if each in self.pending or each in self._failed]
+                self._skipped = self._skipped.union(waiting).difference(offsets)
                 report_in_flight.skip(self._skipped)
 
             self._report_up_to(behind, report_in_flight)
 
     def announce_reports(self) -> None:
-        """Report the lease before any message has started. Until a consumer's first report, a server counts all."""
+        """Report an empty range, which tells a server that this consumer reports the messages that it starts.
+
+        If a consumer dies before its first report, the server counts an attempt for every message that it had fetched.
+        """
         self.begin(0)
 
     def _report_up_to(self, behind: int, report_in_flight: Callable[[int, int], None]) -> None:
-        """Report the range of offsets in flight, whose end never moves back. Called under the mutex."""
+        """Report the range of offsets in flight. Its end never moves back. Called under the mutex."""
         if behind > self._behind:
             self._behind = behind
         else:
@@ -433,7 +438,6 @@ def leased_one(settler: Settler, delivery: Delivery, kind: Callable[..., M]) -> 
     lease = Lease(settler, delivery.lease_id, report_in_flight, offset)
     lease.pending.add(offset)
     if report_in_flight is not None:
-        lease._behind = offset + 1
         report_in_flight(offset, offset + 1)
 
     origin = DeliveryOrigin(delivery, None, decoded)

@@ -5,6 +5,9 @@ and it also covers prefetched messages. This file shows which message was being 
 however quickly the process crashed, while the attempts of later messages do not. An update of the file needs no system
 call.
 
+The file has a fixed number of slots. Each lease takes one, which holds the range of offsets that are being handled.
+Jobs may start in any order, so that range can have gaps of messages that still wait. Each gap takes a further slot.
+
 If the file is missing or stale, as after a power cut or with an older release, whole leases count and leases that were
 never logged are ignored.
 
@@ -34,20 +37,22 @@ if TYPE_CHECKING:
 
 NAME = "in-hand"
 _SLOTS = 2_048
-"""The slots of the file. They are taken in turn, but never from a lease that is still held."""
+"""The number of slots in the file. They are used in turn, and a slot is reused only after its lease has ended."""
 _FEW_SLOTS = 32
-"""How many slots are tried while there are more leases than slots, so that not every fetch searches a full file."""
+"""How many slots a search tries while there are more leases than slots. Otherwise each fetch would try them all."""
 _LEASE = Struct("<8Q")
 _BOUNDS = Struct("<2Q")
 _BOUNDS_AT = _LEASE.size - _BOUNDS.size
 _BYTES = _SLOTS * _LEASE.size
-_EMPTY = bytes(_LEASE.size)
 _GAP = 0
-"""The `attempt` of a slot whose `[first, behind)` has not started. Releases before 0.6.0 take it for an empty slot."""
+"""The `attempt` that marks a slot as a gap. Releases before 0.6.0 ignore such a slot, as if it were empty."""
 
 
 class _Slot(NamedTuple):
-    """The record of one lease, which covers the offsets `[start, end)`, or of a gap among its started messages."""
+    """The record of one lease, which covers the offsets `[start, end)`.
+
+    If `attempt` is `_GAP`, the slot instead says that the offsets `[first, behind)` of that lease have not started.
+    """
 
     lease_id: int
     group_id: int
@@ -61,10 +66,13 @@ class _Slot(NamedTuple):
     """Offset after the last message being handled; later ones were not started."""
 
 
+_EMPTY = _Slot(0, 0, 0, 0, 0, 0, 0, 0)
+
+
 class InFlightTracker:
     """Writes the in-flight file, in the process that owns the store.
 
-    It is thread-safe, because each lease belongs to one consumer, and each step through the slots to one thread.
+    It is thread-safe, because each lease belongs to one consumer, and no two threads are offered the same slot.
 
     Args:
         disk: The file system.
@@ -82,11 +90,7 @@ class InFlightTracker:
         self._disk = disk
         self._directory = directory
         self._engine = engine
-        self._memory = self._map(memory)
-        self._memory[:] = bytes(len(self._memory))
-        self._places = cycle(range(_SLOTS))
-        self._owners: list[_Progress | None] = [None] * _SLOTS
-        self._by_lease: dict[int, _Progress] = {}
+        self._table = _SlotTable(self._map(memory), engine)
 
     def _map(self, memory: str | None) -> memoryview:
         """Map the file in shared memory, or the one in the store's directory if that fails."""
@@ -100,7 +104,7 @@ class InFlightTracker:
         return self._disk.map(join(self._directory, NAME), _BYTES)
 
     def fetched(self, lease_id: int) -> LeaseProgress | None:
-        """Record a lease, of which no message has been started. Return None if it has ended, or the file is full.
+        """Record a lease with none of its messages started. Return None if it has ended or the file is full.
 
         The returned callback takes the offsets `[first, end)` that are being handled. Earlier offsets are done.
         """
@@ -108,45 +112,23 @@ class InFlightTracker:
         if lease is None:
             return None
 
-        progress = self._by_lease.get(lease_id)
+        progress = self._table.progress_of(lease_id)
         if progress is None:
-            progress = _Progress(self, lease_id)
-            place = self._take_slot(progress)
-            if place is None:
-                return None
-            progress.place = place
-            self._by_lease[lease_id] = progress
+            return None
 
-        # A message that is charged for its last attempt without having started would never be handled.
+        # On the last attempt, a message that counts as started by mistake would become a dead letter unhandled.
         progress.reports_each = lease.attempt >= lease.group.config.backoff.max_delivery
 
         first, end = lease.left[0], lease.left[-1]
         slot = _Slot(lease_id, lease.group.id, lease.cursor.partition.id, first, end, lease.attempt, first, first)
-        _LEASE.pack_into(self._memory, progress.place * _LEASE.size, *slot)
+        self._table.write(progress.slot_number, slot)
         return progress
-
-    def _take_slot(self, owner: _Progress) -> int | None:
-        """Give a lease the next slot whose own lease has ended. Return its number, or None if none is found."""
-        may_be_full = len(self._engine.leases) > _SLOTS
-        for _ in range(_FEW_SLOTS if may_be_full else _SLOTS):
-            place = next(self._places)
-            before = self._owners[place]
-            if before is not None and before.lease_id in self._engine.leases:
-                continue
-
-            if before is not None:
-                self._by_lease.pop(before.lease_id, None)
-            self._owners[place] = owner
-            return place
-        return None
 
     def close(self) -> None:
         """Save the active leases to the store's directory, when the process closes the store or exits."""
-        self._memory = memoryview(bytearray(self._memory))  # unmaps the file, or Windows could not delete it
-        self._owners = [None] * _SLOTS
-        self._by_lease.clear()
+        contents = self._table.unmap()
 
-        slots = (slot for slot in _slots(bytes(self._memory)) if slot.lease_id in self._engine.leases)
+        slots = (slot for slot in _slots(contents) if slot.lease_id in self._engine.leases)
         left = b"".join(_LEASE.pack(*slot) for slot in slots)
         forget(self._disk, self._directory)
         if left:
@@ -154,41 +136,106 @@ class InFlightTracker:
                 _write(self._disk, self._directory, left)
 
 
+class _SlotTable:
+    """The slots of the mapped file, and the lease that owns each of them.
+
+    Nothing tells the table that a lease has ended. It finds that out from the engine when it looks for a free slot.
+    """
+
+    def __init__(self, memory: memoryview, engine: Engine) -> None:
+        self.memory = memory
+        self.memory[:] = bytes(len(memory))
+        self.owners: list[_Progress | None] = [None] * _SLOTS
+        self._engine = engine
+        self._slot_numbers = cycle(range(_SLOTS))
+        self._by_lease: dict[int, _Progress] = {}
+
+    def progress_of(self, lease_id: int) -> _Progress | None:
+        """Return the callback of a lease, and give the lease a slot if it has none. Return None if the file is full."""
+        progress = self._by_lease.get(lease_id)
+        if progress is not None:
+            return progress
+
+        progress = _Progress(self, lease_id)
+        number = self.allocate(progress)
+        if number is None:
+            return None
+
+        progress.slot_number = number
+        self._by_lease[lease_id] = progress
+        return progress
+
+    def allocate(self, owner: _Progress) -> int | None:
+        """Give `owner` the next slot that no active lease uses. Return its number, or None if none is found."""
+        leases = self._engine.leases
+        tries = _FEW_SLOTS if len(leases) > _SLOTS else _SLOTS
+        for _ in range(tries):
+            number = next(self._slot_numbers)
+            previous = self.owners[number]
+            if previous is not None and previous.lease_id in leases:
+                continue
+
+            if previous is not None:
+                self._by_lease.pop(previous.lease_id, None)
+            self.owners[number] = owner
+            return number
+        return None
+
+    def write(self, number: int, slot: _Slot) -> None:
+        """Write a whole slot."""
+        _LEASE.pack_into(self.memory, number * _LEASE.size, *slot)
+
+    def free(self, number: int, owner: _Progress) -> None:
+        """Erase a slot and make it available, unless another lease has taken it from `owner` meanwhile."""
+        if self.owners[number] is owner:
+            self.write(number, _EMPTY)
+            self.owners[number] = None
+
+    def unmap(self) -> bytes:
+        """Unmap the file, so that Windows can delete it, and return its contents. Later writes go to a copy."""
+        self.memory = memoryview(bytearray(self.memory))
+        self.owners = [None] * _SLOTS
+        self._by_lease.clear()
+        return bytes(self.memory)
+
+
 class _Progress(LeaseProgress):
-    """Writes the slots of one lease: one for its range, and one for each gap."""
+    """The callback through which a consumer reports its progress in one lease.
 
-    __slots__ = ("_gaps", "_tracker", "lease_id", "place", "reports_each")
+    A consumer may still call it after the lease has ended and another lease has taken its slot. It then does nothing.
+    """
 
-    def __init__(self, tracker: InFlightTracker, lease_id: int) -> None:
-        self._tracker = tracker
-        self._gaps: dict[ranges.Range, int] = {}
+    __slots__ = ("_gap_slots", "_table", "lease_id", "reports_each", "slot_number")
+
+    def __init__(self, table: _SlotTable, lease_id: int) -> None:
+        self._table = table
+        self._gap_slots: dict[ranges.Range, int] = {}
         self.lease_id = lease_id
-        self.place = 0
+        self.slot_number = 0
 
     def __call__(self, first: int, behind: int) -> None:
-        tracker = self._tracker
-        if tracker._owners[self.place] is self:  # After the lease's end, the slot may be another's.
-            _BOUNDS.pack_into(tracker._memory, self.place * _LEASE.size + _BOUNDS_AT, first, behind)
+        table = self._table
+        if table.owners[self.slot_number] is self:
+            _BOUNDS.pack_into(table.memory, self.slot_number * _LEASE.size + _BOUNDS_AT, first, behind)
 
     def skip(self, offsets: Collection[int]) -> None:
-        """See `LeaseProgress.skip`. New gaps are written before old ones are erased, so that a crash loses none."""
-        tracker = self._tracker
-        if tracker._owners[self.place] is not self:
+        """See `LeaseProgress.skip`. If the file has no slot for a gap, its messages count as started."""
+        table = self._table
+        if table.owners[self.slot_number] is not self:
             return
 
+        # The new gaps are written before the old ones are erased, so that a crash in between loses no gap.
         gaps = set(ranges.from_offsets(list(offsets)))
-        for gap in gaps - self._gaps.keys():
-            place = tracker._take_slot(self)
-            if place is None:
+        for first, behind in gaps - self._gap_slots.keys():
+            number = table.allocate(self)
+            if number is None:
                 break
-            self._gaps[gap] = place
-            _LEASE.pack_into(tracker._memory, place * _LEASE.size, self.lease_id, 0, 0, 0, 0, _GAP, *gap)
 
-        for gap in self._gaps.keys() - gaps:
-            place = self._gaps.pop(gap)
-            if tracker._owners[place] is self:
-                tracker._memory[place * _LEASE.size : (place + 1) * _LEASE.size] = _EMPTY
-                tracker._owners[place] = None
+            self._gap_slots[first, behind] = number
+            table.write(number, _Slot(self.lease_id, 0, 0, 0, 0, _GAP, first, behind))
+
+        for gap in self._gap_slots.keys() - gaps:
+            table.free(self._gap_slots.pop(gap), self)
 
 
 def left_behind(disk: Disk, directory: str) -> tuple[bytes, bool]:
@@ -322,9 +369,8 @@ def _slots(left: bytes) -> Iterator[_Slot]:
     """Yield the slots of a file that are in use."""
     whole = len(left) // _LEASE.size * _LEASE.size
     for values in _LEASE.iter_unpack(left[:whole]):
-        slot = _Slot(*values)
-        if slot.attempt or slot.lease_id:
-            yield slot
+        if values != _EMPTY:
+            yield _Slot(*values)
 
 
 def _counted_from(attempt: int, start: int, first: int, group: Group) -> int:

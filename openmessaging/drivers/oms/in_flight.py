@@ -62,7 +62,7 @@ class InFlightTracker:
         return [(bounds.lease_id, bounds.first, bounds.end) for bounds in self._reported.values()]
 
     def repeat_gaps(self) -> None:
-        """Report the gaps again after a reconnect, since `started` has only the ranges."""
+        """Report the skipped offsets again after a reconnect, because `started` returns only the ranges."""
         for bounds in list(self._reported.values()):
             if bounds.skipped:
                 self.note(bounds)
@@ -117,8 +117,11 @@ class InFlightTracker:
                 bounds.reported = True
                 self._reported[bounds.lease_id] = bounds
             leases.append((bounds.lease_id, bounds.first, bounds.end))
-            if offsets := bounds.skipped:  # It is read after the range, since another thread changes it before that.
+
+            # Another thread sets the skipped offsets before it widens the range, so they must be read after the range.
+            if offsets := bounds.skipped:
                 skipped.append((bounds.lease_id, offsets))
+
         if leases:
             self._has_reported = True
             self._settle()

@@ -15,15 +15,19 @@ class InFlightTracker(Protocol):
         ...
 
     def fetched(self, lease_id: int) -> Callable[[int, int], None] | None:
-        """Register a new lease. Returns a callback that takes the range of offsets in flight (end exclusive); both are
-        2**63 - 1 when the lease is settled. If the callback is a `LeaseProgress`, it also learns of gaps."""
+        """Register a new lease, and return a callback that takes the range of offsets in flight (end exclusive).
+
+        Both offsets are 2**63 - 1 when the lease is settled. A callback that is a `LeaseProgress` is also told which
+        messages within the range have not started.
+        """
         ...
 
 
 class LeaseProgress:
-    """A callback of `InFlightTracker.fetched` that can tell which messages within its range have not started.
+    """A callback of `InFlightTracker.fetched` that also records which messages within its range have not started.
 
-    Jobs of one lease start in any order. A plain callback only gets the range, so the jobs in its gaps count too.
+    The jobs of one lease can start in any order. A plain callback gets only the range of offsets, so after a crash
+    the jobs within it that were still waiting lose an attempt too.
     """
 
     __slots__ = ()
@@ -36,5 +40,8 @@ class LeaseProgress:
         raise NotImplementedError
 
     def skip(self, offsets: Collection[int]) -> None:
-        """Record all offsets that have not started although a later one has. It is called before the range grows."""
+        """Record the offsets that have not started although a later one has, in place of those of the last call.
+
+        The consumer calls this before it reports a wider range, so that these offsets never count as started.
+        """
         raise NotImplementedError

@@ -117,10 +117,10 @@ def test_a_full_file_is_not_searched_for_every_further_lease(monkeypatch: pytest
     for _ in range(2_500):
         life.fetch(1)
 
-    places = itertools.count()
-    monkeypatch.setattr(life.in_flight_tracker, "_places", places)
+    tries = itertools.count()
+    monkeypatch.setattr(life.in_flight_tracker._table, "_slot_numbers", tries)
     life.fetch(1)
-    assert next(places) < 100
+    assert next(tries) < 100
 
 
 def test_what_kills_at_once_is_a_dead_letter_in_the_end() -> None:
