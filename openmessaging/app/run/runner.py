@@ -168,7 +168,7 @@ class AppResources(Connection):
         return self._pool
 
     def restart_reason(self) -> str | None:
-        """Return why jobs can no longer run in child processes, if only a new worker would cure that."""
+        """Return why jobs cannot run in child processes until the worker restarts, or None."""
         return None if self._pool is None else self._pool.restart_reason()
 
     def _hold(self, is_held: bool) -> None:

@@ -27,17 +27,20 @@ def register(app: Declared, module: str) -> None:
 
 
 def register_command(app: Declared) -> None:
-    """Record that this process is a worker of `oms run`, whether or not its import can be repeated."""
+    """Record that this process runs an app as a worker of `oms run`."""
     _run_by_command.add(app)
 
 
 def is_run_by_command(app: Declared) -> bool:
-    """Whether this process is a worker of `oms run`, which replaces it when it asks for that."""
+    """Return whether this process is a worker of `oms run`, and so has a supervisor that can restart it."""
     return app in _run_by_command
 
 
 def is_whole_program(app: Declared) -> bool:
-    """Whether this process runs nothing beside an app or after it, as a worker of `oms run` or by its script."""
+    """Return whether this process runs nothing beside an app or after it.
+
+    That holds for a worker of `oms run`, and for a script whose last statement starts the app.
+    """
     if is_run_by_command(app):
         return True
 

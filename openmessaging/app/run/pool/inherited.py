@@ -1,7 +1,9 @@
 """Finds the connections that forks of a worker would inherit, and takes them away from the forks.
 
 Two processes that use one connection read each other's answers. Connections are found by their descriptors, so it does
-not matter which library has opened them.
+not matter which library has opened them. A fork gets a dead socket in place of each.
+
+There is one exception. If a worker has a single child and does not use a connection itself, its first child keeps that.
 """
 
 from __future__ import annotations
@@ -20,13 +22,15 @@ _SYSTEM_LOGS = ("/dev/log", "/var/run/log", "/run/systemd/journal/")
 
 
 class ConnectionNotInherited(Exception):
-    """A fork cannot start, because one of its functions would fail without a connection of the worker."""
+    """A forked child refuses to start, because one of its functions needs a connection that it did not inherit."""
 
 
 class Inherited:
     """What the worker has open when it starts a fork server. Creating it closes SQLAlchemy's idle connections.
 
-    With `has_sole_child`, one child runs at a time, so the first may keep connections that the worker does not use.
+    Args:
+        users: Tells which connections the worker uses, and which its children.
+        has_sole_child: Whether only one child runs at a time, so that the first may keep connections.
     """
 
     def __init__(self, users: ConnectionUsers, *, has_sole_child: bool) -> None:
@@ -44,12 +48,11 @@ class Inherited:
         self._at_fork: list[Descriptor] = []
         self._forks = 0
         self._dead: dict[Descriptor, str] = {}
-        """In a child, the dead sockets that it has in place of connections, with the names of those."""
+        """In a child, the dead sockets that it has in place of connections, each with the connection's name."""
 
         harmless = self._write_only | libraries.descriptors_of(libraries.NOT_NEEDED)
         names = _outgoing_connections(sockets) | dict.fromkeys(self._pipes, "the pipes to a subprocess")
         self._needed = {descriptor: name for descriptor, name in names.items() if descriptor not in harmless}
-
         self._pools = [f"the psycopg pool {name!r}" for name in libraries.psycopg_pool_names()]
 
         self.connections = self._names_except(set())
@@ -64,16 +67,22 @@ class Inherited:
         self._kept: set[Descriptor] = set()
         """The connections that the first child may use."""
         self._to_give_up: set[Descriptor] = set()
-        """Those of them that the worker has to be kept from, because it runs more than children."""
+        """Those of them that the worker closes for itself, so that its other code cannot read the child's answers."""
         if has_sole_child and self._needed:
             self._choose_kept(is_server=any(each.is_listening for each in sockets.values()))
 
     def _choose_kept(self, *, is_server: bool) -> None:
-        unused_here = self._needed.keys() - self._users.used_by_worker()
+        """Choose the connections for the first child. `is_server` says whether this process listens on a socket."""
+        unused_by_worker = self._needed.keys() - self._users.used_by_worker()
+
         if self._users.are_all_in_children and not is_server:
-            self._kept = unused_here
-        elif self._users.are_whole_program():
-            self._kept = self._to_give_up = unused_here & self._users.used_by_children()
+            self._kept = unused_by_worker
+            return
+
+        # Other code runs here too. A connection is taken from it only if all of that code could be searched.
+        if self._users.are_whole_program():
+            self._kept = unused_by_worker & self._users.used_by_children()
+            self._to_give_up = self._kept
 
     def kept_names(self) -> list[str]:
         """Name the connections that the first child keeps."""
@@ -85,8 +94,13 @@ class Inherited:
 
     def missed_names(self, *, in_first_child: bool) -> list[str]:
         """Name the connections that a child lacks, except those that only the worker's own code is known to use."""
-        of_worker = self._users.used_by_worker() - self._users.used_by_children()
-        return self._names_except(of_worker | self._kept if in_first_child else of_worker)
+        if not self._needed:  # Most apps have no connection, and are spared the search.
+            return self._pools
+
+        not_missed = self._users.used_by_worker() - self._users.used_by_children()
+        if in_first_child:
+            not_missed |= self._kept
+        return self._names_except(not_missed)
 
     def _names_except(self, left_out: set[Descriptor]) -> list[str]:
         names = {name for descriptor, name in self._needed.items() if descriptor not in left_out}
@@ -126,24 +140,32 @@ class Inherited:
 
         Call this after the lifespan has begun, which may have opened the connection again.
         """
-        # One search of all functions spares most apps one for each function.
+        # This one search usually makes a search for each function unnecessary.
         if not self._dead or self._users.used_by_children().isdisjoint(self._dead):
             return
 
-        # A rare use must not stop all other jobs. It counts only if a new worker would give its child the connection.
         self._refuse_uses_of(set(self._dead), in_every_call=True)
-        if self._forks > 1 and self._kept and self._users.can_be_restarted():
-            numbers = {each.number for each in self._kept}
-            self._refuse_uses_of({each for each in self._dead if each.number in numbers}, in_every_call=False)
+
+        # An occasional use must not stop all other jobs. It is refused only if that restarts the worker, whose first
+        # child then has the connection again.
+        replaces_first_child = self._forks > 1
+        if replaces_first_child and self._kept and self._users.can_be_restarted():
+            kept_numbers = {each.number for each in self._kept}
+            lost_with_first_child = {each for each in self._dead if each.number in kept_numbers}
+            self._refuse_uses_of(lost_with_first_child, in_every_call=False)
 
     def _refuse_uses_of(self, dead: set[Descriptor], *, in_every_call: bool) -> None:
         for function, needed in self._users.needed_by_children(in_every_call=in_every_call):
-            if names := sorted(self._dead[each] for each in needed & dead):
+            names = sorted(self._dead[each] for each in needed & dead)
+            if names:
                 text = f"{function} uses {names[0]}, which was open before the fork and cannot be shared"
                 raise ConnectionNotInherited(text)
 
     def _disconnect(self, connections: set[Descriptor]) -> dict[Descriptor, str]:
-        """Replace connections by dead sockets. Returns those that stand for one that jobs may need, with its name."""
+        """Replace connections by dead sockets.
+
+        Returns the dead socket and the name of each connection that jobs may need.
+        """
         dead = {}
         for descriptor in connections:
             is_missed = descriptor in self._needed and descriptor.is_open()

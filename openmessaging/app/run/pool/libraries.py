@@ -88,18 +88,28 @@ _PLAIN_CLIENTS = {
     "smtplib.SMTP",
     "subprocess.Popen",
 }
-"""Classes that never replace a connection by themselves, besides those of database drivers."""
+"""Classes that never replace a connection by themselves."""
+
+_DATABASE_DRIVERS = {"MySQLdb", "mysql", "oracledb", "pg8000", "psycopg", "psycopg2", "pymssql", "pymysql"}
+"""Packages whose DB-API connections do not either. Others, such as DBUtils and clients for HTTP, connect again."""
 
 
 def stays_closed(kind: type, names: Set[str]) -> bool:
-    """Whether an instance of a class is known to be of no use without its connection, to code with these names."""
+    """Return whether the instances of a class are known not to connect again after they have lost their connection.
+
+    `names` are the names in the code that uses the instance.
+    """
     classes = {f"{base.__module__}.{base.__qualname__}" for base in kind.__mro__}
     if "http.client.HTTPConnection" in classes:
         return "close" not in names  # After that call, the next request connects again.
 
-    is_database_connection = hasattr(kind, "cursor") and hasattr(kind, "commit")
-    is_database_cursor = hasattr(kind, "execute") and hasattr(kind, "fetchone")
-    return is_database_connection or is_database_cursor or not classes.isdisjoint(_PLAIN_CLIENTS)
+    if not classes.isdisjoint(_PLAIN_CLIENTS):
+        return True
+
+    is_of_driver = any(name.partition(".")[0] in _DATABASE_DRIVERS for name in classes)
+    is_connection = hasattr(kind, "cursor") and hasattr(kind, "commit")
+    is_cursor = hasattr(kind, "execute") and hasattr(kind, "fetchone")
+    return is_of_driver and (is_connection or is_cursor)
 
 
 def instances(class_name: str) -> list[Any]:

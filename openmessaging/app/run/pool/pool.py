@@ -31,7 +31,7 @@ from openmessaging.app.run.pool.child import EXIT_TIMEOUT, Child, Launcher
 from openmessaging.app.run.pool.inherited import ConnectionNotInherited
 from openmessaging.app.run.pool.protocol import Raised, Returned, Setup, TaskReturned, TaskSuspended
 from openmessaging.app.run.pool.starting import ADVICE, StartMethod
-from openmessaging.app.run.pool.users import ConnectionUsers
+from openmessaging.app.run.pool.users import ConnectionUsers, is_handler
 from openmessaging.drivers.embedded import driver as embedded
 from openmessaging.drivers.embedded.ownership import directory_of
 from openmessaging.model.errors import bad_argument
@@ -39,7 +39,6 @@ from openmessaging.runtime.aio.consuming.message import ReceivedMessage
 from openmessaging.runtime.calls import Call
 from openmessaging.runtime.drivers import resolve
 from openmessaging.runtime.failures import text_of
-from openmessaging.runtime.listener import Reject, Retry
 from openmessaging.system.greenlets import is_patched
 from openmessaging.system.heap import keep_buffers_on_heap
 from openmessaging.system.loops import settle
@@ -165,7 +164,7 @@ class Pool:
         return [f"no child process can start: {text_of(self._failure)}"]
 
     def restart_reason(self) -> str | None:
-        """Return why no child can start until the worker has imported the app again, if that is so."""
+        """Return why the worker must restart, if children lack a connection that only a new import would open."""
         if self._count_serving() or not self._lacks_connection():
             return None
         return f"a child process cannot be replaced, because {self._failure}"
@@ -217,7 +216,7 @@ class Pool:
     def _needs_message(self, callee: TaskDefinition | Listener) -> bool:
         """Return whether a child needs the whole message. A task does only for middleware or exception handlers."""
         rules = {**self._app.rules, **callee.rules}
-        has_handlers = any(callable(rule) and rule not in (Reject, Retry) for rule in rules.values())
+        has_handlers = any(map(is_handler, rules.values()))
         return not isinstance(callee, TaskDefinition) or bool(self._app.middlewares) or has_handlers
 
     async def _wait_for_child(self, call: Call) -> Child:

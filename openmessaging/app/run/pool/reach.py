@@ -1,7 +1,11 @@
-"""Finds the descriptors that functions can get at, by following the names in their code. It runs none of that code.
+"""Finds the sockets and files that functions use, by reading their bytecode. It runs none of that code.
 
-The search goes through global variables, closures, attributes and the app's own functions. It ends at the objects of
-libraries, and misses what the code finds by a computed name, as with `getattr`.
+A search starts at the functions, and follows each name in their code: global variables, closures, attributes and the
+app's other functions. When it comes to an object of a library, such as a database connection, it collects the
+descriptors inside that object. It misses what the code finds by a computed name, as with `getattr`.
+
+`may_use` errs towards too many descriptors, and decides which process gets a connection. `relies_on` errs towards too
+few, because a worker refuses to start on its word.
 """
 
 from __future__ import annotations
@@ -27,7 +31,7 @@ from types import (
 from typing import Any
 
 from openmessaging.app.run.pool import libraries
-from openmessaging.app.run.pool.paths import Paths
+from openmessaging.app.run.pool.control_flow import ControlFlow
 from openmessaging.system.descriptors import Descriptor
 
 _MAX_OBJECTS = 20_000
@@ -37,6 +41,7 @@ _MAX_ITEMS = 100
 _MAX_DEPTH = 8
 """How many references may lie between a library's object and its socket."""
 _IMPLICIT_METHODS = ("__call__", "__enter__", "__exit__", "__aenter__", "__aexit__", "__getattr__", "__getitem__")
+"""Python calls these methods although the code does not name them."""
 _RECONNECTING = {"connect", "reconnect", "ping", "create_connection", "cache_clear"}
 """Code that has one of these names may replace a connection that it finds closed."""
 _CACHED_FUNCTION = type(cache(len))
@@ -45,21 +50,22 @@ _LIBRARY_FOLDERS = (sysconfig.get_path("stdlib"), *site.getsitepackages(), site.
 
 
 def may_use(functions: Iterable[object]) -> set[Descriptor]:
-    """Return the descriptors of all objects of libraries that some functions name."""
+    """Return the descriptors inside all library objects that the functions refer to."""
     search = _Search(functions)
     return search.descriptors(lambda _kind: True)
 
 
 def relies_on(functions: Iterable[object], *, in_every_call: bool) -> set[Descriptor]:
-    """Return the descriptors that some functions use, and that neither they nor their libraries would open again.
+    """Return the descriptors that the functions use, and that neither they nor their libraries would open again.
 
-    With `in_every_call`, a use does not count if a function can return without it.
+    With `in_every_call`, a use counts only if the function cannot return without it.
     """
     functions = list(functions)
     whole = _Search(functions)
     if whole.names & _RECONNECTING:
         return set()
 
+    # A variable that the code assigns to may hold a new connection by the time that it is used.
     search = _Search(functions, skipped=whole.assigned, in_every_call=in_every_call)
 
     def is_needed(kind: type) -> bool:
@@ -80,48 +86,60 @@ def is_library(module_name: object) -> bool:
 
 
 class _Search:
-    """What some functions can name, without the variables and attributes in `skipped`, which is like `assigned`.
+    """A search for the objects that functions refer to. Creating it runs the search.
 
-    With `in_every_call`, it reads only the instructions that a function cannot return without.
-    Classes are told by `type`, because `isinstance` would make a lazy proxy create its object.
+    It checks classes with `type`, because `isinstance` would make a lazy proxy create its object.
+
+    Args:
+        functions: The functions and other objects at which to start.
+        skipped: The variables and attributes not to follow, written as in `assigned`.
+        in_every_call: Whether to read only the instructions that a function cannot return without.
     """
 
     def __init__(self, functions: Iterable[object], skipped: Iterable[str] = (), in_every_call: bool = False) -> None:
         self.names = set(_IMPLICIT_METHODS)
         """The names and strings in the code. Any of them may be the name of an attribute, or the key of a dict."""
         self.assigned: set[str] = set()
-        """The variables that the code assigns to, and its attributes with a dot before them."""
+        """The global variables (`db`) and attributes (`.db`) that the code assigns to."""
 
-        self._of_libraries: list[object] = []
         self._skipped = set(skipped)
         self._in_every_call = in_every_call
-        self._unread = list(functions)
-        self._packages = {_package_of(getattr(each, "__module__", None)) for each in self._unread}
-        self._seen: dict[int, object] = {}
-        self._namespaces: list[dict[Any, Any]] = []
-        self._dicts: list[dict[Any, Any]] = []
-        """The namespaces in which the code may also find a member by a key that it computes."""
-        self._held_by_us: set[int] = set()
-        """The ids of what our own objects hold. All functions share `app.state`, so only its named members count."""
 
+        self._unread = list(functions)
+        self._seen: dict[int, object] = {}
+        """The objects that have been read, by their ids. Keeping them prevents an id from being used again."""
+        self._packages = {_package_of(getattr(each, "__module__", None)) for each in self._unread}
+
+        self._library_objects: list[object] = []
+        self._namespaces: list[dict[Any, Any]] = []
+        """The members of the modules, classes, instances and dicts found. Only those in `names` are followed."""
+        self._dicts: list[dict[Any, Any]] = []
+        """The dicts among them, in which the code may also look up a key that it computes."""
+        self._held_by_us: set[int] = set()
+        """The ids of the attributes of our own objects. They stay out of `_dicts`, as all jobs share `app.state`."""
+
+        self._run()
+
+    def _run(self) -> None:
         # Code that is read later may name a member of an object that was found earlier.
-        while self._unread:
+        while self._unread and len(self._seen) < _MAX_OBJECTS:
             self._read_all()
-            self._unread = self._unseen(self._named_members()) or self._unseen(self._members_by_computed_key())
-            if len(self._seen) >= _MAX_OBJECTS:
-                break
+
+            self._unread = self._unseen(self._named_members())
+            if not self._unread:
+                self._unread = self._unseen(self._members_by_computed_key())
 
     def descriptors(self, is_wanted: Callable[[type], bool]) -> set[Descriptor]:
-        """Return the descriptors in those objects of libraries whose class is wanted."""
+        """Return the descriptors inside the library objects whose class `is_wanted` accepts."""
         found = set()
-        for holder in self._of_libraries:
-            with suppress(Exception):  # An object that resists a look is left out.
+        for holder in self._library_objects:
+            with suppress(Exception):  # An object that raises when it is inspected is left out.
                 if is_wanted(type(holder)):
                     found |= self._descriptors_in(holder)
         return found
 
     def _descriptors_in(self, holder: object) -> set[Descriptor]:
-        """Return the descriptors of an object of a library, and of the objects that it holds."""
+        """Return the descriptors of a library object and of its parts, which are searched breadth first."""
         found = set()
         seen = {id(holder)}
         level = [holder]
@@ -133,12 +151,12 @@ class _Search:
                 else:
                     inner += gc.get_referents(each)[:_MAX_ITEMS]
 
-            level = [each for each in inner if id(each) not in seen and self._is_held(each)][:_MAX_OBJECTS]
+            level = [each for each in inner if id(each) not in seen and self._is_part(each)][:_MAX_OBJECTS]
             seen.update(map(id, level))
         return found
 
-    def _is_held(self, value: object) -> bool:
-        """Return whether a value that a library refers to may be a part of its object."""
+    def _is_part(self, value: object) -> bool:
+        """Return whether a value may be a part of the library object that refers to it, unlike a callback."""
         kind = type(value)
         if issubclass(kind, ModuleType | FunctionType | MethodType | FrameType | type | str | bytes | int):
             return False
@@ -149,7 +167,7 @@ class _Search:
             value = self._unread.pop()
             if id(value) not in self._seen:
                 self._seen[id(value)] = value
-                with suppress(Exception):  # An object that resists a look is left out.
+                with suppress(Exception):  # An object that raises when it is inspected is left out.
                     self._read(value)
 
     def _unseen(self, values: Iterable[object]) -> list[object]:
@@ -162,17 +180,21 @@ class _Search:
                     yield namespace.get(name)
 
     def _members_by_computed_key(self) -> Iterator[object]:
+        """Yield the values of each dict of which the code names no key, as in `shards[region]`."""
         for members in self._dicts:
             if members.keys().isdisjoint(self.names):
                 yield from self._any_of(members.values())
 
     def _any_of(self, items: Iterable[object]) -> list[object]:
-        """Return the items to search if the code picks one. Of several functions, none runs in every call."""
-        if self._in_every_call:
-            return [each for each in items if not callable(each) and not self._is_of_app(type(each).__module__)]
-        return list(items)
+        """Return the items of a collection that are searched if it is not known which one the code picks."""
+        if not self._in_every_call:
+            return list(items)
+
+        # If the code picks one of several functions or objects of the app, none of them runs in every call.
+        return [each for each in items if not callable(each) and not self._is_of_app(type(each).__module__)]
 
     def _read(self, value: Any) -> None:
+        """Add what an object refers to, to the objects that are yet to be read."""
         kind = type(value)
         if value is None or issubclass(kind, str | bytes | int | float):
             return
@@ -203,14 +225,15 @@ class _Search:
         # A decorator copies `__module__` to its wrapper, whose globals tell where it was really written.
         if self._is_of_app(function.__globals__.get("__name__")):
             self._read_code(function.__code__, function.__globals__, cells)
-        else:
+        else:  # A library's decorator keeps the app's function in one of these places.
             self._unread += [vars(function).get("__wrapped__"), *gc.get_referents(*cells.values())]
 
     def _read_code(self, code: CodeType, variables: dict[str, Any], cells: dict[str, CellType]) -> None:
         connections = {name for name in code.co_names if libraries.stays_closed(type(variables.get(name)), set())}
-        paths = Paths(code, known_true=connections)
+        flow = ControlFlow(code, known_true=connections)
+        instructions = flow.unavoidable() if self._in_every_call else flow.possible()
 
-        for instruction in paths.unavoidable() if self._in_every_call else paths.possible():
+        for instruction in instructions:
             name = instruction.argval
             if instruction.opcode in _NAMING_OPCODES and isinstance(name, str):
                 self.names.add(name)
@@ -262,17 +285,18 @@ class _Search:
         self._namespaces.append(attributes)
         self._read_class(kind)
 
-        if _is_ours(kind):  # Such as a task, whose function does not run when it is enqueued.
+        # Our own objects are not unwrapped, since code that enqueues a task does not run its function.
+        if _is_ours(kind):
             self._held_by_us.update(map(id, attributes.values()))
         elif kind is _CACHED_FUNCTION:
             self._read_cached_function(instance)
         elif "__wrapped__" in attributes:
             self._unread += [attributes["__wrapped__"], *gc.get_referents(instance)]
         elif not all(self._is_of_app(base.__module__) for base in kind.__mro__[:-1]):
-            self._of_libraries.append(instance)
+            self._library_objects.append(instance)
 
     def _read_cached_function(self, cached: Any) -> None:
-        """Read the results of a function with `functools.cache`, and its code unless that will not run again."""
+        """Read the results that `functools.cache` has stored, and the cached function if it may run again."""
         function = inspect.unwrap(cached)
         for held in gc.get_referents(cached):
             if held is not cached.__wrapped__ and held is not vars(cached):

@@ -82,7 +82,7 @@ def forked(app: Declared, state: dict[str, Any], inherited: Inherited, channel: 
     kept = orm.leave_connections(), dict(app.state)  # freeing them may close what the worker uses
     app.state.clear()
     app.state.update(state)
-    _run(*_opened(channel, status), app, inherited.check_functions, kept)
+    _run(*_opened(channel, status), app, inherited, kept)
 
 
 def spawned() -> None:
@@ -103,7 +103,7 @@ def _run(
     connected: socket.socket,
     status: Status,
     app: Declared | None,
-    check: Callable[[], None] = lambda: None,
+    inherited: Inherited | None = None,
     _kept: object = None,
 ) -> None:
     channel = _Channel(connected)
@@ -120,7 +120,8 @@ def _run(
         else:
             logs.after_fork(channel.send)
             server = _Server(app, setup, channel, status)
-        server.close_unless(check)
+        if inherited is not None:
+            server.check_connections(inherited)
     except BaseException as failure:
         with suppress(OSError):
             channel.send(Raised.of(failure))
@@ -212,10 +213,10 @@ class _Server:
         self._life = asyncio.run_coroutine_threadsafe(live(), bridge_loop())
         entered.result()
 
-    def close_unless(self, check: Callable[[], None]) -> None:
-        """Make a check. If it raises, leave the lifespan first."""
+    def check_connections(self, inherited: Inherited) -> None:
+        """Leave the lifespan and raise `ConnectionNotInherited` if a function needs a connection that was lost."""
         try:
-            check()
+            inherited.check_functions()
         except Exception:
             self.close()
             raise

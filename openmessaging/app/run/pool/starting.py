@@ -11,14 +11,13 @@ from typing import Any
 from openmessaging.app.declare.declared import Declared
 from openmessaging.app.run.pool import entry, importing, posix, serving
 from openmessaging.app.run.pool.child import Launcher
+from openmessaging.app.run.pool.failures import EarlyFailures
 from openmessaging.app.run.pool.inherited import Inherited
 from openmessaging.app.run.pool.users import ConnectionUsers
 from openmessaging.runtime.failures import text_of
 
 logger = logging.getLogger("openmessaging.app")
 ADVICE = "Open connections in the app's lifespan or in the job"
-FAILURES_TO_SUSPECT = 3
-"""If forks lack a connection and this many calls fail before one succeeds, the worker is not ready."""
 
 
 class StartMethod:
@@ -35,13 +34,8 @@ class StartMethod:
         self._entry_module = entry.module_of(app)
         self._recipe = b""
         self._is_announced = False
-        self._children_started = 0
-
-        self._has_succeeded = False
-        """Whether a call has succeeded in a child that has the same connections as the present ones."""
-        self._failures = 0
-        self._missed: list[str] = []
-        """The connections that are suspected of making every call fail."""
+        self._forks = 0
+        self._early_failures = EarlyFailures(missing=[])
 
         self._launchers: list[Launcher] = []
         self._fallback: Launcher | None = None
@@ -73,7 +67,11 @@ class StartMethod:
         return self._recipe
 
     def before_start(self) -> None:
-        """Give up the connections that a fork keeps, or say why the child imports the app, which may hang."""
+        """Prepare for the start of a child.
+
+        Before a fork, the worker gives up the connections that the child keeps. Otherwise it logs once why children
+        import the app. That comes before the import, because the import may hang.
+        """
         if self._inherited is None:
             return
 
@@ -103,32 +101,25 @@ class StartMethod:
         if self._inherited is None or self.imports:
             return
 
-        self._children_started += 1
-        if self._children_started == 1:
+        self._forks += 1
+        if self._forks == 1:
             self._report_forks(self._inherited)
-        elif self._children_started == 2 and self._inherited.kept_names():  # They have ended with the first child.
-            self._has_succeeded = False
-            self._failures = 0
+            self._early_failures = EarlyFailures(self._inherited.missed_names(in_first_child=True))
+        elif self._forks == 2 and self._inherited.kept_names():
+            # The first child's connections have ended with it, so its successes say nothing about later children.
+            self._early_failures = EarlyFailures(self._inherited.missed_names(in_first_child=False))
 
     def record_call(self, *, has_failed: bool) -> None:
-        """Take note of a call's outcome. That shows the need for a connection where reading the code could not."""
+        """Record the outcome of a call, and log an error if that makes the worker not ready."""
         if not has_failed:
-            self._has_succeeded = True
-            self._missed = []
-        if self._has_succeeded or self._inherited is None or self.imports:
-            return
-
-        self._failures += 1
-        if self._failures == FAILURES_TO_SUSPECT and self._inherited.connections:
-            self._missed = self._inherited.missed_names(in_first_child=self._children_started == 1)
-            for problem in self.problems():
-                logger.error("the worker is not ready until a job succeeds: %s. %s", problem, ADVICE)
+            self._early_failures.record_success()
+        elif self._early_failures.record_failure():
+            [problem] = self.problems()
+            logger.error("the worker is not ready until a job succeeds: %s. %s", problem, ADVICE)
 
     def problems(self) -> list[str]:
         """Return the likely reason why every call has failed, if there is one."""
-        if not self._missed:
-            return []
-        return [f"every job has failed in child processes, which do not have {', '.join(self._missed)}"]
+        return self._early_failures.problems()
 
     def _report_forks(self, inherited: Inherited) -> None:
         if kept := inherited.kept_names():

@@ -1,4 +1,4 @@
-"""`ConnectionUsers`: which of an app's code runs in a worker, and which in its children."""
+"""`ConnectionUsers`: which connections the code in a worker uses, and which the code in its children."""
 
 from __future__ import annotations
 
@@ -6,21 +6,22 @@ import threading
 from collections.abc import Iterator
 from itertools import chain
 
-from openmessaging.app.declare.callee import Callee
+from openmessaging.app.declare.callee import Callee, Rule
 from openmessaging.app.declare.declared import Declared, key_of, runs_in_child
 from openmessaging.app.declare.listener import Listener
 from openmessaging.app.declare.selection import Selection
 from openmessaging.app.declare.signature import Signature, signature
 from openmessaging.app.run.pool import entry, reach
 from openmessaging.app.run.worker import runs_users_code
+from openmessaging.runtime.listener import Reject, Retry
 from openmessaging.system.descriptors import Descriptor
 from openmessaging.tasks.definition import TaskDefinition
 
 
 class ConnectionUsers:
-    """The functions that a worker has started with, and the connections that they use.
+    """Sorts an app's functions by the process that runs them, and asks `reach` which descriptors they use.
 
-    A function that is declared later is left out, so that it cannot keep children from running the others.
+    A function that is declared after the worker's start is left out, so that it cannot keep the others from running.
     """
 
     def __init__(self, app: Declared, chosen: Selection) -> None:
@@ -36,10 +37,13 @@ class ConnectionUsers:
         self.are_all_in_children = not runs_users_code(app, chosen)
         """Whether the worker itself runs none of the app's functions."""
         self.given_up: dict[Descriptor, str] = {}
-        """The dead sockets that the worker has in place of the connections that a child has got, with their names."""
+        """The dead sockets that the worker has in place of the connections that it gave to a child, with their names.
+
+        They are kept here because a later fork server, which has a new `Inherited`, inherits them too.
+        """
 
     def are_whole_program(self) -> bool:
-        """Return whether the process does nothing but run the app, unlike a web server or a test."""
+        """Return whether these functions are all that the process runs, unlike in a web server or a test."""
         return entry.is_whole_program(self._app)
 
     def can_be_restarted(self) -> bool:
@@ -59,11 +63,22 @@ class ConnectionUsers:
     def needed_by_children(self, *, in_every_call: bool) -> Iterator[tuple[str, set[Descriptor]]]:
         """Yield the name of each function that runs in children, and the descriptors without which it would fail."""
         for callee in self._in_children:
+            if in_every_call and self._may_recover(callee):
+                continue
             yield key_of(callee), reach.relies_on(self._code_of(callee), in_every_call=in_every_call)
 
+    def _may_recover(self, callee: TaskDefinition | Listener) -> bool:
+        """Return whether an exception rule may ignore a function's error, or connect again."""
+        return any(rule is None or is_handler(rule) for rule in self._rules_of(callee))
+
+    def _rules_of(self, callee: TaskDefinition | Callee) -> list[Rule]:
+        return [*self._app.rules.values(), *callee.rules.values()]
+
     def _code_of(self, callee: TaskDefinition | Callee) -> list[object]:
-        # A function may get the app as an argument, and find a connection in its `state`.
+        """Return a function with all that runs around it: middleware, exception handlers and dependencies."""
+        # The app is included because a function may get it as an argument, and find a connection in its `state`.
         code: list[object] = [callee.function, self._app, *self._app.middlewares]
+        code += [rule for rule in self._rules_of(callee) if is_handler(rule)]
         if isinstance(callee, Callee):
             code += [*callee.middleware, *self._dependencies_of(callee.signature)]
         return code
@@ -77,8 +92,13 @@ class ConnectionUsers:
                 yield from self._dependencies_of(signature(dependency))
 
 
+def is_handler(rule: Rule) -> bool:
+    """Return whether an exception rule is a function of the app, rather than `Reject`, `Retry` or None."""
+    return callable(rule) and rule not in (Reject, Retry)
+
+
 def _code_of_threads() -> Iterator[object]:
-    """Yield what the app's own threads run, with their arguments. Those of libraries are left out."""
+    """Yield the function and the arguments of each running thread, except for the threads of libraries."""
     for thread in threading.enumerate():
         function = getattr(thread, "_target", None) or thread.run
         if not reach.is_library(getattr(function, "__module__", None)):

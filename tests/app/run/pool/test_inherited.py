@@ -16,7 +16,7 @@ import requests
 import sqlalchemy
 
 import openmessaging as oms
-from openmessaging.app.run.pool.starting import FAILURES_TO_SUSPECT
+from openmessaging.app.run.pool.failures import FAILURES_TO_SUSPECT
 from tests.app.run.pool.test_pool import ended, result
 from tests.waiting import PATIENCE
 
@@ -58,6 +58,19 @@ async def test_a_worker_whose_jobs_need_its_connection_does_not_start(app, port)
         with pytest.raises(oms.OMSRuntimeException, match=reason):
             await app.start()
         assert ask(connection) == of_worker
+
+
+async def test_a_worker_starts_if_an_exception_handler_may_connect_again(app, port):
+    with closing(http.client.HTTPConnection("127.0.0.1", port)) as connection:
+        of_worker = ask(connection)
+
+        def connect_again(_failure, _message):
+            connection.close()
+            return ask(connection)
+
+        task = app.task(lambda: ask(connection), name="ask", on_error={OSError: connect_again})
+        async with app:
+            assert await result(task) != of_worker
 
 
 async def test_a_rare_use_of_the_connection_keeps_no_job_from_running(app, port):

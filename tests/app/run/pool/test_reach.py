@@ -123,3 +123,14 @@ def test_other_functions_do_not_use_it(search, source):
 )
 def test_a_function_does_not_rely_on_what_may_be_opened_again(search, source):
     assert search(source) == (True, False)
+
+
+@pytest.mark.parametrize(("package", "stays_closed"), [("psycopg", True), ("dbutils", False)])
+def test_only_the_connections_of_known_database_drivers_stay_closed(search, package, stays_closed):
+    source = f"""
+Connection = type("Connection", (), dict(__module__={package!r}, cursor=print, commit=print))
+connection = Connection()
+connection.socket = db
+def job(): connection.cursor()
+"""
+    assert search(source) == (True, stays_closed)

@@ -1,4 +1,7 @@
-"""`Paths`: which instructions of a function can run, and which it cannot return without."""
+"""`ControlFlow`: which instructions of a function can run, and which of them run in every call that returns.
+
+The second question is that of dominators in a control-flow graph. It is answered by the usual iterative analysis.
+"""
 
 from __future__ import annotations
 
@@ -11,11 +14,13 @@ _RETURNS = ("RETURN_VALUE", "RETURN_CONST")
 _NEVER_CONTINUE = (*_RETURNS, "RAISE_VARARGS", "RERAISE", "JUMP_FORWARD", "JUMP_BACKWARD", "JUMP_BACKWARD_NO_INTERRUPT")
 
 
-class Paths:
-    """The ways through some code, as a graph whose nodes are the indexes of its instructions.
+class ControlFlow:
+    """The control-flow graph of a code object. Its nodes are the indexes of the instructions.
 
-    `known_true` has the global variables that are neither None nor false. Of a test such as `if db is None:`, only
-    one branch is then taken.
+    Args:
+        code: The code of a function.
+        known_true: The names of the global variables that are neither None nor false. After a test of one of them,
+            such as `if db is None:`, only the branch that is taken counts.
     """
 
     def __init__(self, code: CodeType, known_true: Container[str]) -> None:
@@ -29,19 +34,23 @@ class Paths:
         self._end = len(self._instructions)
         """The node that follows every return."""
         self._passed_before = {0: 0}
-        """For each node that can be reached, a bit for each instruction that has succeeded on every path to it."""
-        self._follow_all()
+        """For each reachable node, the bit set of the instructions that have succeeded on every path to it."""
+        self._analyse()
 
     def possible(self) -> list[dis.Instruction]:
         """Return the instructions that can run."""
         return [each for index, each in enumerate(self._instructions) if index in self._passed_before]
 
     def unavoidable(self) -> list[dis.Instruction]:
-        """Return the instructions that have succeeded whenever the code returns, unlike those in a branch or a loop."""
+        """Return the instructions that must succeed for the code to return.
+
+        This leaves out those in a branch or a loop, and those whose exceptions are caught.
+        """
         passed = self._passed_before.get(self._end, 0)
         return [each for index, each in enumerate(self._instructions) if passed >> index & 1]
 
-    def _follow_all(self) -> None:
+    def _analyse(self) -> None:
+        """Fill `_passed_before`. A node is visited again whenever its set has shrunk."""
         changed = [0]
         while changed:
             index = changed.pop()
@@ -60,9 +69,12 @@ class Paths:
                     changed.append(following)
 
     def _after_success(self, index: int) -> Iterator[int]:
+        """Yield the nodes that can follow an instruction that does not raise."""
         instruction = self._instructions[index]
         name = instruction.opname
-        if name == "WITH_EXCEPT_START" and not self._may_suppress:  # Nearly all context managers let an error pass.
+
+        # Apart from `contextlib.suppress`, hardly any context manager swallows an exception.
+        if name == "WITH_EXCEPT_START" and not self._may_suppress:
             return
 
         if name.startswith("POP_JUMP") and self._tests_known_variable(index):
@@ -78,6 +90,7 @@ class Paths:
             yield self._index_at[instruction.argval]
 
     def _after_exception(self, index: int) -> Iterator[int]:
+        """Yield the exception handler of an instruction, if it has one."""
         offset = self._instructions[index].offset
         for handler in self._handlers:
             if handler.start <= offset < handler.end:
