@@ -112,7 +112,7 @@ class Registry:
 
 
 def discover_tasks_of(app: App) -> None:
-    """Declare all of the project's tasks in an app, if an entry of TASKS has made it. Raises as `Registry.discover`."""
+    """If an app belongs to an entry of TASKS, declare all of the project's tasks in it. Raises InvalidTaskBackend."""
     for registry in _registries:
         if registry.app is app:
             registry.discover()

@@ -81,7 +81,7 @@ class Supervisor:
         """Run until SIGTERM or SIGINT; a second signal kills the workers.
 
         Returns 0, or the exit code of a worker that cannot start, or the status of a sole worker, which is negative for
-        a signal. Raises OSError if the port for health checks is taken.
+        a signal. Raises `Code.CANNOT_BUILD_AN_ACCESS_POINT` if the port for health checks is taken.
         """
         return asyncio.run(self._run())
 
