@@ -43,7 +43,7 @@ class Chain:
     """Steps that are applied in order. An empty chain is false.
 
     With a `copy`, the changes of a table's rows become the changes of that copy. Without, each is just a record.
-    `ends` tell where a hidden value could get to.
+    `ends` describes the source and the sinks, which decide where a hidden value could be written.
     """
 
     def __init__(self, steps: Iterable[Step] = (), copy: Copy | None = None, ends: Ends | None = None) -> None:
@@ -83,7 +83,7 @@ class Chain:
 
     @cached_property
     def guard(self) -> Guard | None:
-        """What checks that hidden values stay hidden; None if no step hides any."""
+        """The guard that checks that hidden values stay hidden, or None if no step hides any."""
         if not any(step.may_hide for step in self.steps):
             return None
         return Guard(self.steps, self._ends)

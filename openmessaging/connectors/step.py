@@ -53,7 +53,7 @@ class Step:
         self.settings_text = None if self.is_custom else f"{list(settings.values())} {when or ''}"
         """A text with the names of the columns that it reads. None for a user's function, which may read any."""
 
-        # `Transform` of the built-in transforms explains these.
+        # These attributes are documented in `builtin.transforms.base.Transform`.
         built_in = None if self.is_custom else transform
         self.hidden_fields: Collection[str] = getattr(built_in, "_hidden", ())
         self.kept_fields: Collection[str] = getattr(built_in, "_kept", ())
@@ -65,14 +65,14 @@ class Step:
         self.works_on_key: bool = getattr(built_in, "_on_key", False)
 
         self.hides = bool(self.hidden_fields or self.kept_fields)
-        """Whether it masks or removes fields that its settings name, or fail to name."""
+        """Whether it masks or removes the listed fields, or removes all but the listed ones."""
         self.may_hide = self.hides or self.selects_fields
-        """Whether a value may be missing from its results on purpose."""
+        """Whether it hides fields, or has an expression that may leave some out."""
         self.hides_data = self.hides and not self.works_on_key
         self.check_input: Callable[[Record], None] | None = None
-        """Is called with each record that it is about to change, and raises ConnectException if it must not."""
+        """A check that runs on each record before the transform. It raises ConnectException to stop the task."""
         self.check_result: Callable[[Record], None] | None = None
-        """Is called with each record that it makes, and raises ConnectException if that must not go on."""
+        """A check that runs on each result of the transform. It raises ConnectException to stop the task."""
 
         self._when = None
         if when is not None:

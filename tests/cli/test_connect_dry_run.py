@@ -7,6 +7,8 @@ import pytest
 from tests.cli.conftest import Oms
 from tests.connectors.databases.servers import execute
 from tests.connectors.records.test_hiding import SECRET, mask
+from tests.connectors.worker.support import named
+from tests.connectors.worker.test_hiding import quotes
 
 pytest.importorskip("sqlalchemy")
 
@@ -49,6 +51,19 @@ def test_earlier_runs_are_found_in_a_separate_state(oms_cli: Oms, tmp_path, user
     execute(users, "ALTER TABLE users RENAME COLUMN email TO address")
 
     assert SECRET not in oms_cli("connect", "dry-run", file, "--state", state, code=1).stdout
+
+
+def test_an_error_shows_no_hidden_value(oms_cli: Oms, tmp_path):
+    (tmp_path / "a.csv").write_text(f"pin,card\n{SECRET},1\n1,{SECRET}\n")
+    source = {"type": "file", "path": str(tmp_path / "a.csv"), "columns": {"pin": "int64", "card": "string"}}
+    transforms = named([quotes, mask("pin", "card")])
+    file = tmp_path / "p.yaml"
+    file.write_text(json.dumps({"source": source, "transforms": transforms}))
+
+    shown = oms_cli("connect", "dry-run", str(file), code=1).stdout
+    assert "a hidden value" in shown
+    assert "cannot handle" in shown
+    assert SECRET not in shown
 
 
 def test_no_store_is_needed_or_made(oms_cli: Oms, tmp_path, users):

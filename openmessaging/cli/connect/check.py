@@ -92,9 +92,10 @@ def dry_run(file: str, count: int, timeout: float, url: str | None, state: str |
 
     history = asyncio.run(_history(pipeline, state or url, timeout))
     errors = preview.check_hiding(pipeline, history)
-    transformed = preview.transform(
-        pipeline, [] if errors else records, history
-    )  # they would show what is to be hidden
+    if errors:
+        records = []  # they would show the values that are meant to be hidden
+
+    transformed = preview.transform(pipeline, records, history)
     outcomes = [preview.Outcome(redact_values(each.arrived), each.error) for each in transformed]
     if not as_json:
         for number, outcome in enumerate(outcomes, 1):

@@ -5,5 +5,5 @@ definition, and stops the task where a hidden value would pass, or where it cann
 
 - A step *masks* a column (`mask_field`), or *removes* it (`exclude` and `include` of `replace_field`). Both *hide* it.
 - A *trace* follows each column of a row through the steps. Every rule is decided from a trace.
-- A *leak* is a way in which a hidden value passes: in the key, in a header or under another spelling.
+- A *leak* is a way in which a hidden value passes: in the key, in a header or under another name.
 """

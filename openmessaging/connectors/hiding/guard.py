@@ -10,10 +10,11 @@ from msgspec.structs import replace
 
 from openmessaging.connectors.captured import ADDED, MIGRATIONS, read_added, table_of, write_added
 from openmessaging.connectors.hiding import renames
-from openmessaging.connectors.hiding.leaks import Leak, Way, find_leaks, letters_of
+from openmessaging.connectors.hiding.leaks import Leak, Way, find_leaks
+from openmessaging.connectors.hiding.names import letters_of, table_names
 from openmessaging.connectors.hiding.renames import Definition, Doubt
 from openmessaging.connectors.hiding.texts import check_texts, nested_paths
-from openmessaging.connectors.hiding.trace import Trace, merged, structs_in, will_apply
+from openmessaging.connectors.hiding.trace import Trace, key_fields, merged, structs_in, will_apply
 from openmessaging.connectors.interface import ConnectException
 from openmessaging.connectors.migrations import names_in, names_of, note_of, read_migrations, write_migrations
 from openmessaging.connectors.pipeline.copies import Ends
@@ -26,7 +27,9 @@ _column_names = per_schema(lambda schema: tuple(fields_of(schema)))
 
 
 class Guard:
-    """Raises ConnectException for a record of which a hidden value would pass, or might.
+    """Checks the records of one chain, and raises ConnectException if a hidden value would or might pass.
+
+    A record's *shape* consists of its table and the names of its fields. Each shape is traced only once.
 
     Args:
         steps: The transforms of the chain.
@@ -37,24 +40,26 @@ class Guard:
         self.definitions: dict[str, Definition] = {}
         """The last definition of each table. A task loads those of earlier runs."""
         self.unsaved: dict[str, Definition] = {}
-        """The definitions that a task stores before it passes on their first rows."""
+        """The new definitions, which a task must store before it passes on their first rows."""
         self._steps = steps
         self._ends = ends
         self._depth = 1 + max((path.count(".") for step in steps for path in step.hidden_fields), default=0)
         self._may_matter = _name_test(steps)
         self._leaks: dict[Hashable, list[Leak]] = {}
-        """By the first step and the shape of a record."""
+        """The leaks of each shape that has been traced."""
         self._traces: dict[Hashable, Trace] = {}
         self._notes: dict[Hashable, dict[str, str]] = {}
         self._checked: dict[str, tuple[Hashable, list[Doubt]]] = {}
         """The columns and migrations of each table's last row, and the doubts about them."""
         self._saved: set[Definition] = set()
         self._guessed: list[tuple[Leak, str, str]] = []
-        """The leaks that the results of the current record must rule out, each with the table and the value."""
+        """The possible leaks of the current record, each with its table and value. `confirm` decides about them."""
+        self._table_names: tuple[str, ...] = ()
+        """The names of the current record's table. They are kept because a user's function may make a new record."""
 
         for index, step in enumerate(steps):
             if paths := nested_paths(step):
-                step.check_input = partial(check_texts, steps[index:], paths)
+                step.check_input = partial(check_texts, steps[index:], paths, ends.passes_keys)
 
             # No definition shows the fields that a step makes from values, so its results are checked as well.
             if step.unpacks_values and any(later.hides for later in steps[index + 1 :]):
@@ -63,6 +68,9 @@ class Guard:
     def check(self, record: Record) -> None:
         """Check a record before the steps run."""
         self._guessed.clear()
+        if self._depth > 1:  # only a path with a dot can begin with a table's name
+            self._table_names = table_names(record, self._ends)
+
         table = table_of(record.extensions)
         is_table = record.schema is not None and bool(table or record.operation or self._ends.reads_tables)
         if is_table or (record.schema is not None and self._ends.source == "file"):
@@ -70,10 +78,12 @@ class Guard:
         self._check_shape(0, table, record, is_table=is_table)
 
     def confirm(self, results: Sequence[Record]) -> None:
-        """Check the results of the last record for the values that a user's function had the chance to remove."""
+        """Check the results of the last record for hidden values that a user's function could have removed."""
         for leak, table, value in self._guessed:
             for made in results:
-                part = {Way.KEY: made.key, Way.HEADER: made.extensions, Way.DATA: made.data}[leak.way]
+                part = {Way.KEY: key_fields(made) or made.key, Way.HEADER: made.extensions, Way.DATA: made.data}[
+                    leak.way
+                ]
                 found = part.get(leak.name) if isinstance(part, dict) else part
                 if found is not None and str(found) == value:
                     raise ConnectException(leak.explain(table))
@@ -109,19 +119,20 @@ class Guard:
             self._check_shape(start, table_of(record.extensions), replace(record, schema=None), is_table=False)
 
     def _check_shape(self, start: int, table: str, record: Record, *, is_table: bool) -> None:
-        """Check a record that is about to pass through the steps from the number `start` on."""
+        """Check a record that is about to pass through the steps from the index `start` on."""
         columns = _column_names(record.schema) if record.schema else ()
         fields = self._shape(record.data, self._depth)
-        shape = start, table, record.queue, columns, fields, _key_shape(record), tuple(record.extensions or ())
+        headers = tuple(record.extensions or ())
+        shape = start, table, self._table_names, record.queue, columns, fields, _key_shape(record), headers
         leaks = self._leaks.get(shape)
         if leaks is None:
             leaks = self._find_leaks(start, record, is_table=is_table)
             _remember(self._leaks, shape, leaks)
 
         for leak in leaks:
-            # A table's next row may meet the condition. Other records need not have the same fields.
-            is_for_others = not is_table and leak.way is not Way.CONDITION
-            if is_for_others and will_apply(self._steps[start:], leak.step, record) is False:
+            # A table is refused even if this row does not meet the step's condition, because its next row may.
+            may_skip = not is_table and leak.way is not Way.CONDITION
+            if may_skip and will_apply(self._steps[start:], leak.step, record) is False:
                 continue
             if not leak.is_guessed:
                 raise ConnectException(leak.explain(table))
@@ -141,17 +152,24 @@ class Guard:
 
     def _find_leaks(self, start: int, record: Record, *, is_table: bool) -> list[Leak]:
         trace = Trace(self._steps[start:], record, self._depth)
-        leaks = find_leaks(trace, self._ends, is_table=is_table)
-        if start:  # the whole chain's trace knows where the key has come from
+        matched = {path for definition in self.definitions.values() for path in definition.matched}
+        leaks = find_leaks(trace, self._ends, self._table_names, matched, is_table=is_table)
+        if start:
+            # Only the trace of the whole chain can tell whether a removed field was moved into the key on purpose.
             return [leak for leak in leaks if leak.way is not Way.KEY or leak.step.masks]
 
-        for visit in trace.visits if is_table else ():
+        if is_table:
+            self._excuse_missing(trace)
+        return leaks
+
+    def _excuse_missing(self, trace: Trace) -> None:
+        """Keep the steps from warning about the names that a table lacks, since those may be for another table."""
+        for visit in trace.visits:
             names = [*visit.step.hidden_fields, *visit.step.kept_fields]
             missing = [path for path in names if not visit.named(path)]
-            # The others may be for another table. With a database as its source, the pipeline's start has checked that.
+            # If the source is a database, the pipeline has checked all names against all tables at its start.
             if visit.is_exact and (self._ends.reads_tables or len(missing) < len(names)):
                 visit.step.excuse(missing)
-        return leaks
 
     def _check_definition(self, table: str, row: Record, note: str | None, *, is_table: bool) -> None:
         columns = _column_names(row.schema or UNKNOWN)
@@ -175,7 +193,7 @@ class Guard:
     def _keep_definition(self, table: str, row: Record, columns: tuple[str, ...], *, is_table: bool) -> None:
         last = self.definitions.get(table)
         trace = self._trace(row, columns)
-        if not (is_table or trace.listed):  # a file of another kind
+        if not (is_table or trace.listed):  # this file has no hidden column, so the next one is not compared with it
             return
 
         definition = self.definitions[table] = Definition.of(table, columns, trace, last)
@@ -204,7 +222,7 @@ class Guard:
             yield from renames.early_edits(label, last, tracer(columns), known)
 
     def _trace(self, row: Record, columns: tuple[str, ...]) -> Trace:
-        """Return the trace of a row's table, as if it had some columns."""
+        """Return the trace of a row's table as if it had the given columns."""
         shape = table_of(row.extensions), row.queue, columns
         if shape not in self._traces:
             outline = replace(row, data=dict.fromkeys(columns), key=None, schema=None)
@@ -215,7 +233,7 @@ class Guard:
 def _name_test(steps: Sequence[Step]) -> Callable[[Any], bool]:
     """Return a test of whether some step may name a field, in any spelling.
 
-    The other fields are no part of a record's shape. Otherwise optional fields would give each record its own.
+    Other fields are left out of a record's shape, because optional fields could give every record a shape of its own.
     """
     built_in = [step for step in steps if not step.is_custom]
     if any(step.may_read_any or step.invents_names for step in built_in):
@@ -228,17 +246,18 @@ def _name_test(steps: Sequence[Step]) -> Callable[[Any], bool]:
 
 def _key_shape(record: Record) -> Hashable:
     """Return the names of a key's fields, each with whether the data has that field, and the same value in it."""
-    if not isinstance(record.key, dict):
+    key = key_fields(record)
+    if not key:
         return None
 
     data = record.data if isinstance(record.data, dict) else {}
-    return tuple([(name, name in data, str(data.get(name)) == str(value)) for name, value in record.key.items()])
+    return tuple([(name, name in data, str(data.get(name)) == str(value)) for name, value in key.items()])
 
 
 def _value_at(record: Record, leak: Leak) -> Any:
     """Return the value that a leak is about. A delete may have it only in its key."""
     column, *inner = leak.origin
-    parts = [each for each in (record.data, record.key) if isinstance(each, dict) and column in each]
+    parts = [each for each in (record.data, key_fields(record)) if isinstance(each, dict) and column in each]
     value = parts[0][column] if parts else None
     for name in inner:
         value = value.get(name) if isinstance(value, dict) else None

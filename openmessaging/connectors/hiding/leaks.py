@@ -2,48 +2,48 @@
 
 from __future__ import annotations
 
-import re
-import unicodedata
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from enum import Enum, auto
-from functools import lru_cache
 from typing import NamedTuple
 
+from openmessaging.connectors.hiding.names import folded, without_table
 from openmessaging.connectors.hiding.trace import Origin, Run, Trace, Visit
 from openmessaging.connectors.pipeline.copies import Ends
 from openmessaging.connectors.step import Step
-
-_SEPARATORS = re.compile(r"(?<=[^\W_])[\W_]+(?=[^\W_])")
-"""Those within a name. At its ends they count, since `_id` and `id` are often both there."""
 
 
 class Way(Enum):
     """How a hidden value passes."""
 
     KEY = auto()
+    """The value is hidden in the data, but the key still has it."""
     HEADER = auto()
+    """The value is masked in the data, but a header has a copy of it."""
     DATA = auto()
-    """It is masked only in the key."""
+    """The value is masked in the key, but the data still has it."""
     SPELLING = auto()
+    """The step misses the column, because the column is spelt differently."""
+    QUALIFIED = auto()
+    """The step misses the column, because it names the column together with its table."""
     CONDITION = auto()
-    """The condition of the step misses a column, because that has another spelling."""
+    """The step's condition misses a column that it reads, because that column is spelt differently."""
 
 
 class Leak(NamedTuple):
-    """A value that a step is meant to hide, and that passes."""
+    """A value that passes although a step is meant to hide it."""
 
     way: Way
     step: Step
     origin: Origin
     name: str
-    """The field of the result that has the value. For a spelling, the name as the step has it."""
+    """The field of the result that has the value. If the step misses a column, this is the name in its settings."""
     spelling: str = ""
-    """The name as the row has it when it comes to the step."""
+    """The name that the missed column has when the record reaches the step."""
     is_guessed: bool = False
-    """Whether a function may remove the value, so that only the result can tell."""
+    """Whether a user's function may remove the value, so that the leak must be confirmed on the real result."""
 
     def explain(self, table: str) -> str:
-        """Return the text of the error, with the fix."""
+        """Return an error message that names the leak and its fix."""
         column = f"column {'.'.join(self.origin)!r} of {table}" if table else f"field {'.'.join(self.origin)!r}"
         transform = f"The transform {self.step.name}"
         match self.way:
@@ -60,6 +60,12 @@ class Leak(NamedTuple):
                 )
             case Way.DATA:
                 return f"{transform} hides the {column} only in the key. List it a second time, without `part: key`"
+            case Way.QUALIFIED:
+                return (
+                    f"{transform} names {self.name!r}, but a dot leads to a nested field, so the {column} would pass. "
+                    "Name the column without its table. To hide it in one table only, or to hide a nested field that "
+                    "only some records have, add a `when`"
+                )
             case Way.CONDITION:
                 return (
                     f"The condition of the transform {self.step.name} reads {self.name!r}, but the {column} is spelt "
@@ -71,50 +77,79 @@ class Leak(NamedTuple):
         )
 
 
-def find_leaks(trace: Trace, ends: Ends, *, is_table: bool) -> list[Leak]:
-    """Return the leaks of the rows in a trace. `is_table` tells whether a database has defined their key."""
+def find_leaks(
+    trace: Trace, ends: Ends, tables: Collection[str], matched: Collection[str], *, is_table: bool
+) -> list[Leak]:
+    """Return the leaks of the rows in a trace.
+
+    Args:
+        trace: The trace of a row through the steps.
+        ends: Where the rows come from and go to.
+        tables: The `table_names` of the rows.
+        matched: The paths in the steps that lead to a column of some table, and so do not begin with a table's name.
+        is_table: Whether a database has defined the key of the rows.
+    """
     named = {at for visit in trace.visits for path in visit.step.hidden_fields for at in visit.fields.get(path, ())}
     leaks: list[Leak] = []
     for run in trace.runs:
         for visit in run.visits:
             if visit.step.hides and not visit.is_guessed:
-                leaks += _misspelt(visit, run.passing - named)
+                unlisted = run.passing - named
+                leaks += _misspelt(visit, unlisted)
+                leaks += _qualified(visit, unlisted, tables, matched)
+                leaks += _missed_by_condition(visit)
 
             key_becomes_columns = is_table and ends.writes_tables and "" not in run.data
             if visit.step.works_on_key:
-                leaks += _left_in_data(visit, run) if is_table else ()
+                if is_table and visit.step.masks:
+                    leaks += _left_in_data(visit, run)
             elif ends.passes_keys and (visit.step.hides or key_becomes_columns):
                 leaks += _copied(visit, run, trace.key_only)
 
     return list(dict.fromkeys(leaks))
 
 
-@lru_cache(4096)
-def folded(name: str) -> str:
-    """Return what the spellings of a name have in common, as `E-Mail` and `email` do."""
-    plain = unicodedata.normalize("NFKC", name).casefold().strip().lstrip("\ufeff")
-    return _SEPARATORS.sub("", plain)
-
-
-def letters_of(text: str) -> str:
-    """Return the letters and digits of a text, as all its spellings have them."""
-    return "".join(filter(str.isalnum, folded(text)))
-
-
 def _misspelt(visit: Visit, unlisted: set[Origin]) -> Iterator[Leak]:
-    """Yield the values that pass because a step lacks a field, which it has under another name."""
+    """Yield the values that pass because the record has a hidden field under another name."""
+    for wanted in visit.step.hidden_fields:
+        if wanted not in visit.fields:
+            for path, origin in _meant_by(wanted, visit, unlisted):
+                yield Leak(Way.SPELLING, visit.step, origin, wanted, path)
+
+
+def _qualified(
+    visit: Visit, unlisted: set[Origin], tables: Collection[str], matched: Collection[str]
+) -> Iterator[Leak]:
+    """Yield the values that pass because a step names their column like `public.users.email`."""
     step = visit.step
     for wanted in step.hidden_fields:
-        if wanted in visit.fields:
+        begins_with_field = any(f"{wanted}.".startswith(f"{path}.") for path in visit.fields)
+        if begins_with_field or wanted in matched:
             continue
-        for path, origins in visit.fields.items():
-            for origin in sorted(origins & unlisted):
-                was_renamed = folded(wanted) == folded(".".join(origin)) and not visit.has_fields(path)
-                if was_renamed or _is_spelling(wanted, path, visit):
-                    yield Leak(Way.SPELLING, step, origin, wanted, path)
 
+        for name in without_table(wanted, tables):
+            if name not in step.hidden_fields:
+                exact = visit.named(name) & unlisted
+                misspelt = {origin for _, origin in _meant_by(name, visit, unlisted)}
+                for origin in sorted(exact | misspelt):
+                    yield Leak(Way.QUALIFIED, step, origin, wanted)
+
+
+def _meant_by(wanted: str, visit: Visit, unlisted: set[Origin]) -> Iterator[tuple[str, Origin]]:
+    """Yield the path and the origin of each unlisted value whose present or original name is a spelling of `wanted`."""
+    for path, origins in visit.fields.items():
+        for origin in sorted(origins & unlisted):
+            was_renamed = folded(wanted) == folded(".".join(origin)) and not visit.has_fields(path)
+            if was_renamed or _is_spelling(wanted, path, visit):
+                yield path, origin
+
+
+def _missed_by_condition(visit: Visit) -> Iterator[Leak]:
+    """Yield the columns that a step's condition reads in another spelling than the record has."""
+    step = visit.step
     if step.works_on_key or not visit.hidden:
         return
+
     for wanted in step.tested_fields:
         for path, origins in visit.fields.items():
             is_missed = wanted not in visit.fields and path not in step.tested_fields
@@ -123,7 +158,7 @@ def _misspelt(visit: Visit, unlisted: set[Origin]) -> Iterator[Leak]:
 
 
 def _is_spelling(wanted: str, path: str, visit: Visit) -> bool:
-    """Return whether a path is another spelling of `wanted`, or of a field above it whose inside is not known."""
+    """Return whether a path is a spelling of `wanted`, or of one of its parents whose fields are not known."""
     if folded(wanted) == folded(path):
         return True
 
@@ -135,24 +170,28 @@ def _is_spelling(wanted: str, path: str, visit: Visit) -> bool:
 def _copied(visit: Visit, run: Run, key_only: set[Origin]) -> Iterator[Leak]:
     """Yield the hidden values that the key or a header still has.
 
-    A step that removes a field after another one has copied it there only moves it.
+    It is no leak if one step copies a field there and another removes it from the data, because that moves the field.
     """
     step = visit.step
     hidden = visit.hidden | {origin for origin in key_only if origin[0] in step.hidden_fields}
     if not step.masks:
         hidden = hidden - run.chosen
-    if step.selects_fields:  # an expression such as `to_number` keeps a column, but not its marker
+    if step.selects_fields:  # a function such as `to_number` loses the marker, although the column passes
         hidden = {origin for origin in hidden if not (origin[0] in run.data and step.mentions(origin[0]))}
 
     for name, origins in run.key.items():
         for origin in sorted(origins & hidden):
             yield Leak(Way.KEY, step, origin, name, is_guessed=run.is_guessed)
-    for name, origins in run.headers.items() if step.masks else ():
+
+    if not step.masks:
+        return
+    for name, origins in run.headers.items():
         for origin in sorted(origins & hidden):
             yield Leak(Way.HEADER, step, origin, name, is_guessed=run.is_guessed)
 
 
 def _left_in_data(visit: Visit, run: Run) -> Iterator[Leak]:
-    for name, origins in run.data.items() if visit.step.masks else ():
+    """Yield the values that a step masks in the key, and that the data still has."""
+    for name, origins in run.data.items():
         for origin in sorted(origins & visit.hidden):
             yield Leak(Way.DATA, visit.step, origin, name, is_guessed=run.is_guessed)

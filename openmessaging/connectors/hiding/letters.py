@@ -1,4 +1,4 @@
-"""Takes hidden values out of the dead letters and errors of records that have not passed the transforms.
+"""Removes hidden values from the dead letters and errors of records that have not passed through the transforms.
 
 A dead letter may be the only copy of its record, so it keeps what a replay needs.
 """
@@ -13,7 +13,8 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
-from openmessaging.connectors.hiding.trace import Origin, Trace, Visit, may_be_read, will_apply
+from openmessaging.connectors.hiding.texts import find_packed, nested_paths
+from openmessaging.connectors.hiding.trace import Origin, Trace, Visit, key_fields, may_be_read, will_apply
 from openmessaging.connectors.step import Step, TransformError
 from openmessaging.records.record import Record
 
@@ -23,7 +24,7 @@ _SHORTEST = 4
 _TEXT = r"""'(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*\""""
 _CELL = re.compile(rf"column (?P<column>.+?): (?:{_TEXT})(?: is not written like (?:{_TEXT}))?")
 _COLUMN = re.compile(r"column '(?P<column>.+?)' cannot hold .*", re.DOTALL)
-"""These are how the sources of files and of databases quote a value that they cannot read."""
+"""`_CELL` and `_COLUMN` match the errors in which the file and database sources quote a value that they cannot read."""
 
 
 class Cleared(NamedTuple):
@@ -31,14 +32,17 @@ class Cleared(NamedTuple):
 
     record: Record
     keeps_hidden: bool
-    """Whether it may still have one."""
+    """Whether the record may still have a hidden value."""
 
 
 def without_hidden(steps: Sequence[Step], record: Record) -> Cleared:
-    """Return a record in which hidden values are masked or null, as far as the steps still make the same of it."""
+    """Return a record whose hidden values are masked or null, except where that would change the steps' result."""
     data, key = record.data, record.key
     keeps_hidden = False
-    for visit in _hiding_visits(steps, record):
+    visits = list(_hiding_visits(steps, record))
+    for visit in visits:
+        if visit.step.works_on_key:
+            continue
         if _is_out_of_reach(visit, record):
             keeps_hidden = True
             continue
@@ -52,7 +56,8 @@ def without_hidden(steps: Sequence[Step], record: Record) -> Cleared:
             else:
                 keeps_hidden = True
 
-    return Cleared(replace(record, data=data, key=key), keeps_hidden)
+    cleared = replace(record, data=data, key=key)
+    return Cleared(cleared, keeps_hidden or any(_is_left_in(cleared, visit) for visit in visits))
 
 
 def without_hidden_row(steps: Sequence[Step], body: bytes, table: str) -> bytes:
@@ -64,7 +69,7 @@ def without_hidden_row(steps: Sequence[Step], body: bytes, table: str) -> bytes:
     except ValueError:
         return b""
 
-    # Its values are not typed yet, so they cannot decide a condition.
+    # The row's values have no types yet, so every condition that reads one counts as true.
     for visit in Trace(steps, row).visits:
         if visit.step.hides_data:
             if _is_out_of_reach(visit, row):
@@ -77,7 +82,8 @@ def without_hidden_row(steps: Sequence[Step], body: bytes, table: str) -> bytes:
 def redact_failure(steps: Sequence[Step], record: Record, failure: TransformError) -> TransformError:
     """Return the failure of a transform, or another in its place if it quotes a hidden value of the record."""
     origins = {origin for visit in _hiding_visits(steps, record) for origin in visit.hidden}
-    values = {str(value) for origin in origins for value in _values_at(record.data, origin)}
+    parts = [record.data, key_fields(record)]
+    values = {str(value) for origin in origins for part in parts for value in _values_at(part, origin)}
     secrets = sorted((each for each in values if len(each) >= _SHORTEST), key=len, reverse=True)
 
     causes: list[BaseException] = [failure]
@@ -110,8 +116,19 @@ def redact_source_error(steps: Sequence[Step], text: str) -> str:
 
 def _hiding_visits(steps: Sequence[Step], record: Record) -> Iterator[Visit]:
     for visit in Trace(steps, record, _ALL_LEVELS).visits:
-        if visit.step.hides_data and will_apply(steps, visit.step, record) is not False:
+        if visit.step.hides and will_apply(steps, visit.step, record) is not False:
             yield visit
+
+
+def _is_left_in(cleared: Record, visit: Visit) -> bool:
+    """Return whether a hidden value is in a place that is not cleared: in a string of JSON, or only in the key."""
+    step = visit.step
+    if any(find_packed(step, nested_paths(step), cleared)):
+        return True
+
+    was_key_cleared = isinstance(cleared.key, dict) and not step.works_on_key
+    values = [value for origin in visit.hidden for value in _values_at(key_fields(cleared), origin)]
+    return bool(values) and not was_key_cleared
 
 
 def _is_out_of_reach(visit: Visit, record: Record) -> bool:
@@ -124,7 +141,7 @@ def _is_out_of_reach(visit: Visit, record: Record) -> bool:
 
 
 def _may_be_read_in_key(steps: Sequence[Step], record: Record, origin: Origin) -> bool:
-    """Return whether the key has a hidden value too, where even a later step may read it."""
+    """Return whether a step may read a hidden value from the key, which has it even after the data has lost it."""
     if not isinstance(record.key, dict) or origin[0] not in record.key:
         return False
 
@@ -133,7 +150,7 @@ def _may_be_read_in_key(steps: Sequence[Step], record: Record, origin: Origin) -
 
 
 def _blanked(value: Any, origin: Origin, step: Step) -> Any:
-    """Return a copy of a value in which a field is masked as by a step, or else null."""
+    """Return a copy of a value in which a field is masked if the step masks it, and otherwise null."""
     if not origin:
         if step.masks and value is not None:
             with suppress(ValueError):

@@ -15,26 +15,25 @@ from openmessaging.connectors.migrations import Migration, names_of, origin_of
 from openmessaging.connectors.step import Step
 
 Doubt = tuple[Step, str]
-"""A step that may let values pass, and the text of the error."""
+"""A step that may let hidden values pass, and the error message that says so."""
 Tracer = Callable[[tuple[str, ...]], Trace]
-"""Traces a table as if it had some columns."""
+"""A function that returns the trace of one table as if it had the given columns."""
 
 
 class Definition(msgspec.Struct, frozen=True):
-    """A table as a chain has last let it pass. It is stored between runs."""
+    """The columns that a table had when its last row passed through a chain. It is stored between runs."""
 
     table: str
     columns: tuple[str, ...]
     hidden: tuple[str, ...] = ()
     """The columns that a step has hidden by name."""
     matched: tuple[str, ...] = ()
-    """The names in the steps that a column of the table has had at any time."""
+    """The hidden paths that have matched a column of the table at any time."""
 
     @classmethod
     def of(cls, table: str, columns: tuple[str, ...], trace: Trace, earlier: Definition | None = None) -> Definition:
-        """Return the definition of a table with these columns, which follows `earlier`."""
-        matched = {path for visit in trace.visits for path in visit.step.hidden_fields if visit.named(path)}
-        matched.update(earlier.matched if earlier else ())
+        """Return the definition of a table with these columns. `earlier` is its previous definition, if any."""
+        matched = trace.matched.union(earlier.matched if earlier else ())
         return cls(table, columns, tuple(sorted(trace.listed)), tuple(sorted(matched)))
 
 
@@ -54,7 +53,7 @@ def reported_renames(
 def possible_renames(
     label: str, before: tuple[str, ...], after: tuple[str, ...], migrations: Sequence[Migration], tracer: Tracer
 ) -> Iterator[Doubt]:
-    """Yield the steps that have lost a column which they hide or test, unless that is explained."""
+    """Yield the steps whose hidden or tested column has disappeared from a table, if it may have been renamed."""
     was, now = tracer(before), tracer(after)
     lost = [each for each in before if each not in after]
     gained = [each for each in after if each not in before and origin_of(each, migrations).added_by is None]
@@ -80,9 +79,10 @@ def possible_renames(
 
 
 def reused_names(label: str, before: tuple[str, ...], after: tuple[str, ...], tracer: Tracer) -> Iterator[Doubt]:
-    """Yield the steps whose column may have given its name to another one, for a table that cannot reorder its columns.
+    """Yield the steps whose hidden column may have been renamed, while another column has taken its old name.
 
-    There a column only moves forward, when one before it is dropped.
+    PostgreSQL cannot reorder columns: a column only moves towards the front, when an earlier one is dropped. Any other
+    change in the position of a name is therefore a rename.
     """
     now = tracer(after)
     for place, (old, new) in enumerate(zip(before, after, strict=False)):
@@ -100,9 +100,9 @@ def reused_names(label: str, before: tuple[str, ...], after: tuple[str, ...], tr
 
 
 def early_edits(label: str, last: Definition, now: Trace, known: Collection[str]) -> Iterator[Doubt]:
-    """Yield the steps that have got a column's new name in place of the old one, which earlier changes still have.
+    """Yield the steps that list only the new name of a renamed column, while the next rows still have the old one.
 
-    `known` are the names that any table has had.
+    `known` are the names that any table has ever had.
     """
     revealed = [each for each in last.hidden if each in now.exposed]
     for visit in now.visits if revealed else ():

@@ -1,4 +1,4 @@
-"""Checks the transforms that hide against all tables of a pipeline's database, before it reads a row."""
+"""Checks a pipeline's hidden columns against all tables of its database, before the pipeline reads a row."""
 
 from __future__ import annotations
 
@@ -8,9 +8,10 @@ from typing import NamedTuple
 
 from openmessaging.connectors import plugins
 from openmessaging.connectors.captured import table_of
-from openmessaging.connectors.hiding.leaks import find_leaks, folded, letters_of
+from openmessaging.connectors.hiding.leaks import find_leaks
+from openmessaging.connectors.hiding.names import folded, table_names
 from openmessaging.connectors.hiding.renames import Definition
-from openmessaging.connectors.hiding.trace import Trace, Visit
+from openmessaging.connectors.hiding.trace import Trace
 from openmessaging.connectors.interface import ConnectException, RetriableException
 from openmessaging.connectors.pipeline import Pipeline, Sink
 from openmessaging.connectors.pipeline.copies import Ends, ends_of
@@ -27,18 +28,18 @@ _NEXT_STEP = (
 
 
 class Verdict(NamedTuple):
-    """What the tables' definitions mean for the transforms of the source or of one sink."""
+    """The result of checking the transforms of the source, or of one sink, against the tables."""
 
     faults: list[str]
     warnings: list[str]
     definitions: list[Definition]
-    """The tables as they come to those transforms today."""
+    """The present definitions of the tables, with the columns that reach those transforms."""
 
 
 class _Table(NamedTuple):
     row: Record
     generated: Collection[str]
-    """The columns that changes may lack."""
+    """The generated columns, which the database's log may leave out."""
 
 
 def check_tables(
@@ -46,7 +47,7 @@ def check_tables(
 ) -> dict[str | None, Verdict]:
     """Return a verdict for each sink that hides columns, and under None for the source. This queries the database.
 
-    `known` has the definitions that earlier runs have stored for each of them, by table.
+    `known` has the same keys, and holds the definitions that earlier runs have stored, by table.
     """
     chains: list[tuple[str | None, Sink | None]] = [(None, None), *pipeline.sinks.items()]
     chains = [(name, sink) for name, sink in chains if hides_columns(pipeline, sink)]
@@ -63,24 +64,29 @@ def check_tables(
 
 
 def hides_columns(pipeline: Pipeline, sink: Sink | None) -> bool:
-    """Return whether the transforms of a sink, or else those before the queue, may hide columns of a database."""
+    """Return whether a sink's transforms may hide columns of a database. Without a sink, it asks about the source's."""
     return ends_of(pipeline).reads_tables and any(step.may_hide for step in _bind(pipeline, sink))
 
 
 def _judge(
     earlier: list[Step], steps: list[Step], ends: Ends, tables: list[_Table], known: Collection[Definition]
 ) -> Verdict:
-    """Judge the steps of one chain. The rows come to them through `earlier`."""
+    """Return the verdict for the steps of one chain. For a sink, `earlier` are the steps before the queue."""
     verdict = Verdict([], [], [])
     traces = {table_of(table.row.extensions): Trace([*earlier, *steps], table.row) for table in tables}
-    for name, trace in traces.items():
-        leaks = [leak for leak in find_leaks(trace, ends, is_table=True) if leak.step in steps and not leak.is_guessed]
-        verdict.faults.extend(dict.fromkeys(leak.explain(name or "the query") for leak in leaks))
+    matched_before = {path for definition in known for path in definition.matched}
+    matched = matched_before.union(*(trace.matched for trace in traces.values()))
 
-    matched = {name for definition in known for name in definition.matched}
-    for step in steps if not verdict.faults else ():
-        if step.hides_data:  # a wrong name in a step of the key has shown as a leak
-            _check_names(step, traces, matched, verdict)
+    for table in tables:
+        name = table_of(table.row.extensions)
+        leaks = find_leaks(traces[name], ends, table_names(table.row, ends), matched, is_table=True)
+        certain = [leak for leak in leaks if leak.step in steps and not leak.is_guessed]
+        verdict.faults.extend(dict.fromkeys(leak.explain(name or "the query") for leak in certain))
+
+    if not verdict.faults:
+        for step in steps:
+            if step.hides_data:  # a wrong name in a step of the key has already been found as a leak
+                _check_names(step, traces, matched_before, verdict)
 
     for table in tables:
         verdict.definitions.extend(_definitions(earlier, steps, table))
@@ -88,11 +94,8 @@ def _judge(
 
 
 def _check_names(step: Step, traces: Mapping[str, Trace], matched: Collection[str], verdict: Verdict) -> None:
-    """Add to a verdict what follows from the names in a step that no table has, or has had."""
+    """Add a fault or a warning to the verdict for each name in a step that no table has or has ever had."""
     visits = [(name, visit) for name, trace in traces.items() for visit in trace.visits if visit.step is step]
-    if qualified := list(_qualified_names(step, traces, visits, matched)):
-        verdict.faults.extend(qualified)
-        return
     if not all(visit.is_exact for _, visit in visits):
         return
 
@@ -117,36 +120,6 @@ def _check_names(step: Step, traces: Mapping[str, Trace], matched: Collection[st
             verdict.faults.append(f"{cause}, so it hides nothing. {_NEXT_STEP}")
         else:
             verdict.warnings.append(f"{cause}. Check its spelling, unless a migration is about to bring the column")
-
-
-def _qualified_names(
-    step: Step, traces: Mapping[str, Trace], visits: list[tuple[str, Visit]], matched: Collection[str]
-) -> Iterator[str]:
-    """Yield a fault for each name such as `public.users.email` whose column passes."""
-    for path in step.hidden_fields:
-        may_be_field = path in matched or any(visit.is_guessed or visit.named(path) for _, visit in visits)
-        if may_be_field:
-            continue
-
-        for table in dict.fromkeys(name for name, _ in visits):
-            columns = {origin[0] for run in traces[table].runs for origin in run.passing}
-            passing = set(map(letters_of, columns | _passing_names(traces[table])))
-            unlisted = [name for name in _without_table(path, table) if name not in step.hidden_fields]
-            if meant := [name for name in unlisted if letters_of(name.partition(".")[0]) in passing]:
-                yield (
-                    f"The transform {step.name} names {path!r}, but a dot leads to a nested field, so {meant[0]!r} of "
-                    f"{table or 'the query'} would pass. Name the column without its table. To hide it in one table "
-                    "only, add a `when` that tests `extensions.table`"
-                )
-
-
-def _without_table(path: str, table: str) -> Iterator[str]:
-    """Yield what follows a table's name or a wildcard in a path. In a query, any name may be that of a table."""
-    parts = path.split(".")
-    bare = letters_of(table.rpartition(".")[2])
-    for at, part in enumerate(parts[:-1]):
-        if not table or "*" in part or letters_of(part) == bare:
-            yield ".".join(parts[at + 1 :])
 
 
 def _passing_names(trace: Trace) -> set[str]:
@@ -188,7 +161,7 @@ def _definitions(earlier: list[Step], steps: list[Step], table: _Table) -> Itera
 
 
 def _read_tables(pipeline: Pipeline) -> list[_Table]:
-    """Return the source's tables; none if they cannot be read, which the source itself explains best."""
+    """Return the source's tables. If they cannot be read, return none, and leave it to the source to report why."""
     from openmessaging.connectors.builtin.verify.origins import find_origins  # it needs SQLAlchemy
 
     tables = []
@@ -208,7 +181,7 @@ def _read_tables(pipeline: Pipeline) -> list[_Table]:
 
 
 def _bind(pipeline: Pipeline, sink: Sink | None) -> list[Step]:
-    """Return the steps of a sink, by default those before the queue. A user's function is not even constructed."""
+    """Return a sink's steps, or without a sink the source's. A user's function is replaced by a placeholder."""
     steps = [Step.of_condition(sink.when)] if sink and sink.when else []
     for each in sink.transforms if sink else pipeline.transforms:
         transform = _unknown

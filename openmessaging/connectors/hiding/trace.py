@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Any, Literal, NamedTuple
@@ -18,32 +19,33 @@ from openmessaging.connectors.following.rows import Effect
 from openmessaging.connectors.step import Step, TransformError
 from openmessaging.records.inference import UNKNOWN, by_name, fields_of
 from openmessaging.records.record import Record
+from openmessaging.records.typed_json import loads
 
 Origin = tuple[str, ...]
-"""The names that lead to a value in the row. The first is its column."""
-TABLE_HEADERS = ("schema", "table")
+"""Identifies a value of the original row by the names that lead to it. The first name is its column."""
 
+_TABLE_HEADERS = ("schema", "table")
 _MARKER = re.compile(r"<<(\d+)>>")
 _OPERATIONS: tuple[Literal["create", "update", "delete"] | None, ...] = ("create", "update", "delete", None)
 
 
 class Visit(NamedTuple):
-    """What one step that hides has met."""
+    """The fields that reached one hiding step during a trace, and the values that the step hid."""
 
     step: Step
     fields: dict[str, set[Origin]]
-    """The values in each field of the part that it works on, by path."""
+    """The values in each field of the data, or of the key if the step works on that, by path."""
     hidden: set[Origin]
-    """The values that it has taken out of that part."""
+    """The values that the step has masked or removed."""
     is_exact: bool
-    """Whether these are all the fields. An earlier step may make some from values, as `parse_json` does."""
+    """Whether `fields` is complete. It is not after a step that makes fields from values, such as `parse_json`."""
     is_guessed: bool
-    """Whether an earlier step could not be followed, so that even these fields may be wrong."""
+    """Whether an earlier step could not be applied to the probe, so that `fields` may be wrong."""
     follows_parsing: bool
     """Whether an earlier step may have made fields from the text of a value."""
 
     def named(self, path: str) -> set[Origin]:
-        """Return the values that a path names, or the one whose unknown inside it leads to."""
+        """Return the values that a path names. If it leads into a value whose fields are unknown, return that value."""
         if path in self.fields:
             return self.fields[path]
 
@@ -60,17 +62,17 @@ class Visit(NamedTuple):
 
 @dataclass
 class Run:
-    """The way of a probe for one outcome of the conditions that depend on values."""
+    """One pass of the probe through the steps, for one outcome of the conditions that depend on values."""
 
     visits: list[Visit] = field(default_factory=list)
     data: dict[str, set[Origin]] = field(default_factory=dict)
-    """The values in each field of the resulting data. Data without fields has the empty name, and so has such a key."""
+    """The values in each field of the resulting data. Data or a key without fields is listed under the empty name."""
     key: dict[str, set[Origin]] = field(default_factory=dict)
     headers: dict[str, set[Origin]] = field(default_factory=dict)
     chosen: set[Origin] = field(default_factory=set)
     """The values that a step has copied into the key on purpose."""
     is_guessed: bool = False
-    """Whether a step could not be followed."""
+    """Whether a step could not be applied to the probe."""
 
     @property
     def passing(self) -> set[Origin]:
@@ -79,7 +81,7 @@ class Run:
 
 
 class Trace:
-    """What steps do to the rows that have the fields of `row`, and come from its table.
+    """The effect of some steps on all rows that have the same table and the same fields as `row`.
 
     Args:
         steps: The transforms.
@@ -98,7 +100,7 @@ class Trace:
         conditions = {step.scope for step in steps if step.scope and not step.is_filter}
         outcomes = {frozenset(), frozenset(conditions), *(frozenset([each]) for each in conditions)}
         self.runs = [run for holding in sorted(outcomes, key=sorted) if (run := self._run(holding))]
-        """Empty if a filter drops the whole table."""
+        """The passes of the probe. There are none if a filter drops the whole table."""
         self.visits = [visit for run in self.runs for visit in run.visits]
 
     @property
@@ -106,6 +108,11 @@ class Trace:
         """The columns that a step hides by name, wholly or in part, each with that step."""
         visits = [visit for visit in self.visits if visit.step.hides_data]
         return {at[0]: visit.step for visit in visits for path in visit.step.hidden_fields for at in visit.named(path)}
+
+    @property
+    def matched(self) -> set[str]:
+        """The hidden paths that lead to a column of the row."""
+        return {path for visit in self.visits for path in visit.step.hidden_fields if visit.named(path)}
 
     @property
     def tested(self) -> dict[str, Step]:
@@ -122,21 +129,21 @@ class Trace:
         values = row.data
         if isinstance(values, dict):
             values = dict.fromkeys(fields_of(row.schema or UNKNOWN)) | values
-        data = self._marked(values, (), depth) if isinstance(values, dict | list) else self._marker(("",))
+        data: Any = self._marked(values, (), depth) if isinstance(values, dict | list) else self._marker(("",))
 
-        key = row.key if row.key is not None else dict.fromkeys(fields_of(row.key_schema or UNKNOWN))
+        key = key_fields(row) if row.key is not None else dict.fromkeys(fields_of(row.key_schema or UNKNOWN))
         marked_key: dict[str, Any] = {}
-        for name, value in key.items() if isinstance(key, dict) else ():
+        for name, value in key.items():
             if not isinstance(values, dict) or name not in values:
                 self.key_only.add((str(name),))
                 marked_key[name] = self._marker((str(name),))
             else:
-                # A function may have hashed one of the two.
+                # The values differ if a user's function has already hashed one of them.
                 is_same_value = values[name] == value or str(values[name]) == str(value)
                 marked_key[name] = data[name] if is_same_value else None
 
-        headers = {name: text if name in TABLE_HEADERS else "" for name, text in (row.extensions or {}).items()}
-        # Of a delete, the transforms neither expect all fields nor warn that one is missing.
+        headers = {name: text if name in _TABLE_HEADERS else "" for name, text in (row.extensions or {}).items()}
+        # The probe is a delete, because the transforms do not warn about the fields that a delete lacks.
         return Record(data, marked_key or None, queue=row.queue, extensions=headers, operation="delete")
 
     def _marked(self, value: Any, origin: Origin, depth: int) -> Any:
@@ -147,7 +154,7 @@ class Trace:
         return self._marker(origin or ("",))
 
     def _marker(self, origin: Origin) -> list[str]:
-        """Return a new marker. It is a list, which no expression warns of when it is compared with a literal."""
+        """Return a new marker. It is a list, because comparing a string with a number would log a warning."""
         self.origins.append(origin)
         return [f"<<{len(self.origins) - 1}>>"]
 
@@ -159,7 +166,7 @@ class Trace:
         return {path: self._found_in(item) for path, item in _fields(value)} or {"": self._found_in(value)}
 
     def _run(self, holding: frozenset[str]) -> Run | None:
-        """Pass the probe through the steps. Of the conditions that depend on values, those in `holding` are true."""
+        """Pass the probe through the steps. A condition that depends on values counts as true if it is in `holding`."""
         run = Run()
         probe = self._probe
         is_exact = True
@@ -210,6 +217,15 @@ class Trace:
         """Return the fields that a step was given, and the values that it has taken out."""
         before, after = (given.key, made.key) if step.works_on_key else (given.data, made.data)
         return self._by_field(before), self._found_in(before) - self._found_in(after)
+
+
+def key_fields(record: Record) -> dict[Any, Any]:
+    """Return the fields of a record's key, if it has any. A key may also be a JSON object as text, as Kafka's are."""
+    key = record.key
+    if isinstance(key, str | bytes) and key.lstrip()[:1] in ("{", b"{"):
+        with suppress(ValueError):
+            key = loads(key.encode() if isinstance(key, str) else key)
+    return key if isinstance(key, dict) else {}
 
 
 def structs_in(array: list[Any]) -> list[dict[Any, Any]]:
@@ -264,7 +280,7 @@ def may_be_read(steps: Sequence[Step], visit: Visit, origin: Origin) -> bool:
 
 
 def will_apply(steps: Sequence[Step], step: Step, record: Record) -> bool | None:
-    """Return whether the condition of one of the steps holds when a record comes to it; None if that is not known."""
+    """Return whether a step's condition will hold when a record reaches it, or None if that is not known."""
     if not step.scope:
         return True
 
@@ -316,12 +332,12 @@ def _fields(value: Any, prefix: str = "") -> Iterator[tuple[str, Any]]:
 
 
 def _decide(step: Step, probe: Record) -> bool | None:
-    """Return whether a step changes or drops all rows of the probe's table or none; None if that depends on the row."""
+    """Return whether a step applies to all rows of the probe's table or to none, or None if that depends on the row."""
     if step.reads_columns and step.may_read_any:
         return None
 
     headers = probe.extensions or {}
-    table = tuple((name, text) for name, text in headers.items() if name in TABLE_HEADERS and not _MARKER.search(text))
+    table = tuple((name, text) for name, text in headers.items() if name in _TABLE_HEADERS and not _MARKER.search(text))
     others = frozenset(headers).difference(dict(table))
     return _decide_for_table(step.scope, table, others, probe.queue)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import NamedTuple
 
 from openmessaging.connectors.captured import INFERRED, MOVED, Inferred
@@ -16,6 +17,8 @@ _WITHOUT_OPERATIONS = ("http", "stdout", "null")
 """The sinks in whose output a delete looks like a row."""
 _WITHOUT_KEYS = (*_WITHOUT_OPERATIONS, "file")
 """The sinks that write neither the key nor the headers of a record that has data."""
+_ONE_FILE = re.compile(r"[^*?\[]*\w\.\w+")
+"""Matches a path that has a file extension and no wildcard."""
 
 
 class Ends(NamedTuple):
@@ -27,6 +30,10 @@ class Ends(NamedTuple):
     """Whether the key and the headers of a record are written anywhere."""
     writes_tables: bool = False
     """Whether a sink makes columns of the key's fields."""
+    has_one_layout: bool = False
+    """Whether the source reads one query or one file, so that all records have the same columns."""
+    source_names: tuple[str, ...] = ()
+    """The words in the source's settings that may be the name of a table."""
 
     @property
     def reads_tables(self) -> bool:
@@ -44,7 +51,24 @@ def ends_of(pipeline: Pipeline, sink: Sink | None = None) -> Ends:
         pending += [each.fallback] if each.fallback else []
 
     passes_keys = sink is None or not types.issubset(_WITHOUT_KEYS)
-    return Ends(pipeline.source.type if pipeline.source else "", passes_keys, not types.isdisjoint(TABLE_SINKS))
+    writes_tables = not types.isdisjoint(TABLE_SINKS)
+    source = pipeline.source or Step("")
+    follows_transforms = bool(sink and pipeline.transforms)  # they may add fields to only some records
+    has_one_layout = _has_one_layout(source) and not follows_transforms
+    return Ends(source.type, passes_keys, writes_tables, has_one_layout, _source_names(source))
+
+
+def _has_one_layout(source: Step) -> bool:
+    reads_one_file = source.type == "file" and _ONE_FILE.fullmatch(str(source.settings.get("path")))
+    return source.type == "sql" or bool(reads_one_file)
+
+
+def _source_names(source: Step) -> tuple[str, ...]:
+    if source.type == "queue":  # Debezium names its topics `server.schema.table`
+        return (str(source.settings.get("queue")).rpartition(".")[2],)
+    if source.type == "sql":
+        return tuple(re.findall(r"\w+", str(source.settings.get("query") or "")))
+    return ()
 
 
 def copy_of(pipeline: Pipeline, sink: Sink | None = None) -> Copy | None:

@@ -9,10 +9,12 @@ from typing import Any, Self
 
 from openmessaging.connectors import chain, plugins
 from openmessaging.connectors.captured import take_notes
+from openmessaging.connectors.hiding.letters import redact_failure, redact_source_error
 from openmessaging.connectors.hiding.renames import Definition
 from openmessaging.connectors.pipeline import Pipeline, Sink, Step
 from openmessaging.connectors.pipeline.copies import copy_of, ends_of, reads, wants
 from openmessaging.connectors.step import Step as BoundStep
+from openmessaging.connectors.step import TransformError
 from openmessaging.records.record import Record
 from openmessaging.records.typed_json import plain
 
@@ -54,6 +56,16 @@ class Flow:
         for name, each in [(None, self._shared), *self._sinks.items()]:
             if each.guard:
                 each.guard.definitions.update(definitions.get(name, {}))
+
+    def describe(self, error: Exception, record: Record | None = None) -> str:
+        """Return the text of an error without hidden values. It is the source's error unless `record` is given."""
+        if record is None:
+            return redact_source_error(self._shared.steps, str(error))
+
+        for steps in (self._shared.steps, *(each.steps for each in self._sinks.values())):
+            if isinstance(error, TransformError):
+                error = redact_failure(steps, record, error)
+        return str(error)
 
     def process(self, record: Record) -> dict[str, list[Record]]:
         """What arrives of a record, by sink. A record for a queue that no sink reads is listed under `queue`."""

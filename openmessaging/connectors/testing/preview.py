@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
+from copy import deepcopy
 from typing import Any
 
 import msgspec
@@ -38,15 +39,12 @@ class Outcome(msgspec.Struct):
     error: str | None = None
 
 
-class History(msgspec.Struct, frozen=True):
-    """What earlier runs of a pipeline have stored, as far as its checks depend on that."""
+class History(msgspec.Struct):
+    """The state from earlier runs of a pipeline that its checks depend on."""
 
     has_run: bool = False
     definitions: dict[str | None, dict[str, Definition]] = {}
     """The last definition of each table, by sink, and under None for the source."""
-
-
-_FIRST_RUN = History()
 
 
 async def read_history(pipeline: Pipeline, mq: AccessPoint) -> History:
@@ -96,29 +94,38 @@ async def read_messages(pipeline: Pipeline, messages: Iterable[tuple[str, Messag
 
 
 def transform(
-    pipeline: Pipeline, records: Iterable[Record | BadRecord], history: History = _FIRST_RUN
+    pipeline: Pipeline, records: Iterable[Record | BadRecord], history: History | None = None
 ) -> Iterator[Outcome]:
     """The outcome of each record."""
     with Flow(pipeline) as flow:
-        flow.recall(history.definitions)
+        flow.recall(history.definitions if history else {})
         for record in records:
             if isinstance(record, BadRecord):
-                yield Outcome(error=redact(str(record.error)))
+                yield Outcome(error=redact(flow.describe(record.error)))
                 continue
+
+            original = deepcopy(record)  # a user's function may change the record before it fails
             try:
                 yield Outcome({sink: list(map(as_json, each)) for sink, each in flow.process(record).items()})
             except (ValueError, ConnectException) as cause:
-                yield Outcome(error=redact(str(cause)))
+                yield Outcome(error=redact(flow.describe(cause, original)))
 
 
-def check_hiding(pipeline: Pipeline, history: History = _FIRST_RUN) -> list[str]:
-    """Return the reasons why the transforms that hide columns would keep a pipeline from starting."""
+def check_hiding(pipeline: Pipeline, history: History | None = None) -> list[str]:
+    """Return the reasons why the transforms that hide columns would keep a pipeline from starting.
+
+    The definitions of new tables are added to `history`, because a run stores them before its first record.
+    """
+    known = history.definitions if history else {}
     with _naming_failures("source"):
-        verdicts = check_tables(pipeline, history.definitions).values()
+        verdicts = check_tables(pipeline, known)
 
-    for text in (text for verdict in verdicts for text in verdict.warnings):
-        log.warning("%s", text)
-    return [text for verdict in verdicts for text in verdict.faults]
+    for name, verdict in verdicts.items():
+        known[name] = {each.table: each for each in verdict.definitions} | known.get(name, {})
+        for text in verdict.warnings:
+            log.warning("%s", text)
+
+    return [text for verdict in verdicts.values() for text in verdict.faults]
 
 
 def check_following(pipeline: Pipeline, history: History) -> list[str]:

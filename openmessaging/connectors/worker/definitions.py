@@ -19,11 +19,11 @@ from openmessaging.connectors.worker.store import Store
 
 
 class Definitions:
-    """The definitions of one chain, as entries of the offsets table that earlier releases do not read.
+    """The stored definitions of one chain. They are entries of the offsets table, and earlier releases ignore them.
 
     Args:
-        store: has the table.
-        owner: the source, sink or fallback whose chain it is, as `PIPELINE/NAME`.
+        store: The store with the offsets table.
+        owner: The source, sink or fallback that the chain belongs to, as `PIPELINE/NAME`.
     """
 
     def __init__(self, store: Store, owner: str) -> None:

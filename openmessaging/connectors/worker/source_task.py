@@ -328,7 +328,8 @@ class SourceTask(Task):
     def _forecast(self, truncate: Record) -> list[Record]:
         """Return what the transforms make of a truncate that is not sent. A user's own get only real records."""
         builtins = plugins.builtins("transform")
-        steps = [copy(step) for step in self._transforms.steps if step.name in builtins]  # a step has one chain
+        # The steps are copied because a chain attaches its own checks to them.
+        steps = [copy(step) for step in self._transforms.steps if step.name in builtins]
         if len(steps) < len(self._transforms.steps):
             truncate = replace(truncate, schema=None)  # only a row can show the columns
         try:
@@ -382,7 +383,7 @@ class SourceTask(Task):
     def _untransformed(self, record: Record) -> Original:
         """Return a record that a transform has failed for, without the hidden values that a replay can do without."""
         guard = self._transforms.guard
-        if guard is None or not self._hides:
+        if guard is None:
             return self._original(record)
 
         cleared, keeps_hidden = without_hidden(self._transforms.steps, record)
@@ -393,7 +394,7 @@ class SourceTask(Task):
         return self._original(cleared)
 
     def _unreadable(self, bad: BadRecord) -> Original:
-        """Return input that the source could not read. It loses its hidden values if the source still has them."""
+        """Return input that the source could not read. Hidden values are removed if the source keeps its own copy."""
         body = self._clear_input(bad) if self._hides else bad.body
         properties = None if body == bad.body else {INCOMPLETE: "it lacks values that a transform hides"}
         return Original(body, None, properties, self.pipeline.queue, bad.partition, bad.offset)
@@ -403,7 +404,7 @@ class SourceTask(Task):
             table = bad.table if isinstance(bad, BadChange) else str(self.step.settings.get("table") or "")
             return without_hidden_row(self._transforms.steps, bad.body, table)
 
-        file_stays = self.step.type == "file" and not self.step.settings.get("follow")  # a log is rotated away
+        file_stays = self.step.type == "file" and not self.step.settings.get("follow")  # a log may be rotated away
         if file_stays:
             return b""
 
@@ -411,17 +412,19 @@ class SourceTask(Task):
         return bad.body
 
     def _warn_of_letters(self, stage: Stage, reason: str) -> None:
-        """Say once for a stage that its dead letters keep hidden values."""
+        """Warn that the dead letters of a stage keep hidden values. Each stage warns only once."""
         if stage in self._warned_stages or not self.errors.tolerates(stage):
             return
 
         self._warned_stages.add(stage)
         logger.warning(
-            "%s: dead letters in %s keep values that a transform hides, because %s. Limit who may read that queue, or "
-            "stop at such a record with `errors: {stages: {%s: {tolerance: none}}}`",
+            "%s: dead letters in %s keep values that a transform hides, because %s. Limit who may read that queue: "
+            "on `oms serve`, a grant such as `default://*` does not cover `dead_letter_queue: oms-connect-%s.dead-"
+            "letter`. Or stop at such a record with `errors: {stages: {%s: {tolerance: none}}}`",
             self.key,
             queue_of(self.pipeline, stage),
             reason,
+            self.pipeline.name,
             stage,
         )
 

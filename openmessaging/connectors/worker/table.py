@@ -64,7 +64,7 @@ class Table:
         """Whether compaction is up to the writers."""
         self._versions: dict[str, int] = {}
         self._later_formats: dict[str, int] = {}
-        """The number of each entry that is in a format which this release cannot read."""
+        """The format number of each entry that this release cannot read, by key."""
         self._reader: StreamingIterator | None = None
         self._config: dict[str, Any] | None = None
         self._reading, self._maintaining = asyncio.Lock(), asyncio.Lock()

@@ -32,7 +32,7 @@ class Transforms:
         errors: retries them.
         store: keeps the chain's memory among the offsets.
         owner: the source or sink whose chain it is, as `PIPELINE/NAME`.
-        fallback: the number of that sink's fallback whose chain it is, if any.
+        fallback: which of the sink's fallbacks the chain belongs to, counted from 1, or 0 for the sink itself.
     """
 
     def __init__(self, chain: Chain, errors: ErrorHandler, store: Store, owner: str, fallback: int = 0) -> None:
@@ -101,7 +101,9 @@ class Transforms:
             return self._restoring(record) if self._custom else self._chain(record)
         except TransformError as caught:
             failure = redact_failure(self.steps, record, caught)
-        raise failure  # outside the handler, so that the traceback of a new one does not have the old one
+
+        # Raised inside the handler, a redacted error would keep the original one as its context.
+        raise failure
 
     def _restoring(self, record: Record) -> list[Record]:
         try:

@@ -15,7 +15,7 @@ from openmessaging.connectors.testing import preview
 from tests.cli.conftest import Oms
 from tests.connectors.databases.servers import MYSQL, POSTGRES, execute
 from tests.connectors.lazy import LazyModule
-from tests.connectors.records.test_hiding import NO_KEY, SECRET, exclude, include, key_of, mask, rename
+from tests.connectors.records.test_hiding import NO_KEY, SECRET, exclude, include, key_of, mask, observes, rename, row
 from tests.connectors.worker.support import Connect, in_memory, pipeline, run, running, stored
 from tests.waiting import until_async
 
@@ -218,9 +218,34 @@ def test_a_name_with_its_table_is_refused(sqlite, tmp_path, earlier, name):
     assert "without its table" in fault
 
 
-@pytest.mark.parametrize("names", [("email", "public.t.email"), ("pin", "billing.email"), ("name.a", "t.name.a")])
+@pytest.mark.parametrize(
+    "names",
+    [("email", "public.t.email"), ("pin", "public.billing.email"), ("pin", "billing.email"), ("name.a", "t.name.a")],
+)
 def test_a_name_with_a_dot_that_reveals_nothing_is_not_refused(sqlite, tmp_path, names):
     assert not faults(sqlite, tmp_path, [exclude(*names)])
+
+
+async def test_a_name_with_its_table_is_refused_after_a_function(setup):
+    setup.add_user(1)
+    await setup.refuses("without its table", observes, mask("name", "users.email"))
+
+
+async def test_a_nested_field_may_have_the_name_of_another_table(postgres, sqlite, tmp_path):
+    setup = Setup(postgres, sqlite, tmp_path / "store")
+    setup.tables = ["users", "orders"]
+    setup.execute(USERS, "INSERT INTO users VALUES (1, 'public', 'Ann')")
+    setup.execute("CREATE TABLE orders (id int PRIMARY KEY, users jsonb)")
+    setup.execute(f"INSERT INTO orders VALUES (1, '{json.dumps({'email': SECRET})}')")
+
+    given = setup.pipeline(observes, mask("users.email"))
+    history = preview.History()
+    assert not await asyncio.to_thread(preview.check_hiding, given, history)
+    (outcome,) = preview.transform(given, [row("users", id="1", email="public", name="Ann")], history)
+    assert outcome.error is None
+
+    await setup.copy(2, observes, mask("users.email"))
+    await setup.assert_hidden()
 
 
 @pytest.mark.parametrize("name", ["email", "contact", "name.first"])

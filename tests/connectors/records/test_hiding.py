@@ -1,4 +1,4 @@
-"""A value that a transform hides does not leave its chain, and a correct chain is neither stopped nor warned of."""
+"""A hidden value never leaves its chain, and a correct chain runs without an error or a warning."""
 
 import json
 import re
@@ -215,6 +215,57 @@ def test_the_error_names_the_nested_field_to_list():
         arrived(flow([mask("user.email")], FILE), Record({"user": {"Email": SECRET, "id": 1}}))
 
 
+@pytest.mark.parametrize("earlier", [[], [observes], [lowers, observes]], ids=case_id)
+@pytest.mark.parametrize("name", ["public.users.email", "users.Email", '"users"."email"', "*.email", "users.email.a"])
+def test_a_name_with_its_table_stops_the_chain(flow_of, earlier, name):
+    with pytest.raises(ConnectException, match="without its table"):
+        arrived(flow_of([*earlier, mask(name)]), row("users", id="1", email=SECRET))
+
+
+@pytest.mark.parametrize(
+    ("name", "source", "parts"),
+    [
+        ("public.users.email", FILE, {}),
+        ("shop.dbo.users.email", FILE, {}),
+        ("*.email", FILE, {}),
+        ("users.email", FILE, {"partition": "exports/users.csv.gz"}),
+        ("users.email", FILE, {"extensions": {"table": "users"}}),
+        ("users.email", FILE, {"queue": "users"}),
+        ("users.email", {"type": "queue", "url": "memory://", "queue": "shop.public.users"}, {}),
+        ("users.email", {**FILE, "path": "a.csv"}, {"schema": Schema(FieldType.STRUCT, (Field("email", TEXT),))}),
+    ],
+    ids=case_id,
+)
+def test_a_name_with_its_table_stops_the_chain_without_a_database(name, source, parts):
+    with pytest.raises(ConnectException, match="without its table"):
+        arrived(flow([exclude(name)], source), Record({"email": SECRET}, **parts))
+
+
+def test_a_name_with_its_table_is_checked_for_each_file():
+    way = flow([exclude("users.email")], FILE)
+    arrived(way, Record({"email": "public"}, partition="shops.jsonl"))
+    with pytest.raises(ConnectException, match="without its table"):
+        arrived(way, Record({"email": SECRET}, partition="users.jsonl"))
+
+
+@pytest.mark.parametrize(
+    ("transforms", "data"),
+    [
+        ([exclude("billing.email")], {"email": "public"}),
+        ([exclude("order.customer.id")], {"id": 1}),
+        ([exclude("users.email")], {"email": "public", "users": None}),
+        ([exclude("users.email")], {"email": "public", "users": {"id": 1}}),
+        ([exclude("users.email", when="data.users")], {"email": "public"}),
+        ([exclude("users.email"), mask("email")], {"email": SECRET}),
+        ([observes, exclude("users.email", "email")], {"email": SECRET}),
+    ],
+    ids=case_id,
+)
+def test_a_nested_field_that_a_record_lacks_is_no_name_with_its_table(transforms, data):
+    (made,) = arrived(flow(transforms, FILE), Record(data, partition="users.jsonl"))
+    assert SECRET not in repr(made)
+
+
 PACKED = json.dumps({"ssn": SECRET, "city": "Ulm"})
 PARSE = {"type": "parse_json", "fields": ["p"]}
 
@@ -273,6 +324,62 @@ def test_a_later_row_of_a_table_may_have_its_json_as_text(flow_of):
 )
 def test_a_text_that_reveals_nothing_passes(transforms, value):
     (made,) = arrived(flow(transforms, FILE), Record({"id": 1, "p": value}))
+    assert SECRET not in repr(made)
+
+
+IN_KEY = {"part": "key"}
+
+
+@pytest.mark.parametrize(
+    ("transforms", "data"),
+    [
+        ([mask("p.ssn", **IN_KEY)], {"id": 1}),
+        ([exclude("p.ssn", **IN_KEY)], {"id": 1}),
+        ([{**include("p.city"), **IN_KEY}], {"id": 1}),
+        ([PARSE, mask("p.ssn")], {"p": PACKED}),
+        ([PARSE, mask("p.ssn"), mask("p.ssn", **IN_KEY)], {"p": PACKED}),
+    ],
+    ids=case_id,
+)
+def test_a_hidden_field_in_a_text_of_the_key_stops_the_chain(transforms, data):
+    with pytest.raises(ConnectException, match=r"parse_json, fields: \[p\], part: key"):
+        arrived(flow(transforms, FILE), Record(data, key={"p": PACKED}))
+
+
+@pytest.mark.parametrize(
+    "later",
+    [
+        [NO_KEY],
+        [key_of("id")],
+        [key_of("p")],
+        [exclude("p", **IN_KEY)],
+        [{**PARSE, **IN_KEY}, mask("p.ssn", **IN_KEY)],
+    ],
+    ids=case_id,
+)
+def test_a_text_of_the_key_that_a_later_transform_hides_stops_nothing(later):
+    record = Record({"id": 1, "p": PACKED}, key={"p": PACKED})
+    (made,) = arrived(flow([PARSE, mask("p.ssn"), *later], FILE), record)
+    assert SECRET not in repr(made)
+
+
+def test_a_text_of_the_key_is_not_checked_for_a_sink_that_writes_no_key():
+    sink = {"type": "stdout", "transforms": [PARSE, mask("p.ssn")]}
+    assert arrived(flow([], FILE, sink), Record({"p": PACKED}, key={"p": PACKED}))
+
+
+@pytest.mark.parametrize("key", [PACKED, PACKED.encode()])
+@pytest.mark.parametrize("transforms", [[mask("ssn")], [include("city")], [exclude("ssn"), observes]], ids=case_id)
+def test_a_key_that_is_json_as_text_is_checked_like_its_fields(transforms, key):
+    way = flow(transforms, FILE)
+    arrived(way, Record(json.loads(PACKED), key="{no JSON"), Record(json.loads(PACKED), key='{"city": "Ulm"}'))
+    with pytest.raises(ConnectException, match="key has it too"):
+        arrived(way, Record(json.loads(PACKED), key=key))
+
+
+@pytest.mark.parametrize("later", [[NO_KEY], [{"type": "parse_json", **IN_KEY}, exclude("ssn", **IN_KEY)]], ids=case_id)
+def test_a_key_that_is_json_as_text_may_be_changed_too(later):
+    (made,) = arrived(flow([mask("ssn"), *later], FILE), Record(json.loads(PACKED), key=PACKED))
     assert SECRET not in repr(made)
 
 

@@ -6,12 +6,14 @@ import pytest
 
 from openmessaging.connectors.interface import BadRecord, ConnectException
 from openmessaging.connectors.worker.dead_letters import INCOMPLETE
+from openmessaging.endpoint.security.grants import Action, allowed, parse_grant
 from openmessaging.records.record import Record
 from tests.connectors.records.test_hiding import NO_KEY, SECRET, case_id, exclude, include, mask, observes
 
 from .support import Collected, Connect, in_memory, pipeline, run, stored
 
 ALL = {"tolerance": "all"}
+FAILING_CAST = {"type": "cast", "fields": {"n": "int32"}}
 KEEPS_VALUES = "keep values that a transform hides"
 
 
@@ -93,6 +95,52 @@ async def test_a_dead_letter_keeps_only_the_hidden_values_that_a_replay_needs(tm
     assert KEEPS_VALUES in caplog.text
 
 
+@pytest.mark.parametrize(
+    ("data", "key", "transforms"),
+    [
+        ({}, {"tax": SECRET}, [mask("tax", part="key")]),
+        ({"tax": SECRET}, json.dumps({"tax": SECRET}), [mask("tax"), NO_KEY]),
+        ({"p": json.dumps({"tax": SECRET})}, None, [mask("p.tax")]),
+    ],
+    ids=case_id,
+)
+async def test_a_dead_letter_never_keeps_a_hidden_value_without_a_warning(caplog, data, key, transforms):
+    def source(context):
+        yield Record({"n": 2.5, **data}, key=key)
+
+    async with in_memory() as mq:
+        await run(mq, pipeline(source=source, transforms=[FAILING_CAST, *transforms], errors=ALL))
+    assert KEEPS_VALUES in caplog.text
+
+
+@pytest.mark.parametrize("queue", ["p-bad", "p*"])
+async def test_a_pipeline_cannot_deliver_its_own_dead_letters(tmp_path, queue):
+    source = source_of(tmp_path, "a.jsonl", "{}\n")
+    errors = {**ALL, "dead_letter_queue": "p-bad"}
+    async with in_memory() as mq:
+        with pytest.raises(ConnectException, match="would read its own dead letters"):
+            await run(mq, pipeline(source=source, queue=["p", queue], sink=Collected(), errors=errors))
+
+
+async def test_the_dead_letter_queue_that_the_warning_advises_is_closed_to_wildcards(tmp_path, caplog):
+    advised = "oms-connect-p.dead-letter"
+    source = source_of(tmp_path, "a.jsonl", json.dumps({"n": 2.5, "card": SECRET}) + "\n")
+    sink = Collected()
+
+    def defined(*transforms):
+        errors = {**ALL, "dead_letter_queue": advised}
+        return pipeline(source=source, transforms=[observes, *transforms, mask("card")], sink=sink, errors=errors)
+
+    async with in_memory() as mq:
+        await run(mq, defined(FAILING_CAST))
+        await Connect(mq).replay(defined())
+        await run(mq, defined())
+
+    assert f"dead_letter_queue: {advised}" in caplog.text
+    assert sink.data == [{"n": 2.5, "card": ""}]
+    assert allowed([parse_grant("receive,browse default://*")], f"default://{advised}") == Action.LOOK
+
+
 async def test_input_that_cannot_be_read_again_stays_in_its_dead_letter(caplog):
     lines = [b'{"card": "1', b'{"card": "2']
 
@@ -107,7 +155,7 @@ async def test_input_that_cannot_be_read_again_stays_in_its_dead_letter(caplog):
 
 async def test_a_dead_letter_keeps_a_value_that_the_condition_does_not_hide(tmp_path):
     source = source_of(tmp_path, "a.jsonl", '{"n": 2.5, "card": "4111", "country": "US"}\n')
-    transforms = [{"type": "cast", "fields": {"n": "int32"}}, mask("card", when="data.country == 'DE'")]
+    transforms = [FAILING_CAST, mask("card", when="data.country == 'DE'")]
     async with in_memory() as mq:
         await run(mq, pipeline(source=source, transforms=transforms, errors=ALL))
         assert (await only_letter(mq)).json()["card"] == "4111"
@@ -159,6 +207,25 @@ async def test_a_renamed_column_is_noticed_at_the_first_row_that_meets_the_condi
         with pytest.raises(ConnectException, match="has gained the column 'contact'"):
             await run(mq, pipeline(source=source, transforms=[mask("email", when="data.land == 'DE'")]))
         assert SECRET not in repr([each.body for each in await stored(mq, "p")])
+
+
+async def test_a_name_with_its_table_is_refused_for_a_file(tmp_path):
+    source = source_of(tmp_path, "users.jsonl", json.dumps({"email": SECRET}) + "\n")
+    async with in_memory() as mq:
+        with pytest.raises(ConnectException, match="without its table"):
+            await run(mq, pipeline(source=source, transforms=[mask("users.email")]))
+        assert not await stored(mq, "p")
+
+
+async def test_a_single_file_of_json_may_have_a_nested_field_in_later_records(tmp_path):
+    sink = Collected()
+    lines = [{"email": "public"}, {"email": "public", "billing": {"email": SECRET}}]
+    source_of(tmp_path, "a.jsonl", "".join(json.dumps(line) + "\n" for line in lines))
+    source = {"type": "file", "path": str(tmp_path / "a.jsonl")}
+    async with in_memory() as mq:
+        await run(mq, pipeline(source=source, transforms=[mask("billing.email")], sink=sink))
+    assert len(sink.data) == 2
+    assert SECRET not in repr(sink.data)
 
 
 async def test_a_condition_lets_a_file_of_another_kind_pass(tmp_path):

@@ -199,7 +199,7 @@ def _copy(
     else:
         log.info("Taking a snapshot of %s", name)
         yield from commit(context, partition, state)
-    may_mark = not hidden_key(context, form)  # a mark has the values of a key
+    may_mark = not hidden_key(context, form)  # a mark would put the key's values into the offsets
     attempt = zlib.crc32(msgspec.json.encode(offset["since"]))
     with closing(table.read(after)) as batches:
         for rows, following in pairwise(chain(batches, [[]])):

@@ -38,7 +38,7 @@ class Rereads:
     def begin_poll(self, table: RowFormat, find_highest: Callable[[str], Any], *, hides_key: bool) -> None:
         """Prepare for a poll. `find_highest` returns a column's highest value, for an offset that does not tell it.
 
-        With `hides_key`, no offset may tell it, and so any row may have been read before.
+        With `hides_key`, the highest key must not be stored in an offset, so any row counts as possibly read before.
         """
         is_possible = self._is_possible and self._timestamp not in table.key
         self._may_reread = is_possible and self._has_polled

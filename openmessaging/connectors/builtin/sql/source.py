@@ -169,7 +169,8 @@ class _Poll:
     ) -> Generator[Batch, None, dict[str, Any]]:
         """Yield the rows after a position and up to `newest`, and return the position of the last.
 
-        A position ends before the first of the `hidden` columns of the key, unless that is a tracked one.
+        Positions are stored in offsets, so they leave out the first `hidden` column of the key and all that follow it.
+        The `incrementing` and `timestamp` columns are always kept.
         """
         stored = len(list(takewhile(lambda name: name in self._tracked or name not in hidden, self._order)))
         order = [column_named(name) for name in self._order]

@@ -114,7 +114,7 @@ class PartTransform(Transform, ABC):
         return schema
 
     def _excuse(self, missing: Collection[str]) -> None:
-        """Do not warn of some fields, which are those of another table. For `Step`."""
+        """Do not warn that these fields are missing, because they belong to another table. `Step` calls this."""
         self._expected = [path for path in self._expected if path not in missing]
 
     def _warn_of_missing(self, value: Any) -> None:
