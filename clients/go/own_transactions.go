@@ -10,10 +10,11 @@ import (
 	"openmessaging/oms/internal/link"
 )
 
-// sharedProducerID is the id of all producers that were given none. Unrelated programs may have it in common.
+// sharedProducerID is the default producer id. Unrelated programs share it if they do not set an id of their own.
 const sharedProducerID = "default"
 
-// ownTransactions tells the prepared messages of one producer from those of others, and knows which are still open.
+// ownTransactions tracks the transactions that one producer has prepared. The producer lists the open ones in each
+// poll, so that the server asks no other producer about them.
 type ownTransactions struct {
 	asker string // the producer's random name, with which its transaction ids begin
 
@@ -25,7 +26,7 @@ func newOwnTransactions() *ownTransactions {
 	return &ownTransactions{asker: link.RandomID()[:16], open: map[string]struct{}{}}
 }
 
-// transactionHold keeps a transaction open until it is released or collected.
+// transactionHold keeps a transaction open until it is released or garbage collected.
 type transactionHold struct {
 	own *ownTransactions
 	id  string
@@ -33,7 +34,7 @@ type transactionHold struct {
 
 func (h *transactionHold) release() { h.own.release(h.id) }
 
-// begin draws a transaction id, and holds it open.
+// begin creates a transaction id, and holds that transaction open.
 func (o *ownTransactions) begin() *transactionHold {
 	hold := &transactionHold{o, o.asker + link.RandomID()[:16]}
 	runtime.SetFinalizer(hold, (*transactionHold).release)
@@ -56,7 +57,9 @@ func (o *ownTransactions) held() []string {
 	return slices.Collect(maps.Keys(o.open))
 }
 
-// mayRollBack says whether a listener's rollback counts. It does not if the listener may merely not know the outcome.
+// mayRollBack reports whether the check listener may roll a transaction back. A listener often answers with a rollback
+// because it has found no record. That proves nothing while the work is still running, or if the message may belong to
+// an unrelated program that also has no producer id.
 func (o *ownTransactions) mayRollBack(id, producerID string) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()

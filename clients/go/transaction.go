@@ -6,7 +6,6 @@ import (
 	"errors"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"openmessaging/oms/internal/batch"
@@ -195,7 +194,7 @@ func (p *Producer) Prepare(ctx context.Context, m *Message) (*TransactionalResul
 
 // Commit lets consumers get the message. Committing again does nothing.
 func (r *TransactionalResult) Commit(ctx context.Context) error {
-	defer r.hold.release() // If the decision is lost, a check has to find it out.
+	defer r.hold.release() // If the call fails, a check must be able to decide the message instead.
 	return r.point.call(ctx, &wire.EndTransactionCall{TransactionID: r.TransactionID, Commit: true})
 }
 
@@ -224,31 +223,18 @@ func (p *Producer) answerChecks(run *producerRun) {
 	}
 	ctx, times := p.mark(run.ctx), p.config.Check.wire()
 	if p.config.ProducerID == sharedProducerID {
-		p.point.log.Warn("oms: a producer has a check listener but no ProducerID. It may be asked about the prepared " +
-			"messages of other programs, so its listener can roll back only those that it has prepared itself")
+		p.point.log.Warn("oms: a producer has a check listener but no ProducerID. It shares its checks with all such " +
+			"programs: their listeners can commit its prepared messages, and its own can roll back only those that it " +
+			"has prepared itself")
 	}
 
 	pause := max(durationOf(min(times.First, times.Interval, 2)/2), 10*time.Millisecond)
-	var asking atomic.Bool
-	holding := make(chan struct{})
-	go func() {
-		defer close(holding)
-		p.keepHolds(ctx, pause, &asking)
-	}()
-	defer func() { <-holding }()
-
 	ticker := time.NewTicker(pause)
 	defer ticker.Stop()
 	for ctx.Err() == nil {
-		asking.Store(false)
 		doubts, err := p.pollChecks(ctx, 16)
 		if err == nil && len(doubts) > 0 {
-			asking.Store(true)
-			for _, doubt := range doubts {
-				if err := p.answerCheck(ctx, doubt); err != nil && ctx.Err() == nil {
-					p.point.log.Warn("oms: a prepared message stays in doubt", "transaction", doubt.TransactionID, "error", err)
-				}
-			}
+			p.answerAll(ctx, doubts, pause)
 			continue
 		}
 		if err != nil && ctx.Err() == nil {
@@ -261,17 +247,36 @@ func (p *Producer) answerChecks(run *producerRun) {
 	}
 }
 
-// keepHolds renews the holds while a slow listener keeps answerChecks from polling.
-func (p *Producer) keepHolds(ctx context.Context, pause time.Duration, asking *atomic.Bool) {
+// answerAll passes checks to the listener. A slow listener keeps answerChecks from polling, so another goroutine
+// renews the holds meanwhile.
+func (p *Producer) answerAll(ctx context.Context, doubts []wire.InDoubt, pause time.Duration) {
+	answered, stopped := make(chan struct{}), make(chan struct{})
+	go func() {
+		defer close(stopped)
+		p.keepHolds(ctx, pause, answered)
+	}()
+
+	for _, doubt := range doubts {
+		if err := p.answerCheck(ctx, doubt); err != nil && ctx.Err() == nil {
+			p.point.log.Warn("oms: a prepared message stays in doubt", "transaction", doubt.TransactionID, "error", err)
+		}
+	}
+
+	close(answered)
+	<-stopped
+}
+
+// keepHolds renews the holds after each pause, until answered is closed.
+func (p *Producer) keepHolds(ctx context.Context, pause time.Duration, answered <-chan struct{}) {
 	ticker := time.NewTicker(pause)
 	defer ticker.Stop()
 	for {
 		select {
 		case <-ticker.C:
-		case <-ctx.Done():
+		case <-answered:
 			return
 		}
-		if asking.Load() && len(p.own.held()) > 0 {
+		if len(p.own.held()) > 0 {
 			_, _ = p.pollChecks(ctx, 0) // The next poll of answerChecks reports a failure.
 		}
 	}
@@ -286,7 +291,7 @@ func (p *Producer) pollChecks(ctx context.Context, count int64) ([]wire.InDoubt,
 		return poll.Result, err
 	}
 
-	// Servers up to 0.5.0 know no holds.
+	// Servers up to 0.5.0 do not have poll_checks.
 	call := &wire.CheckTransactionsCall{Producer: p.config.ProducerID, MaxMessages: count}
 	err = p.point.call(ctx, call)
 	return call.Result, err
@@ -301,7 +306,7 @@ func (p *Producer) answerCheck(ctx context.Context, doubt wire.InDoubt) error {
 	}
 	m.ownHeaders().transactionID = doubt.TransactionID
 
-	// This is settled first, because the work may end between the listener's lookup and its answer.
+	// This must be known before the listener runs. The work may finish just after the listener has found no record.
 	mayRollBack := p.own.mayRollBack(doubt.TransactionID, p.config.ProducerID)
 	var state TransactionState
 	err = contain(p.point.log, "the check listener", func() (err error) {

@@ -29,7 +29,7 @@ def rebuild_state(snapshots: SnapshotStore | MemorySnapshots, runner: Runner) ->
         entry, spans = decode(stored.body)
         add, body = (partial(_add_missing, runner.indexes), stored.body) if stored.index == last else (_skip, None)
         engine.apply_entry(entry, stored.index, stored.body_position, spans, add, body)
-    engine.prepared.wait_for_holders(runner.clock.now_ms())  # Holds are not in the log.
+    engine.prepared.wait_for_holders(runner.clock.now_ms())  # The log does not have the producers' holds.
     if runner.alarm.needs_rebuild:
         engine.timers.clear()
         delays.rebuild(engine.timers, engine, runner.contents)

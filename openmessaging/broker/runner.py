@@ -362,7 +362,8 @@ class Runner:
     def stage_sent_locked(self, decide: Callable[[Engine, int], Entry]) -> list[Placement]:
         """Stage any decision that places batches, and return their placements without waiting.
 
-        A delayed batch has no offset yet. That in its hidden partition would name another message of the queue.
+        A delayed batch gets the offset -1. It is stored in a hidden partition, and its offset there would point to
+        another message of the queue.
         """
         entry = decide(self.engine, self.clock.now_ms())
         self.stage_locked(entry, reserved=False)

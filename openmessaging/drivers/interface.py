@@ -80,7 +80,7 @@ def complete_driver(driver: T) -> T:
 
 
 def _implements(driver: object, method: str) -> bool:
-    """Whether a driver has a method, other than the empty one that it gets by naming the interface as its base."""
+    """Return whether a driver implements a method. An empty one inherited from the interface does not count."""
     found = getattr(driver, method, None)
     declarations = getattr(Driver, method, None), getattr(BlockingDriver, method, None)
     return found is not None and getattr(found, "__func__", found) not in declarations

@@ -163,8 +163,10 @@ class _Reader:
         if len(parts) == 1:
             return tree.Property(name=parts[0], **place)
         if len(parts) > 2 or parts[0] not in ("header", "property"):
-            before = re.search(r"(?:\w+-)*\Z", self._text[: place["start"]][-100:])  # as in dead-letter.reason
-            name = (before[0] if before else "") + ".".join(parts)
+            # SQL reads `dead-letter.reason` as a subtraction, so the start of the name lies before this node.
+            text_before = self._text[: place["start"]][-100:]
+            prefix = re.search(r"(?:\w+-)*\Z", text_before)
+            name = (prefix[0] if prefix else "") + ".".join(parts)
             step = f'A property with a dot in its name is written in quotes: "{name}"'
             raise self._refuse(node, f"{parts[0]} is neither header nor property", step)
         if parts[0] == "property":

@@ -400,12 +400,13 @@ class UpgradeTime(StrEnum):
     """When a driver creates or upgrades what it keeps in its system, such as PostgreSQL's schema."""
 
     CONNECTING = "connecting"
+    """The driver upgrades as soon as it connects."""
     FIRST_WRITE = "first-write"
-    """A command that only looks then changes nothing."""
+    """The driver upgrades before its first write, so that a read-only command changes nothing."""
 
 
 UPGRADE_AT = "_upgrade_at"
-"""The attribute with an `UpgradeTime`, by default `CONNECTING`. It is not for users."""
+"""The name of the internal attribute that holds an `UpgradeTime`. The default is `CONNECTING`."""
 
 
 def operation_timeout(attributes: Mapping[str, Any]) -> float:

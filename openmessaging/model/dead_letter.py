@@ -24,9 +24,9 @@ TRACEBACK_BYTES = 4_000
 TRACEBACK_MARK = "\n--- traceback ---\n"
 """Separates the two in the `reason` of a nack, so that drivers and the protocol need no second field."""
 PREPARED_GROUP = "prepared"
-"""Stands for the group in the name of the dead-letter queue of prepared messages, which no group has received."""
+"""The group name in `QUEUE.prepared.dead-letter`, the queue for prepared messages that were given up."""
 DUE = f"{PREFIX}due"
-"""Property with the due time of a delayed prepared message, before which a redrive does not deliver it."""
+"""Property with the due time of a delayed prepared message. A redrive does not deliver it before that time."""
 
 
 def end_of(traceback: str) -> str:
@@ -47,44 +47,51 @@ def gained(
 ) -> dict[str, PropertyValue]:
     """The properties added to a dead letter: reason, origin (`offset` None if unknown), delivery count and time."""
     reason, _, traceback = reason.partition(TRACEBACK_MARK)
-    facts: dict[str, PropertyValue] = {
-        f"{PREFIX}reason": reason[:REASON_CHARACTERS],
-        f"{PREFIX}queue": queue,
-        f"{PREFIX}group": group,
-        f"{PREFIX}partition": partition,
-        f"{PREFIX}delivery-count": attempt,
-        f"{PREFIX}time": now_ms,
+    facts: dict[str, PropertyValue | None] = {
+        "reason": reason[:REASON_CHARACTERS],
+        "queue": queue,
+        "group": group,
+        "partition": partition,
+        "delivery-count": attempt,
+        "time": now_ms,
+        "offset": offset,
     }
-    if offset is not None:
-        facts[f"{PREFIX}offset"] = offset
+    properties = _prefixed(facts)
     if traceback:
-        facts[TRACEBACK] = end_of(traceback)
-    return facts
+        properties[TRACEBACK] = end_of(traceback)
+    return properties
 
 
 def gained_undecided(
     reason: str, queue: str, partition: int | None, transaction_id: str, producer: str, now_ms: int
 ) -> dict[str, PropertyValue]:
-    """The properties added to a prepared message that is given up. It names no group, so a redrive reaches them all."""
-    facts: dict[str, PropertyValue] = {
-        f"{PREFIX}reason": reason,
-        f"{PREFIX}queue": queue,
-        f"{PREFIX}transaction": transaction_id,
-        f"{PREFIX}producer": producer,
-        f"{PREFIX}time": now_ms,
+    """Return the properties that are added to a prepared message when it is given up.
+
+    They name no group, so a redrive delivers the message to all groups.
+    """
+    facts: dict[str, PropertyValue | None] = {
+        "reason": reason,
+        "queue": queue,
+        "transaction": transaction_id,
+        "producer": producer,
+        "time": now_ms,
+        "partition": partition,
     }
-    if partition is not None:
-        facts[f"{PREFIX}partition"] = partition
-    return facts
+    return _prefixed(facts)
+
+
+def _prefixed(facts: Mapping[str, PropertyValue | None]) -> dict[str, PropertyValue]:
+    """Turn facts into `dead-letter.*` properties, and leave out those that are None."""
+    return {f"{PREFIX}{name}": value for name, value in facts.items() if value is not None}
 
 
 def is_undecided(properties: Mapping[str, Any]) -> bool:
-    """Whether a dead letter is a prepared message that was given up."""
+    """Return whether a dead letter is a prepared message that was given up."""
     return f"{PREFIX}transaction" in properties
 
 
 def undecided_warning(transaction_id: str, queue: str, reason: str) -> str:
-    """The line of the log for a prepared message that was given up."""
+    """Return the warning that is logged when a prepared message is given up."""
     return (
         f"the prepared message of the transaction {transaction_id} is now a dead letter, because {reason}. "
         f"See `oms dead-letter list {queue} {PREPARED_GROUP}`, and redrive it if its work was done"

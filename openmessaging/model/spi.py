@@ -635,9 +635,10 @@ class PreparedMessages(Protocol):
     async def poll_checks(self, producer: str, max_messages: int, asker: str, held: Sequence[str]) -> list[InDoubt]:
         """As `check_transactions`, for a producer that names itself and the transactions that it holds open.
 
-        `asker` is a random name of that one producer. The checks of a `held` transaction go only to it and are not
-        counted, until it leaves the transaction out or has not called for five seconds. Each check of the producer id
-        `default` goes to every asker, since they may be unrelated programs.
+        `asker` is a random name that identifies this one producer. The checks of a `held` transaction go only to this
+        producer and are not counted. That ends when a later call leaves the transaction out, or after five seconds
+        without a call. Each check of the producer id `default` goes to every producer that has that id, since they may
+        belong to unrelated programs.
         """
 
     async def list_transactions(self) -> list[InDoubt]:

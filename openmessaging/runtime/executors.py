@@ -106,7 +106,7 @@ def _locate_psycopg(connection: Any) -> Address:
 
 
 def _psycopg_in_transaction(connection: Any) -> bool:
-    is_idle = connection.info.transaction_status == 0  # This is libpq's number, which both versions pass on.
+    is_idle = connection.info.transaction_status == 0  # This is libpq's PQTRANS_IDLE, in psycopg 2 and 3.
     return not (connection.autocommit and is_idle)
 
 

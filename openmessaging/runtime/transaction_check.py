@@ -48,8 +48,8 @@ class TransactionStateCheckContext:
     def rollback(self) -> None:
         """Drop the message: its local transaction was rolled back.
 
-        This counts as `unknown` while the producer holds the transaction open. For a producer without a producer id, it
-        also does if another producer or process has prepared the message.
+        A rollback is treated as `unknown` while your program still has the undecided result of `prepare`. If the
+        producer has no producer id, it is also treated as `unknown` for messages that another producer has prepared.
         """
         self.decision = False
 
@@ -63,31 +63,39 @@ CheckFunction = Callable[[Message, TransactionStateCheckContext], Any]
 
 
 class OwnTransactions:
-    """Tells the prepared messages of one producer from those of others, and knows which are still open."""
+    """The transactions that one producer has prepared.
+
+    A transaction is open, or *held*, until the program decides it or drops its `TransactionalResult`. The producer
+    lists these transactions in each poll, so that the broker asks no other producer about them.
+    """
 
     def __init__(self) -> None:
         self.asker = secrets.token_hex(8)
-        """The producer's random name. Its transaction ids begin with it, so no list of them has to be kept."""
+        """The producer's random name. Its transaction ids begin with it, so it recognises them without a list."""
         self._held: dict[str, weakref.ref[object]] = {}
 
     def new_id(self) -> str:
-        """Draw a transaction id."""
+        """Return a new, random transaction id."""
         return self.asker + secrets.token_hex(8)
 
     def hold(self, transaction_id: str, result: object) -> None:
-        """Count a transaction as open, until it is released or the program lets go of its result."""
+        """Hold a transaction open until `release` is called or `result` is garbage collected."""
         self._held[transaction_id] = weakref.ref(result, lambda _: self.release(transaction_id))
 
     def release(self, transaction_id: str) -> None:
-        """Leave a transaction to the checks."""
+        """Stop holding a transaction, so that a transaction check may decide it."""
         self._held.pop(transaction_id, None)
 
     def held(self) -> list[str]:
-        """The ids of the open transactions."""
-        return list(self._held.copy())
+        """Return the ids of the open transactions."""
+        return list(self._held.copy())  # The garbage collector or another thread may release one at any time.
 
     def may_roll_back(self, transaction_id: str, producer_id: str) -> bool:
-        """Whether a listener's rollback counts. It does not if the listener may merely not know the outcome."""
+        """Return whether the check listener may roll a transaction back.
+
+        A listener often answers with a rollback because it has found no record. That proves nothing while the work is
+        still running, or if the message may belong to an unrelated program that also has no producer id.
+        """
         if transaction_id in self._held:
             return False
         return producer_id != SHARED_PRODUCER_ID or transaction_id.startswith(self.asker)

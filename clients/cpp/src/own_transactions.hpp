@@ -10,10 +10,11 @@
 
 namespace oms::detail {
 
-/// The id of all producers that were given none. Unrelated programs may have it in common.
+/// The default producer id. Unrelated programs share it if they do not set an id of their own.
 inline constexpr std::string_view shared_producer_id = "default";
 
-/// Tells the prepared messages of one producer from those of others, and knows which are still open.
+/// The transactions that one producer has prepared. The producer lists the open ones in each poll, so that the server
+/// asks no other producer about them.
 class OwnTransactions {
 public:
     explicit OwnTransactions(std::string asker) : asker_(std::move(asker)) {}
@@ -36,7 +37,9 @@ public:
         return {open_.begin(), open_.end()};
     }
 
-    /// Whether a listener's rollback counts. It does not if the listener may merely not know the outcome.
+    /// Whether the check listener may roll a transaction back. A listener often answers with a rollback because it has
+    /// found no record. That proves nothing while the work is still running, or if the message may belong to an
+    /// unrelated program that also has no producer id.
     [[nodiscard]] bool may_roll_back(const std::string& id, std::string_view producer_id) const {
         const std::lock_guard lock{mutex_};
         if (open_.contains(id)) return false;

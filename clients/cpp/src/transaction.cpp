@@ -32,7 +32,7 @@ void answer_check(Client& client, const ProducerOptions& options, OwnTransaction
                          .last = 1},
                         nullptr, messages);
 
-        // This is settled first, because the work may end between the listener's lookup and its answer.
+        // This must be known before the listener runs. The work may finish just after the listener has found no record.
         const bool may_roll_back = own.may_roll_back(doubt.transaction_id, options.producer_id);
         const Decision decision = options.transaction_state_check_listener(messages.at(0));
         if (decision == Decision::unknown || (decision == Decision::rollback && !may_roll_back)) return;
@@ -56,7 +56,7 @@ std::vector<wire::InDoubt> poll_checks(Client& client, const std::string& produc
     } catch (const RuntimeException& refusal) {
         if (refusal.field() != "operation") throw;
     }
-    // Servers up to 0.5.0 know no holds.
+    // Servers up to 0.5.0 do not have `poll_checks`.
     return client.call(wire::op::CheckTransactions{producer_id, count}, client.deadline({.stop = stop}));
 }
 
@@ -84,8 +84,9 @@ void answer_checks(const std::shared_ptr<Client>& client, const ProducerOptions&
                    const std::stop_token& stop) {
     if (options.producer_id == shared_producer_id) {
         client->log(LogLevel::warning,
-                    "a producer has a check listener but no producer_id. It may be asked about the prepared messages "
-                    "of other programs, so its listener can roll back only those that it has prepared itself");
+                    "a producer has a check listener but no producer_id. It shares its checks with all such programs: "
+                    "their listeners can commit its prepared messages, and its own can roll back only those that it "
+                    "has prepared itself");
     }
 
     const TransactionCheck& times = options.transaction_check;
@@ -220,7 +221,7 @@ struct TransactionalResult::State {
                 "Prepare a new message.");
         }
 
-        own->release(transaction_id);  // The work is over. If the decision is lost, a check has to find it out.
+        own->release(transaction_id);  // If the call fails, a check must be able to decide the message instead.
         client->call(wire::op::EndTransaction{transaction_id, wanted == Decision::commit}, client->deadline(wait));
         decision = wanted;
     }

@@ -3,7 +3,8 @@
 Each is a batch in the hidden prepared partition. One entry removes it from there and, on commit, copies its bytes to
 the queue. Transaction checks are logged too, so their count and times survive a restart.
 
-A message that nobody decides is given up: its entry is a rollback that also stores a dead letter.
+A message that is still undecided when its checks or its time run out is *given up*. One entry then stores it as a dead
+letter and rolls it back.
 
 Source: runtime interface 1.0.0, "prepare" and "transaction state check listener"; times, limit and memory are ours.
 """
@@ -34,9 +35,9 @@ if TYPE_CHECKING:
 
 _LOG = logging.getLogger("openmessaging.store")
 _NO_ROOM_RETRY_MS = 10_000
-"""When to try again if the entry with a dead letter was refused, as on a full disk."""
+"""The time until a message is given up again if the entry with its dead letter is refused, as on a full disk."""
 _FAILURE_RETRY_MS = 600_000
-"""When to try again if a dead letter cannot be made, which takes an operator to put right."""
+"""The time until the next attempt if a dead letter cannot be built. It is long, since an operator has to step in."""
 
 
 def decide_prepare(engine: Engine, now_ms: int, preparation: Preparation) -> Entry:
@@ -101,9 +102,12 @@ def decide_end(engine: Engine, now_ms: int, transaction_id: str, commit: bool) -
         )
 
     draft = Draft(engine, engine.limits, now_ms)
-    state.giving_up.pop(transaction_id, None)
-    may_be_a_guess = not commit and transaction_id in state.shown_to_strangers
-    if may_be_a_guess and prepared.queue.partition("://")[0] in engine.namespaces:
+    state.giving_up.pop(transaction_id, None)  # An attempt to give the message up may have been refused.
+
+    # An unrelated program may roll back a message only because it does not know it, so the message is kept.
+    may_be_a_guess = not commit and transaction_id in state.checked_anonymously
+    has_namespace = prepared.queue.partition("://")[0] in engine.namespaces
+    if may_be_a_guess and has_namespace:
         _give_up(engine, draft, prepared, "it was rolled back after a check by a producer without a producer id")
         return draft.entry()
 
@@ -125,14 +129,15 @@ def decide_checks(engine: Engine, now_ms: int, producer: str, count: int) -> Ent
 
 
 def uncounted_checks(engine: Engine, now_ms: int, producer: str, asker: str, count: int) -> list[Prepared]:
-    """Up to `count` checks for one asker that need no entry, of about `READ_BYTES` in all."""
-    return _within(engine, islice(engine.prepared.uncounted(producer, asker, now_ms, count), max(count, 0)))
+    """Return up to `count` messages for a producer's uncounted checks, of about `READ_BYTES` in all."""
+    due = engine.prepared.uncounted(producer, asker, now_ms, count)
+    return _within(engine, islice(due, max(count, 0)))
 
 
 def give_up_overdue(engine: Engine, now_ms: int) -> Entry | None:
-    """Make dead letters of the messages whose checks or time have run out; None if there are none.
+    """Return the entry that gives up the messages whose checks or time have run out, or None if there are none.
 
-    A message whose dead letter cannot be stored stays undecided.
+    A message whose dead letter cannot be stored stays undecided, and is tried again later.
     """
     state = engine.prepared
     state.release_lapsed(now_ms)
@@ -142,11 +147,12 @@ def give_up_overdue(engine: Engine, now_ms: int) -> Entry | None:
         transaction_id = prepared.transaction_id
         try:
             _give_up(engine, draft, prepared, _why_overdue(prepared))
-        except OMSRuntimeException as failure:  # It is damaged, or its namespace was deleted.
+        except OMSRuntimeException as failure:  # The message is damaged, or its namespace was deleted.
             _LOG.error("the transaction %s stays undecided, since it cannot be given up: %s", transaction_id, failure)
             state.postpone_end(transaction_id, now_ms + _FAILURE_RETRY_MS)
             continue
 
+        # This matters only if the entry is refused. Without it, every tick would build the same entry again.
         state.postpone_end(transaction_id, now_ms + _NO_ROOM_RETRY_MS)
         if draft.room <= 0:
             break
@@ -154,6 +160,7 @@ def give_up_overdue(engine: Engine, now_ms: int) -> Entry | None:
 
 
 def _why_overdue(prepared: Prepared) -> str:
+    """Return the reason that the dead letter of an overdue message gives."""
     if prepared.checks < prepared.limit:
         reason = f"its time ran out without a decision, after {prepared.checks} checks"
     else:
@@ -176,13 +183,16 @@ def _give_up(engine: Engine, draft: Draft, prepared: Prepared, reason: str) -> N
     timing = _directed(prepared).get("timing")
     if timing is not None and timing.dues is not None:
         facts[dead_letter.DUE] = unpack_times(timing.dues, 1)[0]
+
     record.properties = {**(record.properties or {}), **facts}
-    (record.headers or {}).pop("expireTime", None)  # The dead letter would expire too.
+    if record.headers:
+        record.headers.pop("expireTime", None)  # Otherwise the dead letter would expire with the message.
     (batch,) = batches([record], draft.now_ms)
 
     name = dead_letter.queue_of(prepared.queue, dead_letter.PREPARED_GROUP)
     if not draft.has_queue(name):
         draft.create_queue(name, 1, {}, limited=False)
+
     draft.place(name, 0, batch)
     draft.operations.append(ops.Decide(prepared.transaction_id, False))
     engine.prepared.giving_up[prepared.transaction_id] = reason

@@ -1,6 +1,8 @@
 """The state of prepared messages: undecided ones and recent outcomes. The decisions are in `prepared`.
 
-Who holds a message, and who has seen its latest check, is soft state, which a restart forgets.
+A transaction check is *counted* if it uses up one of the message's `limit` checks. Only those are logged. There are two
+kinds of uncounted checks: those that go to a message's holder (see `holds`), and the copies of a counted check that go
+to all other producers without a producer id. A restart forgets the holds, and which producers have had a copy.
 """
 
 from __future__ import annotations
@@ -73,19 +75,22 @@ class PreparedMessages:
         self.decided: dict[str, bool] = {}
         """Whether it was committed; the oldest first."""
         self._ends: Deadlines[int] = Deadlines()
-        """When each is given up."""
+        """The time at which each message is given up, in ms."""
         self._checks: dict[str, Deadlines[int]] = {}
         """The next checks of the messages that nobody holds, by producer id."""
 
         self._holds = Holds()
         self._quiet_until_ms = 0
-        """Until then, no check is counted and nothing is given up."""
+        """Before this time no check is counted and no message is given up. See `wait_for_holders`."""
         self._shown_to: dict[str, set[str]] = {}
-        """For the checked messages of the shared producer id: the askers that have had the latest check."""
-        self.shown_to_strangers: set[str] = set()
-        """Messages of the shared producer id whose check went to a client that may roll back what it does not know."""
+        """For each checked message of the shared producer id, the producers that have received its latest check."""
+        self.checked_anonymously: set[str] = set()
+        """The messages of the shared producer id whose check went to a client that did not name itself.
+
+        HTTP clients and clients up to 0.5.0 are such clients. They may roll back the message of an unrelated program.
+        """
         self.giving_up: dict[str, str] = {}
-        """The reason for each dead letter whose entry is decided, but not applied yet."""
+        """Why each message is being given up. It is kept until the entry is applied, and then logged as a warning."""
 
     def open(self, partition_id: int, start: int = 0, end: int = 0) -> PreparedPartition:
         """Create the prepared partition."""
@@ -123,7 +128,8 @@ class PreparedMessages:
         self._cancel_check(prepared)
         self._holds.discard(transaction_id)
         self._shown_to.pop(transaction_id, None)
-        self.shown_to_strangers.discard(transaction_id)
+        self.checked_anonymously.discard(transaction_id)
+
         reason = self.giving_up.pop(transaction_id, None)
         if reason is not None and not committed:
             _LOG.warning("%s", undecided_warning(transaction_id, prepared.queue, reason))
@@ -135,12 +141,12 @@ class PreparedMessages:
             self.prepared_partition.undecided.remove(prepared.offset, prepared.offset + 1)
 
     def next_end(self) -> int | None:
-        """When the next message is given up or the next hold lapses, in ms."""
+        """Return when the next message is given up or the next hold lapses, in ms."""
         times = [time for time in (self._ends.earliest(), self._holds.next_lapse()) if time is not None]
         return max(min(times), self._quiet_until_ms) if times else None
 
     def release_lapsed(self, now_ms: int) -> None:
-        """Leave the messages of silent holders to the checks."""
+        """End the holds that were not renewed in time, so that other producers are asked about their messages."""
         if now_ms < self._quiet_until_ms:
             return
 
@@ -148,13 +154,13 @@ class PreparedMessages:
             self._release(transaction_id)
 
     def overdue(self, now_ms: int) -> list[Prepared]:
-        """The messages whose checks or time have run out."""
+        """Return the messages that must be given up, because they have had all their checks or have expired."""
         if now_ms < self._quiet_until_ms:
             return []
         return [self.waiting[transaction_id] for transaction_id in self._ends.due(now_ms, _AT_ONCE)]
 
     def postpone_end(self, transaction_id: str, until_ms: int) -> None:
-        """Keep an overdue message out of `overdue` for a while."""
+        """Put off the next attempt to give up an overdue message."""
         self._ends.put(transaction_id, until_ms)
 
     def due(self, producer: str, now_ms: int, count: int) -> list[Prepared]:
@@ -167,12 +173,15 @@ class PreparedMessages:
         return sorted(found, key=lambda each: each.offset)
 
     def hold(self, producer: str, asker: str, held: Iterable[str], now_ms: int) -> None:
-        """Replace the transactions that an asker holds open. Those of other producer ids are ignored."""
+        """Record that a producer now holds exactly the transactions `held`, and renew these holds.
+
+        Transactions that are already decided, or that belong to another producer id, are ignored.
+        """
         named = set(held)
-        for transaction_id in self._holds.of(asker) - named:
+        for transaction_id in self._holds.held_by(asker) - named:
             self._release(transaction_id)
 
-        for transaction_id in named.difference(self._holds.of(asker)):
+        for transaction_id in named.difference(self._holds.held_by(asker)):
             prepared = self.waiting.get(transaction_id)
             if prepared is None or prepared.producer != producer:
                 continue
@@ -180,19 +189,23 @@ class PreparedMessages:
             self._holds.add(transaction_id, asker)
             self._set_deadlines(prepared)
             if prepared.limit:
-                self._holds.ask_at(transaction_id, prepared.next_ms)
+                self._holds.schedule_check(transaction_id, prepared.next_ms)
 
         self._holds.renew(asker, now_ms)
 
     def wait_for_holders(self, resumed_ms: int) -> None:
-        """Give producers the time to tell again what they hold, after a restart, a fail-over or a stall."""
+        """Count no check and give up no message for `HOLD_MS` after `resumed_ms`.
+
+        After a restart, a fail-over or a stall, the holds are lost or stale. Producers need this time to renew them.
+        """
         if self.waiting:
             self._quiet_until_ms = max(self._quiet_until_ms, resumed_ms + HOLD_MS)
 
     def uncounted(self, producer: str, asker: str, now_ms: int, count: int) -> Iterator[Prepared]:
-        """The checks that an asker gets beside those that are `due`.
+        """Yield the messages about which a producer is asked without counting the check.
 
-        These are the checks of what it holds, and the checks of the shared producer id that others have had before it.
+        These are the messages that it holds, when their checks are due. A producer with the shared id also gets each
+        check that another such producer has fetched first, because that one may belong to an unrelated program.
         """
         for transaction_id in self._holds.due(asker, now_ms, count):
             prepared = self.waiting[transaction_id]
@@ -206,17 +219,17 @@ class PreparedMessages:
                 yield self.waiting[transaction_id]
 
     def note_shown(self, prepared: Prepared, asker: str | None, now_ms: int, *, counted: bool) -> None:
-        """Note that a check goes to an asker, or with None to a client that does not name itself."""
+        """Record that a message's check is sent to a producer. `asker` is None if the client did not name itself."""
         transaction_id = prepared.transaction_id
-        if transaction_id in self._holds:  # Only its holder is asked.
-            self._holds.ask_at(transaction_id, now_ms + prepared.interval_ms)
+        if transaction_id in self._holds:  # The check of a held message always goes to its holder.
+            self._holds.schedule_check(transaction_id, now_ms + prepared.interval_ms)
 
         if prepared.producer != SHARED_PRODUCER_ID:
             return
         if counted:
             self._shown_to[transaction_id] = set()
         if asker is None:
-            self.shown_to_strangers.add(transaction_id)
+            self.checked_anonymously.add(transaction_id)
         elif transaction_id in self._shown_to:
             self._shown_to[transaction_id].add(asker)
 
@@ -227,6 +240,7 @@ class PreparedMessages:
         self.decided.update(decided)
 
     def _set_deadlines(self, prepared: Prepared) -> None:
+        """Schedule a message's next counted check, and the time at which it is given up."""
         transaction_id = prepared.transaction_id
         if transaction_id in self._holds:
             self._ends.put(transaction_id, prepared.expire_ms)

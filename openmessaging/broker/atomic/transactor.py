@@ -90,13 +90,18 @@ class Transactor:
     def checks(
         self, producer: str, max_messages: int, asker: str | None = None, held: Sequence[str] = ()
     ) -> list[InDoubt]:
-        """Issue due transaction checks; they are recorded with the next sync. See `Driver.poll_checks`."""
+        """Renew a producer's holds, and return the transaction checks that are due for it.
+
+        The arguments are those of `Driver.poll_checks`. Without an `asker`, this is `Driver.check_transactions`.
+        Counted checks become durable with the next sync.
+        """
         runner = self._runner
         with runner.lock:
             now_ms = runner.tick_locked()
             engine = runner.engine
             if asker is not None:
-                engine.prepared.hold(producer, asker, held[-engine.limits.max_prepared :], now_ms)
+                newest = held[-engine.limits.max_prepared :]  # A longer list would only keep the lock for longer.
+                engine.prepared.hold(producer, asker, newest, now_ms)
 
             found = self._count_checks_locked(now_ms, producer, max_messages)
             counted = bool(found)
@@ -113,6 +118,7 @@ class Transactor:
         return due
 
     def _count_checks_locked(self, now_ms: int, producer: str, max_messages: int) -> list[Prepared]:
+        """Log the counted checks that are due for a producer id, and return their messages."""
         runner = self._runner
         entry = prepared.decide_checks(runner.engine, now_ms, producer, max_messages)
         if entry.operations:

@@ -218,7 +218,7 @@ def _locks(index: GroupIndex, subject: str) -> Iterator[tuple[str, int]]:
 
 
 def _is_fresh(index: GroupIndex, taken_ms: int) -> bool:
-    """Return whether a lock still holds without a job."""
+    """Return whether a lock was taken so recently that it counts although its job is not stored yet."""
     return taken_ms > 0 and abs(index.now_ms - taken_ms) < LOCK_SECONDS * 1000
 
 

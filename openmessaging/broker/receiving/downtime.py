@@ -24,7 +24,7 @@ RESUME_GRACE_MS = 5_000
 def extend_leases(runner: Runner, opening_ms: int) -> None:
     """Move deadlines by the downtime. Call it before the first tick; `opening_ms` is when recovery began."""
     with runner.lock:
-        if runner.replicated:
+        if runner.replicated:  # A new leader does not know which prepared messages the producers hold.
             runner.engine.prepared.wait_for_holders(runner.clock.now_ms())
         if not _has_resumable_leases(runner):
             return
@@ -53,9 +53,10 @@ def extend_after_stall_locked(runner: Runner, stalled_ms: int, now_ms: int) -> N
 
 
 def wait_for_holders(runner: Runner, opened_ms: int) -> None:
-    """Give the clients of a store that opened at `opened_ms` time to tell which prepared messages they still hold.
+    """Give the producers of a store that opened at `opened_ms` time to renew their holds on prepared messages.
 
-    A store without clients does not wait, so that a program which runs only briefly gets its checks.
+    This is called only for a store that serves other processes. Otherwise no hold can have outlived the previous owner,
+    and a program that runs only briefly would never get its transaction checks.
     """
     with runner.lock:
         runner.engine.prepared.wait_for_holders(opened_ms)

@@ -110,7 +110,7 @@ class SharingServer:
             from openmessaging.endpoint.native.server import Server
             from openmessaging.endpoint.native.settings import Limits
 
-            # A client that comes right after the opening may have lost the previous owner, and so may others.
+            # If the store has only just opened, its clients may come from the previous owner with work still running.
             downtime.wait_for_holders(self._store.runner, self._opened_ms)
             self._store.maintenance.snapshot_entries = FAILOVER_SNAPSHOT_ENTRIES
             # A command that only reads has switched this off for itself, and not for the programs that join it.

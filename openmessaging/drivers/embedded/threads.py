@@ -108,7 +108,7 @@ class BlockingEmbeddedDriver(Admin, BackupAdmin, DriverDefaults):
         return self.transactor.checks(producer, max_messages)
 
     def poll_checks(self, producer: str, max_messages: int, asker: str, held: Sequence[str]) -> list[InDoubt]:
-        """Note the transactions that a producer holds open, and return the checks that are due for it."""
+        """Record the transactions that a producer holds open, and return the checks that are due for it."""
         return self.transactor.checks(producer, max_messages, asker, held)
 
     def list_transactions(self) -> list[InDoubt]:

@@ -156,7 +156,7 @@ class RocketmqDriver(PartialDriver):
         return await self._prepared.asked(producer, max_messages)
 
     async def poll_checks(self, producer: str, max_messages: int, asker: str, held: Sequence[str]) -> list[InDoubt]:
-        """As `check_transactions`. Holds count only within this access point, since brokers choose whom they ask."""
+        """Return the pending checks. Holds work only within this access point, as the brokers choose whom to ask."""
         self._prepared.hold(asker, held)
         return await self._prepared.asked(producer, max_messages, asker)
 

@@ -6,8 +6,8 @@ sent at the broker's next transaction check.
 A broker checks with any registered producer of the topic. The name server stores the topics of each producer id, so
 that a new process gets the checks for transactions that an earlier one left open.
 
-Brokers set a message aside after their last check, where no redrive finds it. So it is given up at that check at the
-latest: its dead letter is stored first, and then it is rolled back.
+After their last check, the brokers move a message to an internal topic, where no redrive finds it. So the driver gives
+the message up at that check at the latest: it stores a dead letter, and then rolls the message back.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ class _HalfMessage(msgspec.Struct):
     decision: bool | None = None
     checks: int = 0
     giving_up: bool = False
-    """Whether its dead letter is being stored, or is stored."""
+    """Whether the message is being given up, or has been."""
 
 
 class Prepared:
@@ -67,7 +67,7 @@ class Prepared:
         self._sender = sender
         self._last_check = last_check
         self._holders: dict[str, str] = {}
-        """The asker that holds each open transaction."""
+        """The name of the producer that holds each open transaction, by transaction id."""
         self._proxy = proxy
         self._brokers = brokers
         self._topics = topics
@@ -158,12 +158,12 @@ class Prepared:
             return  # expired on the proxy; the broker will send a check
 
     def hold(self, asker: str, held: Sequence[str]) -> None:
-        """Replace the transactions that a producer holds open. Other access points do not learn of them."""
+        """Record that a producer now holds exactly the transactions `held`. Other access points do not see this."""
         of_others = {transaction_id: holder for transaction_id, holder in self._holders.items() if holder != asker}
         self._holders = of_others | dict.fromkeys(held, asker)
 
     async def asked(self, producer: str, maximum: int, asker: str | None = None) -> list[InDoubt]:
-        """The transaction checks for a producer id since the last call, except of what another asker holds."""
+        """Return the new transaction checks for a producer id, except those that another producer holds."""
         now = time.monotonic()
         if self._brokers is not None and now > self._looked.get(producer, -_LOOKUP_INTERVAL) + _LOOKUP_INTERVAL:
             self._looked[producer] = now
@@ -200,7 +200,9 @@ class Prepared:
         if half.decision is not None:
             self._proxy.spawn(partial(self._send_decision, half))
             return
-        if not producer or half.giving_up:  # Without a producer id, another library has prepared it.
+
+        is_from_another_library = not producer
+        if is_from_another_library or half.giving_up:
             return
 
         is_over_limit = limit.isdecimal() and half.checks > int(limit)

@@ -88,7 +88,7 @@ class Sender:
         return [outcomes[index] for index in range(len(batches))]
 
     async def put_anywhere(self, batches: Sequence[OutgoingBatch]) -> list[Outcome]:
-        """As `put`, to any partition."""
+        """Store batches as `put` does, but ignore the partitions that they name."""
         return await self.put([msgspec.structs.replace(batch, partition=None) for batch in batches])
 
     def _written(self, topic: Topic, index: int, batch: OutgoingBatch) -> list[Outgoing]:

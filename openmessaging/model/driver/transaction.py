@@ -11,7 +11,7 @@ from openmessaging.model.driver.routing import RouteResult
 from openmessaging.model.spi import OutgoingBatch
 
 SHARED_PRODUCER_ID = "default"
-"""The id of all producers that were given none. Unrelated programs may have it in common."""
+"""The default producer id. Unrelated programs share it if they do not set an id of their own."""
 
 
 class Settlement(msgspec.Struct, frozen=True, gc=False):

@@ -17,7 +17,7 @@ from openmessaging.model.arguments.keywords import Properties, ReceiveOptions, S
 from openmessaging.model.arguments.other_words import explains_attributes, unknown_keyword
 from openmessaging.model.arguments.signatures import shows_options
 from openmessaging.model.destination import DEFAULT_NAMESPACE, check_name, check_namespace, full_name
-from openmessaging.model.driver.transaction import TransactionCheck
+from openmessaging.model.driver.transaction import SHARED_PRODUCER_ID, TransactionCheck
 from openmessaging.model.errors import OMSDestinationException, OMSRuntimeException
 from openmessaging.model.message import VERSION, Message
 from openmessaging.model.spi import Backoff, Capability, GroupConfig, Traits
@@ -379,8 +379,9 @@ class AccessPoint(Openable):
             name: A name makes sends idempotent across reconnects and restarts. When another producer starts with the
                 same name, this one is fenced: all its further sends fail. Default: no name.
             producer_id: Producers with the same id answer the transaction checks for each other's prepared messages.
-                Default: the attribute `PRODUCER_ID`, or else `default`. Unrelated programs may share that one, so
-                with it a listener can roll back only what this producer has prepared.
+                Default: the attribute `PRODUCER_ID`, or else `default`. Unrelated programs may share the id `default`.
+                With it, a listener can roll back only the messages that this producer has prepared, but it can commit
+                those of any program.
             transaction_state_check_listener: Decides whether to commit a prepared message that is in doubt. `prepare`
                 requires this listener. Default: none.
             transaction_check: When and how often that listener is called. Default: `TransactionCheck()`.
@@ -671,7 +672,7 @@ class AccessPoint(Openable):
         Raises:
             OMSRuntimeException: The id is invalid (`ErrorKind.BAD_ARGUMENT`).
         """
-        return check_name(given or self._attributes.get("PRODUCER_ID", DEFAULT_GROUP), "producer_id")
+        return check_name(given or self._attributes.get("PRODUCER_ID", SHARED_PRODUCER_ID), "producer_id")
 
     async def startup(self) -> None:
         """Open the connection. This does nothing if it is already open.

@@ -1,4 +1,4 @@
-"""Prepared messages whose outcome nobody knows: who is asked, what is counted, and what becomes of them."""
+"""Tests which producer is asked about an undecided prepared message, which checks count, and when it is given up."""
 
 from unittest.mock import patch
 

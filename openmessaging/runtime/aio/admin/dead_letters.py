@@ -79,7 +79,9 @@ def _moves(driver: Driver) -> bool:
 
 
 async def dead_letter_queue(driver: Driver, queue: str, group: str) -> str:
-    """The name of a group's dead-letter queue, or of that for the prepared messages that were given up.
+    """Return the name of a group's dead-letter queue.
+
+    The group `prepared` need not exist. That name stands for the prepared messages that were given up.
 
     Raises `Code.DESTINATION_NOT_FOUND`.
     """
@@ -100,7 +102,7 @@ def _is_for_prepared(driver: Driver, group: str) -> bool:
 
 async def other_groups_warning(driver: Driver, queue: str, group: str, target: str | None) -> str | None:
     """Name the groups that have had a group's dead letters and would get them again by a redrive; None without any."""
-    if _is_for_prepared(driver, group):  # No group has had them.
+    if _is_for_prepared(driver, group):  # No group has received a prepared message that was given up.
         return None
 
     info = await driver.describe_queue(queue)

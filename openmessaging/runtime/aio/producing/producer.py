@@ -408,8 +408,8 @@ class Producer(Service):
         transaction state check listener of a producer with the same producer id decides. That works even after the
         producer or the broker has restarted. `TransactionCheck` sets when the listener is asked.
 
-        Keep the result while you do the work: until then, no check rolls the message back. A message that no check
-        decides becomes a dead letter, which `ResourceManager.redrive(queue, "prepared")` delivers.
+        Keep the result while you do the work. As long as you have it, no check rolls the message back. A message that
+        no check decides becomes a dead letter, which `ResourceManager.redrive(queue, "prepared")` delivers.
 
         Returns:
             The prepared message, with its `transaction_id`.

@@ -57,7 +57,7 @@ _AT_ONCE = 32
 _GRACE = 5.0
 """Seconds that stopping waits for a check that runs."""
 _UPGRADE_INTERVAL = 30.0
-"""Seconds after which a server without `poll_checks`, as up to 0.5.0, is tried again."""
+"""Seconds until `poll_checks` is tried again on a server that lacks it, in case that server was upgraded."""
 
 
 class Transaction:
@@ -241,7 +241,7 @@ class Preparer:
         batch, origin = self.packer.pack(name, partition, (marked,), attributes_of((marked,)), timed, priority)
         preparation = Preparation(batch, transaction_id, self.producer_id, self.times)
 
-        # The hold comes first, since a check may arrive before the answer does.
+        # The result holds the transaction open. It is created first, because a check may arrive before `prepare` ends.
         result = TransactionalResult(self.driver, origin.header("messageId", 0), transaction_id, self.own)
         try:
             await call_within(self.timeout, self.driver.prepare, preparation)
@@ -298,7 +298,8 @@ class TransactionalResult:
 
         try:
             await call(self._driver.end_transaction, self.transaction_id, wanted is TransactionState.COMMITTED)
-        finally:  # The work is over. If the decision was lost, a check has to find it out.
+        finally:
+            # The hold also ends if the call fails, so that a check can decide the message instead.
             self._own.release(self.transaction_id)
         self.state = wanted
 
@@ -313,17 +314,12 @@ class Checker:
     """
 
     def __init__(
-        self,
-        driver: Driver,
-        producer_id: str,
-        check: CheckFunction,
-        times: TransactionCheck,
-        own: OwnTransactions | None = None,
+        self, driver: Driver, producer_id: str, check: CheckFunction, times: TransactionCheck, own: OwnTransactions
     ) -> None:
         self._driver = driver
         self._producer_id = producer_id
         self._check = check
-        self._own = own or OwnTransactions()
+        self._own = own
         self._pause = max(min(times.first, times.interval, 2.0) / 2, 0.005)
         self._is_asking = False
         self._without_holds_until = -inf
@@ -331,9 +327,9 @@ class Checker:
 
         if producer_id == SHARED_PRODUCER_ID:
             logger.warning(
-                "a producer has a check listener but no producer id. It may be asked about the prepared messages of "
-                "other programs, so its listener can roll back only those that it has prepared itself. "
-                "Give create_producer a producer_id"
+                "a producer has a check listener but no producer id. It shares its checks with all such programs: "
+                "their listeners can commit its prepared messages, and its own can roll back only those that it has "
+                "prepared itself. Give create_producer a producer_id"
             )
         self._task = SupervisedTask("transaction-checker", self._run)
         self._holder = SupervisedTask("transaction-holder", self._keep_holds)
@@ -348,24 +344,28 @@ class Checker:
     async def _run(self) -> None:
         while not self._stopped.is_set():
             try:
-                while not self._stopped.is_set() and (checks := await self._poll(_AT_ONCE, self._own.held())):
+                checks = await self._poll(_AT_ONCE, self._own.held())
+                if checks:
                     await self._ask_all(checks)
+                    continue
             except OMSRuntimeException as failure:
                 logger.warning("asking for transaction checks failed, trying again: %s", failure)
             await self._stopped.wait_within(self._pause)
 
+        # The holds are given back, so that other producers can be asked at once. If this fails, they lapse soon.
         if self._own.held():
-            with suppress(OMSRuntimeException):  # The holds also end by themselves.
+            with suppress(OMSRuntimeException):
                 await self._poll(0, [])
 
     async def _keep_holds(self) -> None:
         """Renew the holds while a slow listener keeps `_run` from polling."""
         while not await self._stopped.wait_within(self._pause):
             if self._is_asking and (held := self._own.held()):
-                with suppress(OMSRuntimeException):  # The next poll of `_run` reports it.
+                with suppress(OMSRuntimeException):  # `_run` logs the failure when it polls again.
                     await self._poll(0, held)
 
     async def _poll(self, count: int, held: list[str]) -> list[InDoubt]:
+        """Renew the holds, and return up to `count` checks. Servers up to 0.5.0 have no holds, and only give checks."""
         driver = self._driver
         if monotonic() >= self._without_holds_until:
             try:
@@ -387,7 +387,8 @@ class Checker:
             self._is_asking = False
 
     async def _ask(self, doubt: InDoubt) -> None:
-        # This is settled first, because the work may end between the listener's lookup and its answer.
+        """Call the listener for one message, and send its decision to the broker."""
+        # This must be known before the listener runs. The work may finish just after the listener has found no record.
         may_roll_back = self._own.may_roll_back(doubt.transaction_id, self._producer_id)
 
         context = TransactionStateCheckContext(doubt.transaction_id)
@@ -400,7 +401,9 @@ class Checker:
                 "the check of transaction %s failed: %s", doubt.transaction_id, text_of(failure), exc_info=failure
             )
             return
-        if context.decision is None or not (context.decision or may_roll_back):
+
+        is_ignored_rollback = not context.decision and not may_roll_back
+        if context.decision is None or is_ignored_rollback:
             return
 
         self._own.release(doubt.transaction_id)

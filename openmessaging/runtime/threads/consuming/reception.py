@@ -31,7 +31,7 @@ def is_outage(failure: BaseException) -> bool:
     if not isinstance(failure, OMSRuntimeException) or failure.kind == ErrorKind.CLOSED:
         return False
 
-    # State in a later format counts too, so that messages stay whole for the release that can read it.
+    # State that a later release has written counts as an outage, so that messages wait instead of failing.
     return failure.code in _AWAY or is_later_format(failure)
 
 

@@ -8,7 +8,7 @@ import msgspec
 from msgspec import Meta
 
 from openmessaging.model.destination import check_name, full_name
-from openmessaging.model.driver.transaction import InDoubt, Settlement, TransactionCheck
+from openmessaging.model.driver.transaction import SHARED_PRODUCER_ID, InDoubt, Settlement, TransactionCheck
 from openmessaging.model.errors import bad_argument
 from openmessaging.model.message import Message
 from openmessaging.runtime.aio.producing.atomic_send import send_whole
@@ -83,7 +83,7 @@ class NewTransaction(msgspec.Struct, rename="camel", forbid_unknown_fields=True)
     """Queue name, with or without a namespace."""
     message: NewMessage
     """The message that a commit delivers."""
-    producer: str = "default"
+    producer: str = SHARED_PRODUCER_ID
     """The producer that answers status checks. Give each program its own: all that give none share the default."""
     check: CheckTimes = CheckTimes()
     """When the producer is asked about the transaction if it stays undecided."""
@@ -127,7 +127,7 @@ class TransactionList(msgspec.Struct):
 class TransactionCheckRequest(msgspec.Struct, rename="camel", forbid_unknown_fields=True):
     """A producer's poll for status checks."""
 
-    producer: str = "default"
+    producer: str = SHARED_PRODUCER_ID
     """The name of the producer that answers status checks."""
     max_transactions: Annotated[int, Meta(ge=1, le=100)] = 10
     """The maximum number of transactions to return."""
