@@ -1,4 +1,4 @@
-"""`oms upgrade`."""
+"""`oms upgrade`: upgrades PostgreSQL's schema, and ends the format of 0.4.0 on PostgreSQL and Redis."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import asyncio
 import logging
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import cast
+from functools import partial
 
 import click
 import msgspec
@@ -14,7 +14,6 @@ import msgspec
 from openmessaging.cli.options import confirm, connection, store_options, yes_option
 from openmessaging.cli.output import counted, print_json
 from openmessaging.model.access_point import UPGRADE_AT, UpgradeTime
-from openmessaging.model.jobs.table import JobTable
 from openmessaging.model.spi import Capability
 from openmessaging.runtime.aio.access_point import connect
 from openmessaging.runtime.drivers import resolve
@@ -31,7 +30,7 @@ class Report(msgspec.Struct):
     old_queues: list[str] = []
     """The state queues that only 0.4.0 reads. If the upgrade was finished, they are deleted."""
     kept_queues: list[str] = []
-    """The other state queues of tasks."""
+    """The state queues of tasks that stay, because they hold the only copy of their jobs."""
 
 
 @click.command("upgrade")
@@ -44,8 +43,8 @@ def command(finish: bool, yes: bool, url: str | None, as_json: bool) -> None:
     Without --finish, this upgrades the schema as the first worker would, and earlier releases keep working. It also
     lists the queues to which jobs are still copied for 0.4.0.
 
-    With --finish, it deletes those queues. Stop all processes of 0.4.0 first. PostgreSQL refuses them afterwards, and
-    Redis cannot.
+    With --finish, it deletes those queues. Stop all processes of 0.4.0 first. Afterwards, its workers are refused
+    when they start. If the command is interrupted, run it again.
 
     \b
     oms upgrade --finish --url postgresql://localhost/shop
@@ -76,27 +75,22 @@ async def _upgrade(url: str | None, *, finish: bool, yes: bool) -> Report | None
         if (await access_point.get_driver()).job_table is None:
             return None
 
-    # Only these emulations show the settings of a queue whose workers still need its state queues.
+    # A queue with an emulated filter or `expired_queue` still needs its state queues. Those settings are visible only
+    # through their emulations.
     async with connect(where, attributes, emulate=[Capability.FILTER, Capability.EXPIRY]) as access_point:
         driver = await access_point.get_driver()
         old_queues = await old_state_queues(driver)
         report = Report(finish, old_queues, await kept_state_queues(driver, old_queues))
 
         if finish:
-            table = cast(JobTable, driver.job_table)
-            confirm(_question(resolve(where, attributes).url, report, table.refuses_emulating_release), yes)
-            await finish_upgrade(driver, old_queues)
+            confirm(_question(resolve(where, attributes).url, report), yes)
+            await finish_upgrade(driver, old_queues, partial(click.echo, err=True))
         return report
 
 
-def _question(url: str, report: Report, is_refused: bool) -> str:
-    if is_refused:
-        effect = f"0.4.0 will be refused on {url}, and there is no way back."
-    else:
-        effect = f"0.4.0 must never run on {url} again. This system cannot refuse it, and it would run cancelled jobs."
-
+def _question(url: str, report: Report) -> str:
     queues = _listed(_KEPT, report.kept_queues) + _listed("These queues will be deleted:", report.old_queues)
-    return f"{queues}{effect} Finish the upgrade?"
+    return f"{queues}Workers of 0.4.0 will be refused on {url}, and there is no way back. Finish the upgrade?"
 
 
 def _listed(heading: str, names: list[str]) -> str:
@@ -108,7 +102,7 @@ def _listed(heading: str, names: list[str]) -> str:
 
 @contextmanager
 def _showing_migrations() -> Iterator[None]:
-    """Write to standard error what the driver does to PostgreSQL's schema."""
+    """Print the driver's log of changes to PostgreSQL's schema on standard error."""
     logger = logging.getLogger("openmessaging.postgresql")
     handler = logging.StreamHandler()
     level = logger.level

@@ -9,11 +9,13 @@ import pytest
 import redis
 
 import openmessaging as oms
+from openmessaging.drivers.postgresql.jobs.table import SHRINK_STEP
 from openmessaging.jobs import group
 from openmessaging.model.arguments.url_options import with_options
 from openmessaging.runtime.drivers import resolve
 from tests.cli.conftest import invoke
 from tests.released import FIFTH, FOURTH, ROOT, environment, released
+from tests.released import oms as run_oms
 from tests.releases.shop import HOUR, Shop
 from tests.releases.upgrading import Release, on
 
@@ -33,6 +35,14 @@ async def main():
         pass
 
 asyncio.run(main())
+"""
+SENDER = """
+import sys
+import openmessaging as oms
+
+app = oms.App(sys.argv[1])
+echo = app.task(lambda value: value, name="echo")
+{statement}
 """
 
 
@@ -135,8 +145,89 @@ def test_the_fourth_release_is_refused_once_the_user_has_agreed_to_finish(url):
     assert "Upgrade this library" in refusal(FOURTH, CONNECT, url)
 
 
+@on("redis", "redis+emulated", "redis-cluster")
+@pytest.mark.parametrize("first", [FOURTH, FIFTH], ids=["after 0.4.0", "without state queues"])
+def test_redis_refuses_the_workers_of_the_fourth_release_and_its_changes_to_jobs(url, first):
+    Release(released(first), url).run(run_one_job)
+    Release(ROOT, url).run(leave_jobs)
+    upgrade(url, "--finish", "--yes")
+    queues = queues_of(url)
+
+    assert "deduplication_window" in refusal(FOURTH, WORKER, url)
+    for statement in ("echo.using(unique=True).enqueue('unique')", "echo.using(job_id='done').enqueue(1)"):
+        assert "field maps" in refusal(FOURTH, SENDER.format(statement=statement), url)
+    assert "field maps" in refusal(FOURTH, SENDER.format(statement="echo.enqueue(1).cancel()"), url)
+
+    assert queues_of(url) == queues
+    assert Release(ROOT, url, upgraded=True).run(finish_jobs) == FINISHED
+
+
+@on("redis+emulated")
+def test_the_fifth_release_still_works_beside_the_side_queues_of_the_fourth(url):
+    async def delay_a_job(shop):
+        async with shop.app:
+            await shop.echo.using(delay=HOUR).aenqueue("later")
+
+    Release(released(FOURTH), url).run(delay_a_job)
+    Release(ROOT, url).run(run_one_job)
+    upgrade(url, "--finish", "--yes")
+
+    Release(released(FIFTH), url).run(leave_jobs)
+    assert Release(released(FIFTH), url, upgraded=True).run(finish_jobs) == FINISHED
+    assert "default://tasks" in run_oms(released(FIFTH), "queue", "list", "--url", url)
+    assert upgrade(url) == report(finished=False)
+
+
+@on("redis+emulated")
+def test_a_queue_that_gets_a_filter_after_the_upgrade_has_state_queues_again(url):
+    async def run_one_job_with_a_filter(shop):
+        shop.app.queue("tasks", filter="size IS NULL")
+        async with shop.app:
+            handle = await shop.echo.using(unique=True).aenqueue("filtered")
+            return await shop.result(handle.id)
+
+    Release(ROOT, url).run(run_one_job)
+    upgrade(url, "--finish", "--yes")
+
+    assert Release(ROOT, url).run(run_one_job_with_a_filter) == "filtered"
+    assert upgrade(url) == report(finished=False, kept=sorted(STATE_QUEUES))
+
+
+@on("postgresql", "redis")
+def test_finishing_again_completes_a_run_that_was_interrupted(url):
+    Release(released(FOURTH), url).run(run_one_job)
+    Release(ROOT, url).run(leave_jobs)
+    deleted, *left = STATE_QUEUES
+    command(url, "queue", "delete", deleted, "--yes")
+
+    progress = command(url, "upgrade", "--finish", "--yes").stderr
+
+    assert progress.splitlines() == [f"deleting {name}" for name in left]
+    assert "OMS" in refusal(FOURTH, WORKER, url).splitlines()[-1]
+    assert Release(ROOT, url, upgraded=True).run(finish_jobs) == FINISHED
+
+
 @on("postgresql")
-@pytest.mark.parametrize("deleted", [STATE_QUEUES, *([name] for name in STATE_QUEUES)], ids=["all", *"snc"])
+def test_a_large_state_queue_is_deleted_in_steps(url, postgresql_server):
+    Release(released(FOURTH), url).run(run_one_job)
+    Release(ROOT, url).run(leave_jobs)
+    schema, states = resolve(url).options["schema"], STATE_QUEUES[0]
+
+    # The steps count offsets, so a gap can stand in for the messages.
+    postgresql_server.execute(f"""
+        UPDATE {schema}.partitions SET end_offset = first_offset + {2 * SHRINK_STEP + 7}
+        WHERE queue_id = (SELECT id FROM {schema}.queues WHERE name = '{states}')
+    """)
+    progress = command(url, "upgrade", "--finish", "--yes").stderr.splitlines()
+
+    assert progress[:3] == [f"deleting {states}", f"  {SHRINK_STEP + 7:,} messages left", "  7 messages left"]
+    assert Release(ROOT, url, upgraded=True).run(finish_jobs) == FINISHED
+
+
+@on("postgresql")
+@pytest.mark.parametrize(
+    "deleted", [STATE_QUEUES, *([name] for name in STATE_QUEUES)], ids=["all", "states", "notes", "cancellations"]
+)
 def test_the_fourth_release_is_refused_if_its_queues_were_deleted_by_hand(url, deleted):
     Release(released(FOURTH), url).run(run_one_job)
     Release(ROOT, url).run(leave_jobs)
@@ -205,11 +296,6 @@ def test_upgrading_says_what_it_has_changed_and_which_queues_wait_for_a_worker(u
     assert "was upgraded from version 1 to" in first.stderr
     assert all(name in first.stdout for name in STATE_QUEUES)
     assert command(url, "upgrade").stderr == ""
-
-
-@on("redis")
-def test_the_question_says_that_redis_cannot_refuse_the_fourth_release(url):
-    assert "cannot refuse it" in command(url, "upgrade", "--finish", answer="n\n", code=1).stderr
 
 
 @on("directory")

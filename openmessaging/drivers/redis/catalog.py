@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import secrets
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from math import inf
 from typing import Any
@@ -21,14 +21,14 @@ from openmessaging.drivers.redis.connection import Connection, Outage, checked, 
 from openmessaging.drivers.redis.failures import is_missing, translate_error
 from openmessaging.drivers.redis.names import Keys
 from openmessaging.drivers.redis.node import ConnectionLost, as_dict
-from openmessaging.drivers.redis.settings import FOREIGN, Options, checked_config, retention_of
+from openmessaging.drivers.redis.settings import FOREIGN, PLACEHOLDER, Options, checked_config, retention_of
 from openmessaging.model.destination import DEFAULT_NAMESPACE, split_name
 from openmessaging.model.errors import Code, OMSRuntimeException, OMSSecurityException, bad_argument, error
 from openmessaging.model.spi import GroupConfig
 
 logger = logging.getLogger("openmessaging.driver")
 FORMAT = 2
-"""The newest format of the keys that this release knows. 1 keeps jobs in state queues, and 2 adds the job table."""
+"""The newest key format that this release knows. Format 1 keeps jobs in state queues; format 2 adds the job table."""
 MAX_AGE = 1.0
 """Seconds for which a reader caches a queue's metadata. Sends need no such limit, because their script validates it."""
 METADATA = ("groups", "producers", "batches", "once", "once-times", "newest")
@@ -155,11 +155,13 @@ class Catalog:
         )
         _check_format(needed_format)
 
-        if partitions is None and kind == b"none":
+        text = (options or b"").decode()
+        is_registered = partitions is not None and text != PLACEHOLDER
+        if not is_registered and kind == b"none":
             return None
         if partitions is None and kind != b"stream":
             raise translate_error(f"WRONGTYPE it is a {kind.decode()}", keys.native)
-        text = (options or b"").decode()
+
         streams = keys.streams(int(partitions or 1))
         lacks_stream = len(streams) == 1 and kind != b"stream"
         return Queue(keys, streams, self._loop.time(), retention, text, Options.read(text), epoch, lacks_stream)
@@ -212,8 +214,14 @@ class Catalog:
             registries, _ = await self._scan("hash", f"{names.PREFIX}{{*}}:partitions")
         found: dict[str, int] = {}
         for registry in registries:
-            (pairs,) = await self.connection.execute(("HGETALL", registry))
-            found |= {name.decode(): int(count) for name, count in as_dict(pairs).items() if b"://" in name}
+            counts, settings = await self.connection.execute(
+                ("HGETALL", registry), ("HGETALL", names.config_of(registry))
+            )
+            placeholders = {field for field, text in as_dict(settings).items() if text == PLACEHOLDER.encode()}
+
+            for name, count in as_dict(counts).items():
+                if b"://" in name and name + b"/options" not in placeholders:
+                    found[name.decode()] = int(count)
         return found
 
     async def _scan(self, kind: str, pattern: str = "*", max_pages: float = inf) -> tuple[set[str], bool]:
@@ -286,7 +294,7 @@ class Catalog:
         await self.check_namespace(split_name(keys.queue)[0])
         stored = retention_of(settings), Options.of(settings).text
         used = [keys.registry, keys.config, *keys.streams(partitions)]
-        await self.connection.write(script(scripts.CREATE, used, keys.queue, partitions, *stored))
+        await self.connection.write(script(scripts.CREATE, used, keys.queue, partitions, *stored, PLACEHOLDER))
         await self.begin_epoch(keys)
 
     async def update(self, name: str, config: Mapping[str, Any]) -> None:
@@ -326,11 +334,25 @@ class Catalog:
         retries, kept = keys.retry("", "").removesuffix("/"), _EPOCH_KEPT * self.connection.topology.sharded
         await self.connection.write(script(scripts.DELETE, used, keys.queue, retries, len(queue.streams), kept))
 
-    async def end_old_formats(self) -> None:
-        """Record beside the settings of every queue that a client must know this release's format."""
-        queues = [await self.find(name) for name in await self.registered()]  # This refuses a newer format.
-        for config in {queue.keys.config for queue in queues if queue is not None}:
+    async def end_old_formats(self, state_queues: Sequence[str]) -> None:
+        """Store the format that clients must know, and leave a placeholder for each state queue that is gone.
+
+        Raises `Code.CANNOT_BUILD_AN_ACCESS_POINT` if a later release has stored a higher format.
+        """
+        configs = set()
+        for name in {*await self.registered(), *state_queues}:
+            keys = await self.keys_of(name)
+            with suppress(OMSSecurityException):  # The queue belongs to another account.
+                await self._see(keys)  # This refuses a higher format, which must not be overwritten.
+                configs.add(keys.config)
+
+        for config in configs:
             await self.connection.write(("HSET", config, names.FORMAT, FORMAT))
+
+        for name in state_queues:
+            keys = await self.keys_of(name)
+            used = [keys.registry, keys.config, keys.native]
+            await self.connection.write(script(scripts.ADD_PLACEHOLDER, used, name, PLACEHOLDER))
 
     # ---- groups ----------------------------------------------------------------------------------------------------
 

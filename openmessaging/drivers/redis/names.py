@@ -32,7 +32,7 @@ LAYOUT = f"{PREFIX}layout"
 EPOCH = "epoch"
 """A field of the settings' hash with a random value. If it is gone or has changed, the server has lost its data."""
 FORMAT = "format"
-"""A field of the settings' hash with the format that a client must know to use its queues. Without it, that is 1."""
+"""A field of the settings' hash with the format that a client must know. If it is missing, the format is 1."""
 NAMESPACES = f"{PREFIX}namespaces"
 """Set of namespaces beside the default one."""
 WAITING = "oms-waiting"
@@ -106,6 +106,12 @@ def spellings(queue: str, sharded: bool) -> tuple[Keys, ...]:
         return (Keys(queue, native, prefix, f"{prefix}partitions", f"{prefix}config"),)
     spelled = [(each, "") for each in earlier] + [(native, PLAIN if earlier else "")]
     return tuple(Keys(queue, each, PREFIX, REGISTRY + end, f"{PREFIX}config{end}") for each, end in spelled)
+
+
+def config_of(registry: str) -> str:
+    """Return the key of the hash with the settings of a registry's queues."""
+    before, _, after = registry.rpartition("partitions")
+    return f"{before}config{after}"
 
 
 def throttle(group: str) -> tuple[str, str, str]:

@@ -383,10 +383,12 @@ return redis.call('XGROUP', 'SETID', KEYS[1], ARGV[1], ARGV[2])
 """
 
 CREATE = """
--- Create a queue. KEYS: registry, settings, then its streams. ARGV: queue, partitions, settings, options.
+-- Create a queue. KEYS: registry, settings, then its streams. ARGV: queue, partitions, settings, options, and the
+-- options of a placeholder, which the queue replaces.
 for at = 3, #KEYS do
   if redis.call('EXISTS', KEYS[at]) == 1 then return redis.error_reply('OMSTHERE ' .. KEYS[at]) end
 end
+if redis.call('HGET', KEYS[2], ARGV[1] .. '/options') == ARGV[5] then redis.call('HDEL', KEYS[1], ARGV[1]) end
 if redis.call('HSETNX', KEYS[1], ARGV[1], ARGV[2]) == 0 then return redis.error_reply('OMSTHERE ' .. ARGV[1]) end
 redis.call('HSET', KEYS[2], ARGV[1], ARGV[3], ARGV[1] .. '/options', ARGV[4])
 redis.pcall('PERSIST', KEYS[2])
@@ -394,6 +396,14 @@ for at = 3, #KEYS do -- accounts that cannot read the registry find the queue by
   redis.pcall('XGROUP', 'CREATE', KEYS[at], 'oms', '$', 'MKSTREAM')
   redis.pcall('XGROUP', 'DESTROY', KEYS[at], 'oms')
 end
+return 1
+"""
+
+ADD_PLACEHOLDER = """
+-- Register a queue that has no stream, unless it exists. KEYS: registry, settings, its stream. ARGV: queue, options.
+if redis.call('EXISTS', KEYS[3]) == 1 or redis.call('HSETNX', KEYS[1], ARGV[1], 1) == 0 then return 0 end
+redis.call('HSET', KEYS[2], ARGV[1] .. '/options', ARGV[2])
+redis.pcall('PERSIST', KEYS[2])
 return 1
 """
 

@@ -13,6 +13,13 @@ from openmessaging.model.errors import bad_argument, unsupported
 
 FOREIGN = {"retention": "keep"}
 """The settings of a stream that another program made."""
+PLACEHOLDER = '{"fields":true,"deduplication_window":-1,"placeholder":"oms upgrade --finish"}'
+"""The options of a registry entry that takes the place of a deleted state queue, to keep 0.4.0 out.
+
+That release reads no format number, but it takes the entry for its queue. Its workers fail at startup, because they
+update the queue's settings and the window is invalid. Its senders cannot store a cancellation or a unique key, because
+those are not field maps. 0.5.0 sees an empty queue, to which it copies nothing. Later releases see no queue.
+"""
 _COMMON = ("deduplication_window", "compact", "tombstone_age")
 """The portable queue settings among `Options`; the rest come from the setting `redis`."""
 
@@ -43,6 +50,8 @@ class Options(msgspec.Struct, frozen=True, omit_defaults=True):
     @classmethod
     def read(cls, text: str) -> Options:
         """Parse the stored JSON."""
+        if text == PLACEHOLDER:  # An account without scripts cannot see the placeholder, and may create its stream.
+            return cls()
         return msgspec.json.decode(text or "{}", type=cls)
 
     @property

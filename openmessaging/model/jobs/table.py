@@ -199,9 +199,6 @@ class JobSource(Protocol):
 class JobTable(Protocol):
     """The rows of all jobs of one system. Calls raise as `Driver.send` does."""
 
-    refuses_emulating_release: bool
-    """Whether `end_old_formats` also keeps 0.4.0 out, which depends on what that release reads when it connects."""
-
     async def adopt(self, queue: str, group: str, *, is_worker: bool) -> Adoption:
         """Make a group the owner of a queue's rows, and import a bounded part of what is stored without them.
 
@@ -211,8 +208,18 @@ class JobTable(Protocol):
     async def owners(self) -> dict[str, str | None]:
         """Return the owner of each queue whose adoption is done, and None for the other queues that have rows."""
 
-    async def end_old_formats(self) -> None:
-        """Record that a client must know the job table to use this system. This is safe to repeat."""
+    async def end_old_formats(self, state_queues: Sequence[str]) -> None:
+        """Record that a client must know the job table to use this system. This is safe to repeat.
+
+        `state_queues` are the queues that the table has replaced. 0.4.0 must not create them again once they are
+        deleted.
+        """
+
+    async def shrink_state_queue(self, name: str) -> int:
+        """Delete a bounded part of a state queue that is too large to delete in one call.
+
+        Returns about how many messages are left, or 0 once the queue is small enough.
+        """
 
     async def enqueue(
         self, queue: str, group: str, writes: Sequence[JobWrites], conditions: JobConditions

@@ -23,6 +23,12 @@ from openmessaging.model.spi import SubscriptionSpec
 
 _DEAD_LETTER = "SELECT message_offset, stored_ms, key, fields, body FROM {schema}.dead_letter_of($1, $2)"
 _END_OLD_FORMATS = "UPDATE {schema}.installation SET min_client_version = greatest(min_client_version, $1)"
+_SHRINK = """
+    SELECT end_offset - first_offset - $2, {schema}.trim_before(name, partition, first_offset + $2)
+    FROM {schema}.queues JOIN {schema}.partitions ON queue_id = id WHERE name = $1 AND end_offset - first_offset > $2
+"""
+SHRINK_STEP = 200_000
+"""The number of messages that one statement deletes. That takes about a second, which is far below the timeout."""
 
 _decode_job = msgspec.json.Decoder(StoredJob).decode
 _decode_retry = msgspec.json.Decoder(Conflict | bool).decode
@@ -38,8 +44,6 @@ class PostgresJobTable:
         changed: is told the queues that were written to.
         create: the partitions of a queue that its first use creates, or None if that is not allowed.
     """
-
-    refuses_emulating_release = True
 
     def __init__(
         self,
@@ -65,9 +69,14 @@ class PostgresJobTable:
         """See `JobTable.owners`."""
         return dict(sorted(map(tuple, await self._pool.call("job_owners"))))
 
-    async def end_old_formats(self) -> None:
-        """See `JobTable.end_old_formats`."""
+    async def end_old_formats(self, state_queues: Sequence[str]) -> None:  # noqa: ARG002
+        """See `JobTable.end_old_formats`. The names are not needed, because 0.4.0 is refused when it connects."""
         await self._pool.query(_END_OLD_FORMATS, MIN_CLIENT_VERSION)
+
+    async def shrink_state_queue(self, name: str) -> int:
+        """See `JobTable.shrink_state_queue`."""
+        rows = await self._pool.query(_SHRINK, name, SHRINK_STEP)
+        return sum(left for left, _ in rows)
 
     async def enqueue(
         self, queue: str, group: str, writes: Sequence[JobWrites], conditions: JobConditions

@@ -76,8 +76,6 @@ class _Letter(NamedTuple):
 class RedisJobTable:
     """A `JobTable`. It has one connection for scripts, and one on which its workers and waiters are woken."""
 
-    refuses_emulating_release = False
-
     def __init__(
         self,
         catalog: Catalog,
@@ -109,9 +107,13 @@ class RedisJobTable:
                     owners[queue] = status.owner if status.is_adopted else None
         return owners
 
-    async def end_old_formats(self) -> None:
-        """See `JobTable.end_old_formats`. Releases before 0.6.0 do not read the number that this stores."""
-        await self._runner.catalog.end_old_formats()
+    async def end_old_formats(self, state_queues: Sequence[str]) -> None:
+        """See `JobTable.end_old_formats`."""
+        await self._runner.catalog.end_old_formats([name for name in state_queues if can_exist(name)])
+
+    async def shrink_state_queue(self, name: str) -> int:  # noqa: ARG002
+        """See `JobTable.shrink_state_queue`. Redis frees a whole stream quickly, so this does nothing."""
+        return 0
 
     async def queue_names(self, wanted: str | None) -> list[str] | None:
         """Return the queues that may hold jobs or their records, or None if only a SCAN of all keys can tell.
