@@ -1,4 +1,7 @@
-"""0.5.0 understands what today's worker reports of its started jobs, although it knows nothing of gaps among them."""
+"""After today's worker is killed, 0.5.0 does not repeat the jobs that this worker had started.
+
+Today's worker reports which jobs it has started. 0.5.0 reads only the last of them, and counts all earlier ones too.
+"""
 
 import pytest
 
@@ -35,6 +38,6 @@ def test_the_release_repeats_no_job_that_todays_worker_had_started(store, tmp_pa
     with worker(tmp_path, **old):
         states = python(tmp_path, f"for each in {ids}: print(app.handle(each).job({2 * PATIENCE}).state)", **old)
 
-    # The job in the gap counts as started there.
+    # The second job had not started, but 0.5.0 counts it as started because a later one had.
     assert states == ["failed", "failed", "failed", "done"]
     assert sorted(each for each in events.read_text().split() if each != "holding") == ["held", "late", "prompt"]

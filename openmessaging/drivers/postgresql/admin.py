@@ -60,7 +60,9 @@ class Admin(Reader):
     async def list_namespaces(self) -> list[str]:
         """List the namespaces, sorted."""
         rows = await self._pool.query("SELECT name FROM {schema}.namespaces")
-        return sorted({DEFAULT_NAMESPACE, *(name for (name,) in rows)})  # A missing schema will get the default one.
+
+        # The default namespace is listed even if the schema has not been created yet.
+        return sorted({DEFAULT_NAMESPACE, *(name for (name,) in rows)})
 
     # Queues
 

@@ -48,7 +48,7 @@ def of(pool: Pool, admin: Admin, uses: Sequence[Use], auto_create: bool) -> Iter
 
 
 async def _schema(pool: Pool) -> Problems:
-    """Report what the first client that writes will do to the schema, and whether it may."""
+    """Report a schema that has yet to be created or upgraded, and whether this role has the rights to do that."""
     if pool.version >= migrations.VERSION:
         return
 

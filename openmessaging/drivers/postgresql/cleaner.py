@@ -62,7 +62,7 @@ class Cleaner:
             with suppress(TimeoutError):
                 async with asyncio.timeout(IDLE_INTERVAL):
                     await self._written.wait()
-            if self._pool.version < migrations.VERSION:  # This client has only looked so far.
+            if self._pool.version < migrations.VERSION:  # Cleaning would upgrade the schema.
                 self._written.clear()
                 continue
 

@@ -24,7 +24,10 @@ logger = logging.getLogger("openmessaging.postgresql")
 
 OLDEST = 13
 LOCK_TIMEOUT = "1s"
-"""How long one attempt of the driver's own statements waits for a lock. The schema tells 0.4.0 by the lack of it."""
+"""How long one attempt of the driver's own statements waits for a lock.
+
+The SQL function `check_new_side_queue` depends on this value: it takes a client that does not set it for 0.4.0.
+"""
 _FACTS = """
     SELECT pg_backend_pid() AS pid, current_database() AS name, current_user AS role,
         current_setting('server_version_num')::int / 10000 AS version,
@@ -51,7 +54,7 @@ class Database(msgspec.Struct, frozen=True):
     name: str
     schema: str
     installation: str
-    """The id that its schema got when it was created, or an empty text if there is none yet."""
+    """The id that its schema got when it was created, or an empty string if there is no schema yet."""
     version: int
     """The version of its schema when it was opened, or 0 if there was none."""
     is_pooled: bool

@@ -1,4 +1,4 @@
-"""`OutdatedPool`: reads a schema that is missing or older than this release, and upgrades it only for a change."""
+"""`OutdatedPool`: lets read-only commands use a missing or older schema without creating or upgrading it."""
 
 from __future__ import annotations
 
@@ -27,13 +27,19 @@ _LOOKUPS = {
     "list_workers": 2,
     "read_checkpoint": 2,
 }
-"""The functions that only look, each with the version of the schema that has introduced it."""
+"""The read-only SQL functions, each with the schema version that introduced it."""
 _PLAIN_WRITES = ("create_queue", "delete_queue", "lock_queue", "send", "trim_before")
-"""The writes that work on every version. Listing schedules sends a mark, and listing services needs a mailbox."""
+"""The writing functions that every schema version has. They cause no upgrade, because some listing commands call them:
+`oms schedule list` sends a marker message, and `oms rpc list` creates a queue for the replies.
+"""
 
 
 class OutdatedPool(Pool):
-    """The pool of a command that may only look. What the schema does not have yet reads as empty."""
+    """A pool for a schema that is missing or older than this release.
+
+    A lookup that the schema does not support yet returns no rows. The first write that needs a newer schema upgrades
+    it.
+    """
 
     def __init__(self, database: Database, timeout: float) -> None:
         super().__init__(database, timeout)
@@ -44,8 +50,10 @@ class OutdatedPool(Pool):
         if function in _LOOKUPS:
             if not await self._has_version(_LOOKUPS[function]):
                 return []
-        elif function not in _PLAIN_WRITES or not await self._has_version(1):
-            await self._upgrade()
+        else:
+            works_without_upgrade = function in _PLAIN_WRITES and await self._has_version(1)
+            if not works_without_upgrade:
+                await self._upgrade()
 
         return await super().call(function, *arguments, repeat=repeat)
 
@@ -66,14 +74,19 @@ class OutdatedPool(Pool):
         return await super().query(sql, *arguments, repeat=repeat, listen=listen)
 
     async def _has_version(self, version: int) -> bool:
-        """Another client may upgrade the schema at any time, so a version that is too old is read again."""
-        await self._open_unless_at(version, UpgradeTime.FIRST_WRITE)
+        """Return whether the schema has at least this version. This never changes the schema.
+
+        If the version that this pool last saw is too old, it is read again, because another client may have upgraded
+        the schema since.
+        """
+        await self._reopen_if_older_than(version, UpgradeTime.FIRST_WRITE)
         return self.version >= version
 
     async def _upgrade(self) -> None:
-        await self._open_unless_at(migrations.VERSION, UpgradeTime.CONNECTING)
+        """Create the schema or upgrade it to this release's version, if that has not happened yet."""
+        await self._reopen_if_older_than(migrations.VERSION, UpgradeTime.CONNECTING)
 
-    async def _open_unless_at(self, version: int, upgrade_at: UpgradeTime) -> None:
+    async def _reopen_if_older_than(self, version: int, upgrade_at: UpgradeTime) -> None:
         async with self._opening:
             if self.version < version:
                 database = await open_database(self._database.dialer, self.schema, self.timeout, upgrade_at)

@@ -32,10 +32,13 @@ class StoredFormat(NamedTuple):
     newest: int = FIRST
     """The highest number that this release reads."""
     code: Code = Code.STORAGE_SERVICE_ERROR
-    """By default no OMSUnsupportException, since callers take that for a missing feature and carry on without it."""
+    """The code of the error.
+
+    The default avoids OMSUnsupportException, because callers treat that as a missing feature and carry on without it.
+    """
 
     def check(self, number: int, where: str) -> None:
-        """Refuse a number that is too high."""
+        """Raise an error if a format number is higher than this release can read."""
         if number <= self.newest:
             return
 
@@ -81,7 +84,8 @@ CALLBACKS = StoredFormat("callbacks")
 JOB_STATES = StoredFormat("states of jobs")
 TASK_QUEUES = StoredFormat("queues of tasks")
 SCHEDULE_OWNERS = StoredFormat("owners of schedules")
-OUTBOX = StoredFormat("outbox entries", code=Code.UNSUPPORTED_VERSION)  # The relay then holds only that row.
+# With this code, the relay leaves the refused row in the outbox and goes on sending the others.
+OUTBOX = StoredFormat("outbox entries", code=Code.UNSUPPORTED_VERSION)
 
 SHARED_STATE = StoredFormat("shared state")
 BROKER_SETTINGS = StoredFormat("settings of queues and groups")

@@ -2,10 +2,10 @@
 -- that conflicts with a write.
 --
 -- Clients of version 1 read jobs from three side queues, which get a copy of each change for as long as they exist.
--- Such a client creates the side queues that are missing. It would then take them for the whole truth, and run
--- cancelled jobs. So it may only create one that has nothing to catch up on.
+-- Such a client creates a side queue that is missing. The new queue is empty, so the client would miss earlier
+-- cancellations and results. It may therefore create one only if the job table has nothing that belongs in it.
 
--- Returns whether the job table knows something that a new side queue would lack.
+-- Returns whether the job table has records, notes or cancellations that a new, empty side queue would lack.
 CREATE FUNCTION has_uncopied_jobs(_queue text, _side_queue text) RETURNS boolean LANGUAGE plpgsql STABLE AS $$
 BEGIN
     IF _side_queue LIKE '%.job-notes' THEN
@@ -36,7 +36,7 @@ CREATE FUNCTION check_new_side_queue(_name text) RETURNS void LANGUAGE plpgsql A
 DECLARE
     _stem text = substring(_name FROM '^(.*)[.]job-(?:states|notes|cancellations)$');
     _queue text = (SELECT min(name) FROM job_queues WHERE name || '.' || owner = _stem AND is_imported);
-    -- A client does not tell its version, but since version 2 each sets this for its own statements.
+    -- Clients do not report their version. But all clients since version 2 set this lock_timeout, and older ones do not.
     _is_old_client boolean = current_setting('lock_timeout') <> '1s';
 BEGIN
     IF _queue IS NULL OR NOT _is_old_client OR EXISTS (SELECT FROM queues WHERE name = _name) THEN

@@ -38,9 +38,11 @@ local function first_start(job)
   return cjson.decode(call('HGET', job.key, 'attempts'))[1].started_ms
 end
 
--- Returns whether a job's ttl is over when its running attempt began, or when its next can begin.
--- A job that has `taken` its key after its first attempt was retried by hand, and never expires. Nor does a debounced
--- one here, since an enqueue gives it a new due time.
+-- Returns whether a job will not run because its ttl has passed. A running job is judged by the start of its attempt,
+-- and any other job by the earliest time at which it can start. `taken` is when the job took its unique key.
+--
+-- Two kinds of job never count as too late. One that took its key after its first attempt was retried by hand, which
+-- lifts the ttl. A debounced one gets a new due time from each enqueue.
 local function is_too_late(job, taken, at)
   local body = Job.call(job) or ''
   local options = string.find(body, '"ttl"', 1, true) and to_object(body) or {}
