@@ -144,22 +144,30 @@ class Inherited:
         if not self._dead or self._users.used_by_children().isdisjoint(self._dead):
             return
 
-        self._refuse_uses_of(set(self._dead), in_every_call=True)
+        has_lost_what_was_kept = self._forks > 1 and bool(self._kept)
+        uses = self._uses_of(set(self._dead), in_every_call=True)
+
+        # A test or a web server may import functions that it never calls. There, only a useless worker is refused.
+        would_fail_every_job = len(uses) == self._users.function_count
+        if uses and (would_fail_every_job or has_lost_what_was_kept or self._users.are_whole_program()):
+            raise ConnectionNotInherited(uses[0])
 
         # An occasional use must not stop all other jobs. It is refused only if that restarts the worker, whose first
         # child then has the connection again.
-        replaces_first_child = self._forks > 1
-        if replaces_first_child and self._kept and self._users.can_be_restarted():
+        if has_lost_what_was_kept and self._users.can_be_restarted():
             kept_numbers = {each.number for each in self._kept}
             lost_with_first_child = {each for each in self._dead if each.number in kept_numbers}
-            self._refuse_uses_of(lost_with_first_child, in_every_call=False)
+            if uses := self._uses_of(lost_with_first_child, in_every_call=False):
+                raise ConnectionNotInherited(uses[0])
 
-    def _refuse_uses_of(self, dead: set[Descriptor], *, in_every_call: bool) -> None:
+    def _uses_of(self, dead: set[Descriptor], *, in_every_call: bool) -> list[str]:
+        """Return a sentence for each function that needs one of these dead sockets."""
+        uses = []
         for function, needed in self._users.needed_by_children(in_every_call=in_every_call):
             names = sorted(self._dead[each] for each in needed & dead)
             if names:
-                text = f"{function} uses {names[0]}, which was open before the fork and cannot be shared"
-                raise ConnectionNotInherited(text)
+                uses.append(f"{function} uses {names[0]}, which was open before the fork and cannot be shared")
+        return uses
 
     def _disconnect(self, connections: set[Descriptor]) -> dict[Descriptor, str]:
         """Replace connections by dead sockets.

@@ -34,6 +34,8 @@ class ConnectionUsers:
         self._in_children = [each for each in callees if runs_in_child(each)]
         self._in_worker = [each for each in callees if not runs_in_child(each)]
 
+        self.function_count = len(callees) + len(chosen.services) + len(chosen.routes)
+        """The number of tasks, listeners, services and routes that the worker and its children run."""
         self.are_all_in_children = not runs_users_code(app, chosen)
         """Whether the worker itself runs none of the app's functions."""
         self.given_up: dict[Descriptor, str] = {}

@@ -60,6 +60,18 @@ async def test_a_worker_whose_jobs_need_its_connection_does_not_start(app, port)
         assert ask(connection) == of_worker
 
 
+async def test_a_task_that_a_test_never_calls_does_not_stop_its_other_jobs(app, port, caplog):
+    with closing(http.client.HTTPConnection("127.0.0.1", port)) as connection:
+        ask(connection)
+        app.task(lambda: ask(connection), name="ask")
+        other = app.task(lambda: "done", name="other")
+
+        async with app:
+            assert await result(other) == "done"
+
+    assert "finds it closed after the fork" in caplog.text
+
+
 async def test_a_worker_starts_if_an_exception_handler_may_connect_again(app, port):
     with closing(http.client.HTTPConnection("127.0.0.1", port)) as connection:
         of_worker = ask(connection)
