@@ -430,3 +430,38 @@ async def test_each_enqueue_of_a_transaction_has_its_own_follow_running(shop, be
 
         connection.rollback()
         shop.gate.set()
+
+
+@pytest.fixture
+def visitor(shop, dsn, schema, sql):
+    """A connection of a role that may change the products, and has no rights on the queues."""
+    sql(f"CREATE ROLE {schema} LOGIN PASSWORD 'x'; GRANT USAGE ON SCHEMA {schema} TO {schema}")
+    address = dsn.replace("oms@", f"{schema}:x@")
+    with psycopg.connect(address, options=f"-c search_path={schema}") as connection:
+        yield connection
+
+
+async def test_a_trigger_with_its_owners_rights_enqueues_for_a_role_without_any(shop, visitor, sql):
+    sql(TRIGGER + "ALTER FUNCTION reindex SECURITY DEFINER")
+    for _ in ("creates the queue", "is merged"):
+        visitor.execute("UPDATE products SET price = 20")
+        visitor.commit()
+
+    visitor.execute("UPDATE products SET price = 30")
+    [(twin_id,)] = sql("SELECT id FROM jobs")
+    async with shop.app.sending():
+        assert await shop.app.handle(twin_id).acancel()
+    visitor.commit()
+
+    await shop.app.run(once=True)
+    assert shop.seen == [30]
+
+
+@pytest.mark.parametrize("function", ["check_merge", "create_wanted_queue"])
+async def test_a_role_cannot_borrow_the_rights_of_a_trigger_that_runs_at_the_commit(visitor, function):
+    visitor.execute("CREATE TEMP TABLE forged (LIKE products)")
+    visitor.execute(f"CREATE TRIGGER forged AFTER INSERT ON forged FOR EACH ROW EXECUTE FUNCTION {function}()")
+
+    with pytest.raises(psycopg.errors.InsufficientPrivilege, match="only for"):
+        visitor.execute("INSERT INTO forged VALUES (1)")
+    visitor.rollback()

@@ -210,8 +210,13 @@ BEGIN
 END $$;
 
 -- Runs at the commit for each merged enqueue, and enqueues again if its job can no longer serve it.
-CREATE FUNCTION check_merge() RETURNS trigger LANGUAGE plpgsql AS $$
+--
+-- It has its owner's rights, because the enqueue may have come from a SECURITY DEFINER function, while the commit runs
+-- as a role that has none.
+CREATE FUNCTION check_merge() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER AS $$
 BEGIN
+    PERFORM check_trigger_table(TG_RELID, 'job_merges');
+
     DELETE FROM job_merges WHERE ctid = NEW.ctid;
     IF still_serves(NEW.request, NEW.job_id) THEN
         PERFORM warn_of_running_job(NEW.job_id) WHERE NEW.request->'warns' = 'true';
