@@ -105,6 +105,17 @@ async def assert_tells_a_skipped_step_from_a_lone_job(press):
         await cancelled.acancel()
         assert (await press.unrelated.handle(cancelled.id).ajob()).state == "unknown"
 
+    async with press.app.sending():
+        chain = await press.fetch.step(1).then(press.publish).aenqueue()
+        lone = await press.publish.aenqueue(1)
+        await press.fetch.handle(chain.id).acancel()
+        await lone.acancel()
+
+    await press.app.run(once=True)
+    async with press.app.sending():
+        assert (await press.fetch.handle(chain.id).ajob()).state == "cancelled"
+        assert (await press.unrelated.handle(lone.id).ajob()).state == "unknown"
+
 
 async def test_a_skipped_step_is_not_taken_for_a_lone_job(new_app):
     await assert_tells_a_skipped_step_from_a_lone_job(Press(new_app()))
