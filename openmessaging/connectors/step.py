@@ -62,6 +62,7 @@ class Step:
         self.keeps_fields: bool = getattr(built_in, "_keeps_fields", False)
         self.unpacks_values: bool = getattr(built_in, "_unpacks_values", self.is_custom)
         self.invents_names: bool = getattr(built_in, "_invents_names", False)
+        self.flattens_with: str | None = getattr(built_in, "_flattens_with", None)
         self.works_on_key: bool = getattr(built_in, "_on_key", False)
 
         self.hides = bool(self.hidden_fields or self.kept_fields)
@@ -108,10 +109,10 @@ class Step:
         """Return whether its settings or its condition have the name of a column."""
         return bool(re.search(rf"(?<!\w){re.escape(column)}(?!\w)", self.settings_text or ""))
 
-    def excuse(self, missing: Collection[str]) -> None:
-        """Keep a step that hides fields from warning that its first record lacks some."""
+    def excuse(self, table: str, missing: Collection[str]) -> None:
+        """Keep a step that hides fields from warning that the rows of a table lack some."""
         if self.hides:
-            self.transform._excuse(missing)  # type: ignore[attr-defined]
+            self.transform._excuse(table, missing)  # type: ignore[attr-defined]
 
     @classmethod
     def of_condition(cls, when: str) -> Step:

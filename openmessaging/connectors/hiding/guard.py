@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Hashable, Iterator, Mapping, Sequence
 from functools import lru_cache, partial
 from typing import Any
 
@@ -11,8 +11,9 @@ from msgspec.structs import replace
 from openmessaging.connectors.captured import ADDED, MIGRATIONS, read_added, table_of, write_added
 from openmessaging.connectors.hiding import renames
 from openmessaging.connectors.hiding.leaks import Leak, Way, find_leaks
-from openmessaging.connectors.hiding.names import letters_of, table_names
+from openmessaging.connectors.hiding.names import folded, letters_of, table_names
 from openmessaging.connectors.hiding.renames import Definition, Doubt
+from openmessaging.connectors.hiding.structs import check_structs
 from openmessaging.connectors.hiding.texts import check_texts, nested_paths
 from openmessaging.connectors.hiding.trace import Trace, key_fields, merged, structs_in, will_apply
 from openmessaging.connectors.interface import ConnectException
@@ -60,6 +61,10 @@ class Guard:
         for index, step in enumerate(steps):
             if paths := nested_paths(step):
                 step.check_input = partial(check_texts, steps[index:], paths, ends.passes_keys)
+
+            hidden_later = {folded(path) for later in steps[index + 1 :] for path in later.hidden_fields}
+            if step.flattens_with is not None and hidden_later:
+                step.check_input = partial(check_structs, steps[index:], hidden_later)
 
             # No definition shows the fields that a step makes from values, so its results are checked as well.
             if step.unpacks_values and any(later.hides for later in steps[index + 1 :]):
@@ -159,17 +164,25 @@ class Guard:
             return [leak for leak in leaks if leak.way is not Way.KEY or leak.step.masks]
 
         if is_table:
-            self._excuse_missing(trace)
+            self._excuse_missing(record, matched)
         return leaks
 
-    def _excuse_missing(self, trace: Trace) -> None:
-        """Keep the steps from warning about the names that a table lacks, since those may be for another table."""
-        for visit in trace.visits:
-            names = [*visit.step.hidden_fields, *visit.step.kept_fields]
-            missing = [path for path in names if not visit.named(path)]
-            # If the source is a database, the pipeline has checked all names against all tables at its start.
-            if visit.is_exact and (self._ends.reads_tables or len(missing) < len(names)):
-                visit.step.excuse(missing)
+    def _excuse_missing(self, row: Record, matched: Collection[str]) -> None:
+        """Keep the steps from warning about the names that a table cannot have, if those are checked elsewhere.
+
+        `matched` are the hidden paths that lead to a column of some table.
+        """
+        # At its start, the pipeline has checked the names against all tables of its database. That check passes the
+        # names that transforms before the queue may make, which a sink's steps cannot tell from other names.
+        were_checked = self._ends.reads_tables and not self._ends.follows_transforms
+        # The trace does not look into columns, because the fields in one row's JSON are no definition.
+        trace = Trace(self._steps, row)
+
+        for step in self._steps:
+            visits = [visit for visit in trace.visits if visit.step is step]
+            names = [*step.kept_fields, *(path for path in step.hidden_fields if were_checked or path in matched)]
+            missing = {path for path in names if not any(visit.may_have(path) for visit in visits)}
+            step.excuse(table_of(row.extensions), missing)
 
     def _check_definition(self, table: str, row: Record, note: str | None, *, is_table: bool) -> None:
         columns = _column_names(row.schema or UNKNOWN)

@@ -14,11 +14,10 @@ from typing import Any, NamedTuple
 from msgspec.structs import replace
 
 from openmessaging.connectors.hiding.texts import find_packed, nested_paths
-from openmessaging.connectors.hiding.trace import Origin, Trace, Visit, key_fields, may_be_read, will_apply
+from openmessaging.connectors.hiding.trace import ALL_LEVELS, Origin, Trace, Visit, key_fields, may_be_read, will_apply
 from openmessaging.connectors.step import Step, TransformError
 from openmessaging.records.record import Record
 
-_ALL_LEVELS = 64
 _SHORTEST = 4
 """A shorter value is too likely to be in the text of an error by chance."""
 _TEXT = r"""'(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*\""""
@@ -115,7 +114,7 @@ def redact_source_error(steps: Sequence[Step], text: str) -> str:
 
 
 def _hiding_visits(steps: Sequence[Step], record: Record) -> Iterator[Visit]:
-    for visit in Trace(steps, record, _ALL_LEVELS).visits:
+    for visit in Trace(steps, record, ALL_LEVELS).visits:
         if visit.step.hides and will_apply(steps, visit.step, record) is not False:
             yield visit
 

@@ -33,6 +33,12 @@ def letters_of(text: str) -> str:
     return _NON_LETTERS.sub("", unicodedata.normalize("NFKC", text).casefold())
 
 
+def beginnings(name: str) -> set[str]:
+    """Return the `letters_of` a name, and of each part of it that ends before a separator or a capital letter."""
+    ends = [at for at, letter in enumerate(name) if at and not letter.islower()]
+    return {letters_of(name[:end]) for end in (*ends, len(name))}
+
+
 def table_names(record: Record, ends: Ends) -> tuple[str, ...]:
     """Return the names by which a user may call the table that a record comes from.
 

@@ -107,7 +107,7 @@ def early_edits(label: str, last: Definition, now: Trace, known: Collection[str]
     revealed = [each for each in last.hidden if each in now.exposed]
     for visit in now.visits if revealed else ():
         for path in visit.step.hidden_fields:
-            if visit.is_exact and not visit.named(path) and path not in known:
+            if not visit.may_have(path) and path not in known:
                 text = (
                     f"Until now {_columns(revealed)} of {label} was hidden, and the transform {visit.step.name} names "
                     f"{path!r}, which the table's next rows lack. After a rename, list both the old and the new name "

@@ -96,18 +96,15 @@ def _judge(
 def _check_names(step: Step, traces: Mapping[str, Trace], matched: Collection[str], verdict: Verdict) -> None:
     """Add a fault or a warning to the verdict for each name in a step that no table has or has ever had."""
     visits = [(name, visit) for name, trace in traces.items() for visit in trace.visits if visit.step is step]
-    if not all(visit.is_exact for _, visit in visits):
-        return
-
     paths = [*step.hidden_fields, *step.kept_fields]
     passing = {folded(name) for trace in traces.values() for name in _passing_names(trace)}
     columns = {origin[0] for trace in traces.values() for origin in trace.origins}
     hidden_anyway = {path for path in step.hidden_fields if path in columns and folded(path) not in passing}
-    found = {path for path in paths for _, visit in visits if visit.named(path)}
+    found = {path for path in paths for _, visit in visits if visit.may_have(path)}
     missing = [path for path in paths if path not in {*found, *matched, *hidden_anyway}]
 
     tables = ", ".join(dict.fromkeys(name or "the query" for name, _ in visits)) or "any table that its `when` selects"
-    exposed = sorted({column for name, _ in visits for column in traces[name].exposed})
+    exposed = sorted({column for name, _ in visits for column in _exposed_names(traces[name])})
     hides_nothing = not step.kept_fields and missing == paths
 
     for path in missing:
@@ -125,6 +122,13 @@ def _check_names(step: Step, traces: Mapping[str, Trace], matched: Collection[st
 def _passing_names(trace: Trace) -> set[str]:
     """Return the names of the columns that pass, in the table and in the result."""
     return trace.exposed | {name for run in trace.runs for name, origins in run.data.items() if origins}
+
+
+def _exposed_names(trace: Trace) -> set[str]:
+    """Return the names of the columns that pass and that no step lists, in the table and in the result."""
+    exposed = trace.exposed
+    fields = [(name, origins) for run in trace.runs for name, origins in run.data.items()]
+    return exposed | {name for name, origins in fields if any(origin[0] in exposed for origin in origins)}
 
 
 def _is_typo(name: str, column: str) -> bool:

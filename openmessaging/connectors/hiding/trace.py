@@ -16,16 +16,21 @@ from typing import Any, Literal, NamedTuple
 from msgspec.structs import replace
 
 from openmessaging.connectors.following.rows import Effect
+from openmessaging.connectors.hiding.names import beginnings, letters_of
 from openmessaging.connectors.step import Step, TransformError
-from openmessaging.records.inference import UNKNOWN, by_name, fields_of
-from openmessaging.records.record import Record
+from openmessaging.records.inference import PLAIN, UNKNOWN, by_name, fields_of
+from openmessaging.records.record import FieldType, Record
 from openmessaging.records.typed_json import loads
 
 Origin = tuple[str, ...]
 """Identifies a value of the original row by the names that lead to it. The first name is its column."""
 
+ALL_LEVELS = 64
+"""The depth of a trace that tells all nested fields apart."""
+
 _TABLE_HEADERS = ("schema", "table")
 _MARKER = re.compile(r"<<(\d+)>>")
+_WORD = re.compile(r"\w+")
 _OPERATIONS: tuple[Literal["create", "update", "delete"] | None, ...] = ("create", "update", "delete", None)
 
 
@@ -37,8 +42,11 @@ class Visit(NamedTuple):
     """The values in each field of the data, or of the key if the step works on that, by path."""
     hidden: set[Origin]
     """The values that the step has masked or removed."""
-    is_exact: bool
-    """Whether `fields` is complete. It is not after a step that makes fields from values, such as `parse_json`."""
+    stems: frozenset[str] | None
+    """How the names of further fields may begin, as `profile_ssn` does with `profile` after a `flatten`.
+
+    It is empty if `fields` is complete, and None if an earlier step may have made fields of any name.
+    """
     is_guessed: bool
     """Whether an earlier step could not be applied to the probe, so that `fields` may be wrong."""
     follows_parsing: bool
@@ -54,6 +62,12 @@ class Visit(NamedTuple):
         if nearest is None or self.has_fields(nearest):
             return set()
         return self.fields[nearest]
+
+    def may_have(self, path: str) -> bool:
+        """Return whether some row may have a field, either as a column or because an earlier step makes it."""
+        if self.named(path) or self.stems is None:
+            return True
+        return not self.stems.isdisjoint(beginnings(path))
 
     def has_fields(self, path: str) -> bool:
         """Return whether the fields inside a field are known."""
@@ -169,7 +183,7 @@ class Trace:
         """Pass the probe through the steps. A condition that depends on values counts as true if it is in `holding`."""
         run = Run()
         probe = self._probe
-        is_exact = True
+        stems: frozenset[str] | None = frozenset()
         has_parsed = False
         for step in self.steps:
             applies = _decide(step, probe) if step.scope else True
@@ -186,11 +200,12 @@ class Trace:
             made = self._apply(step, probe, run)
             if step.may_hide:
                 fields, hidden = self._compare(step, probe, made or probe)
-                run.visits.append(Visit(step, fields, hidden, is_exact, run.is_guessed, has_parsed))
+                run.visits.append(Visit(step, fields, hidden, stems, run.is_guessed, has_parsed))
 
             has_parsed |= step.is_custom or (step.keeps_fields and step.unpacks_values)
             run.is_guessed |= made is None
-            is_exact = is_exact and made is not None and not step.unpacks_values
+            if stems is not None and (stems or made is None or step.unpacks_values):
+                stems = _stems_after(step, stems, probe, made)
             probe = made or probe
 
         run.data = self._by_field(probe.data)
@@ -312,6 +327,25 @@ def _may_change_outcome(earlier: Step, step: Step) -> bool:
     only_converts = earlier.keeps_fields and not earlier.unpacks_values and earlier.effect is None
     reads_any = earlier.may_read_any or step.may_read_any
     return not only_converts or reads_any or any(map(earlier.mentions, step.tested_fields))
+
+
+def _stems_after(step: Step, stems: frozenset[str], given: Record, made: Record | None) -> frozenset[str] | None:
+    """Return the `Visit.stems` after a step from which on rows may have fields that the probe lacks.
+
+    Such a field is named after the field that it was in, or has its name from the settings of a step.
+    """
+    settings = step.settings_text
+    if settings is None or "${" in settings or step.invents_names:
+        return None
+
+    result = made or given
+    shows_result = made is not None and not step.selects_fields
+    names_its_fields = shows_result or bool(fields_of(step.describe(PLAIN[FieldType.STRUCT])))
+    if not names_its_fields or not isinstance(result.data, dict):
+        return None
+
+    names = [*_WORD.findall(settings), *(path for path, _ in _fields(result.data))]
+    return stems.union(map(letters_of, names))
 
 
 def _call(step: Step, probe: Record) -> Record:

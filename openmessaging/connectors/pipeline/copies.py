@@ -34,6 +34,8 @@ class Ends(NamedTuple):
     """Whether the source reads one query or one file, so that all records have the same columns."""
     source_names: tuple[str, ...] = ()
     """The words in the source's settings that may be the name of a table."""
+    follows_transforms: bool = False
+    """Whether the chain is a sink's, and its records have passed through transforms before the queue."""
 
     @property
     def reads_tables(self) -> bool:
@@ -55,7 +57,7 @@ def ends_of(pipeline: Pipeline, sink: Sink | None = None) -> Ends:
     source = pipeline.source or Step("")
     follows_transforms = bool(sink and pipeline.transforms)  # they may add fields to only some records
     has_one_layout = _has_one_layout(source) and not follows_transforms
-    return Ends(source.type, passes_keys, writes_tables, has_one_layout, _source_names(source))
+    return Ends(source.type, passes_keys, writes_tables, has_one_layout, _source_names(source), follows_transforms)
 
 
 def _has_one_layout(source: Step) -> bool:

@@ -15,7 +15,19 @@ from openmessaging.connectors.testing import preview
 from tests.cli.conftest import Oms
 from tests.connectors.databases.servers import MYSQL, POSTGRES, execute
 from tests.connectors.lazy import LazyModule
-from tests.connectors.records.test_hiding import NO_KEY, SECRET, exclude, include, key_of, mask, observes, rename, row
+from tests.connectors.records.test_hiding import (
+    FLATTEN,
+    NO_KEY,
+    SECRET,
+    case_id,
+    exclude,
+    include,
+    key_of,
+    mask,
+    observes,
+    rename,
+    row,
+)
 from tests.connectors.worker.support import Connect, in_memory, pipeline, run, running, stored
 from tests.waiting import until_async
 
@@ -397,3 +409,85 @@ async def test_json_in_a_text_is_refused_until_it_is_parsed(postgres, sqlite, tm
     await setup.copy(1, {"type": "parse_json", "fields": ["p"], "when": "type(data.p) == 'string'"}, exclude("p.ssn"))
     assert "Ulm" in repr(await setup.copied())
     await setup.assert_hidden()
+
+
+RESHAPING = [
+    [{"type": "flatten"}],
+    [FLATTEN],
+    [{**FLATTEN, "when": "data.line1"}],
+    [FLATTEN, {"type": "change_case", "to": "snake"}],
+    [FLATTEN, rename(line1_zip="zip")],
+    [{"type": "parse_json", "fields": ["line1"]}, FLATTEN],
+    [{"type": "split", "field": "line1"}],
+    [{"type": "extract_field", "field": "line1.zip", "into": "zip"}],
+    [{"type": "insert_field", "expressions": {"loud": "upper(data.name)"}}],
+    [{"type": "map", "expression": "{id: data.id, pin: data.pin, email: data.email}"}],
+]
+
+
+@pytest.mark.parametrize("earlier", RESHAPING, ids=case_id)
+@pytest.mark.parametrize("hide", [mask, exclude])
+@pytest.mark.parametrize(
+    ("names", "text"),
+    [(("pin", "emial"), "'email' would pass"), (("pin", "emaill"), "'email' would pass"), (("ssn",), "hides nothing")],
+    ids=str,
+)
+def test_a_wrong_name_is_refused_after_a_transform_that_reshapes(sqlite, tmp_path, earlier, hide, names, text):
+    (fault,) = faults(sqlite, tmp_path, [*earlier, hide(*names)])
+    assert text in fault
+
+
+def test_a_typo_of_a_new_name_is_refused(sqlite, tmp_path):
+    (fault,) = faults(sqlite, tmp_path, [rename(email="contact"), mask("pin", "contcat")])
+    assert "'contact' would pass" in fault
+
+
+@pytest.mark.parametrize(
+    ("earlier", "name"),
+    [
+        ([{"type": "flatten"}], "line1.ssn"),
+        ([FLATTEN], "line1_ssn"),
+        ([FLATTEN], "phone_a"),
+        ([{**FLATTEN, "delimiter": ""}], "line1ssn"),
+        ([{**FLATTEN, "when": "data.line1"}], "line1_ssn"),
+        ([FLATTEN, exclude("line1")], "line1_ssn"),
+        ([FLATTEN, {"type": "change_case", "to": "camel"}], "line1Ssn"),
+        ([FLATTEN, rename(line1_ssn="tax-number")], "tax-number"),
+        ([FLATTEN, {"type": "pattern_rename", "pattern": "^line1_", "replacement": ""}], "ssn"),
+        ([FLATTEN, {"type": "hoist_field", "field": "row"}], "row.line1_ssn"),
+        ([FLATTEN, {"type": "insert_field", "expressions": {"tax": "data.line1_ssn"}}], "tax"),
+        ([rename(line1="p"), FLATTEN], "p_ssn"),
+        ([{"type": "extract_field", "field": "line1.owner", "into": "owner"}, FLATTEN], "owner_ssn"),
+        ([NO_KEY, {"type": "extract_field", "field": "line1"}], "ssn"),
+        ([NO_KEY, {"type": "extract_field", "field": "line1.owner"}], "ssn"),
+        ([{"type": "map", "expression": "merge(data, data.line1)"}], "ssn"),
+        ([{"type": "map", "expression": "{id: data.id, tax: data.line1.ssn}"}], "tax"),
+        ([observes], "ssn"),
+    ],
+    ids=case_id,
+)
+def test_a_name_that_may_come_from_a_value_is_not_refused(sqlite, tmp_path, caplog, earlier, name):
+    assert not faults(sqlite, tmp_path, [*earlier, mask(name)])
+    assert not warnings(caplog)
+
+
+async def test_wrong_names_around_json_are_noticed_by_a_run_and_a_dry_run(setup, caplog):
+    is_postgres = setup.url.startswith("postgres")
+    setup.execute(f"ALTER TABLE users ADD p {'jsonb' if is_postgres else 'json'}")
+    setup.execute(f"""INSERT INTO users VALUES (1, '{SECRET}', 'Ann', NULL), (2, '', 'Bob', '{{"ssn": "123"}}')""")
+    parse = {"type": "parse_json", "fields": ["p"], "when": "type(data.p) == 'string'"}
+
+    async def dry_run(*transforms, code):
+        file = setup.directory.parent / "users.yaml"
+        file.write_text(json.dumps(setup.pipeline(*transforms).to_dict()))
+        command = partial(Oms(setup.directory), "connect", "dry-run", str(file), "--max", "2", code=code)
+        return (await asyncio.to_thread(command)).stderr
+
+    assert "'email' would pass" in await dry_run(parse, FLATTEN, mask("name", "emial"), code=1)
+    await setup.refuses("'email' would pass", parse, FLATTEN, mask("name", "emial"))
+    await dry_run(parse, FLATTEN, mask("p_tax"), code=0)
+
+    assert "'p.sns'" in await dry_run(parse, mask("email", "p.sns"), code=0) + caplog.text
+    caplog.clear()
+    await setup.copy(2, parse, mask("email", "p.sns"))
+    assert "'p.sns'" in caplog.text

@@ -489,3 +489,99 @@ def test_no_note_has_the_default_of_a_hidden_column(transform, operation):
 def test_the_schema_of_a_masked_field_has_no_default():
     schema = Schema(FieldType.STRUCT, (Field("pin", Schema(FieldType.STRING, default_value=SECRET)),))
     assert SECRET not in repr(arrived(flow([mask("pin")], FILE), Record({"pin": SECRET}, schema=schema)))
+
+
+FLATTEN = {"type": "flatten", "delimiter": "_"}
+
+
+def person(profile):
+    columns = {"id": (TEXT, str), "email": (TEXT, str), "p": (Schema(FieldType.JSON), lambda same: same)}
+    return RowFormat(columns, ("id",), "public", "t", None).record({"id": "1", "email": "e", "p": profile}, "create")
+
+
+@pytest.mark.parametrize("hide", [mask, exclude])
+@pytest.mark.parametrize("earlier", [[], [{"type": "flatten"}], [observes]], ids=case_id)
+@pytest.mark.parametrize("first", ["nothing", "a null", "another table"])
+def test_a_nested_name_that_matches_nothing_causes_one_warning(flow_of, caplog, hide, earlier, first):
+    before = {"nothing": [], "a null": [person(None)], "another table": [row("leads", id="1", email="e")]}[first]
+    arrived(flow_of([*earlier, hide("email", "p.sns")]), *before, person({"ssn": SECRET}), person({"ssn": SECRET}))
+    (warning,) = caplog.messages
+    assert "'p.sns'" in warning
+
+
+def test_a_nested_name_is_not_missed_in_a_null_or_in_another_table(flow_of, caplog):
+    rows = row("leads", id="1"), person(None), person({"ssn": SECRET}), person({"city": "Ulm"})
+    assert SECRET not in repr(arrived(flow_of([mask("p.ssn")]), *rows))
+    assert not caplog.messages
+
+
+def test_a_nested_name_is_checked_after_a_null_in_a_file(caplog):
+    arrived(flow([mask("p.sns")], FILE), Record({"p": None}), Record({"p": {"ssn": SECRET}}))
+    assert "'p.sns'" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("shared", "in_sink"),
+    [
+        ([FLATTEN], [mask("email", "p_sns")]),
+        ([observes], [mask("email", "p_sns")]),
+        ([{**FLATTEN, "when": "data.p"}, mask("email", "p_sns")], []),
+        ([{**FLATTEN, "when": "extensions.table == 't'"}, mask("email", "p_sns")], []),
+    ],
+    ids=case_id,
+)
+def test_a_name_that_the_tables_cannot_rule_out_causes_a_warning(caplog, shared, in_sink):
+    way = flow(shared, sink={**SQL, "transforms": in_sink})
+    arrived(way, row("leads", id="1", email="e"), person({"ssn": SECRET}))
+    assert "'p_sns'" in caplog.text
+
+
+def test_a_wrong_name_causes_a_warning_for_changes_from_a_queue(caplog):
+    source = {"type": "queue", "url": "memory://", "queue": "changes"}
+    way = Flow(pipeline(source=source, transforms=[mask("card", "emial")], converter="json", sink=SQL))
+    arrived(way, row(id="1", card="4111", email=SECRET))
+    assert "'emial'" in caplog.text
+
+
+@pytest.mark.parametrize(
+    "transforms",
+    [
+        [FLATTEN, mask("p")],
+        [{"type": "flatten"}, exclude("p")],
+        [FLATTEN, mask("p.home", "p_home")],
+        [FLATTEN, mask("p.home", "p_home")],
+        [FLATTEN, mask("p", "p_age")],
+        [FLATTEN, {"type": "change_case", "to": "camel"}, mask("pHome")],
+    ],
+    ids=case_id,
+)
+def test_a_hidden_struct_that_was_flattened_stops_the_chain(flow_of, transforms):
+    way = flow_of(transforms)
+    arrived(way, person(None))
+    with pytest.raises(ConnectException, match="before flatten") as caught:
+        arrived(way, person({"age": 7, "home": {"street": SECRET}}))
+    assert SECRET not in str(caught.value)
+
+
+@pytest.mark.parametrize(
+    "transforms",
+    [
+        [mask("p"), FLATTEN],
+        [FLATTEN, mask("p_home_street")],
+        [FLATTEN, mask("p", "p_age", "p_home_street")],
+        [FLATTEN, mask("p"), include("id")],
+        [FLATTEN, exclude("p", when="contains(keys(data), 'p')"), mask("p_home_street")],
+    ],
+    ids=case_id,
+)
+def test_a_flattened_struct_that_reveals_nothing_passes(flow_of, transforms):
+    rows = person(None), person({"age": 7}), person({"age": 7, "home": {"street": SECRET}})
+    made = arrived(flow_of(transforms), *rows)
+    assert len(made) == 3
+    assert SECRET not in repr(made)
+
+
+def test_a_sink_warns_of_a_hidden_struct_that_was_flattened_before_the_queue(caplog):
+    way = flow([FLATTEN], FILE, {**SQL, "transforms": [mask("p")]})
+    arrived(way, Record({"p": None}), Record({"p": {"ssn": SECRET}}))
+    assert "'p'" in caplog.text

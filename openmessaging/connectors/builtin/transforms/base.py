@@ -10,6 +10,7 @@ from typing import Any, Literal
 from msgspec.structs import replace
 
 from openmessaging.connectors.builtin.transforms import paths
+from openmessaging.connectors.captured import table_of
 from openmessaging.connectors.expressions import Input
 from openmessaging.connectors.following.rows import Effect
 from openmessaging.records.inference import fit, per_schema
@@ -57,6 +58,8 @@ class Transform:
     """Whether its result can have fields that were inside a value."""
     _invents_names = False
     """Whether it gives fields names that are neither in its settings nor spellings of the old ones."""
+    _flattens_with: str | None = None
+    """The delimiter in the new names, if it replaces the structs in the data by their fields."""
 
 
 class PartTransform(Transform, ABC):
@@ -72,6 +75,7 @@ class PartTransform(Transform, ABC):
         self._on_key = part == "key"
         self._effect = Effect.KEYS if self._on_key else None
         self._expected = list(expected)
+        self._excused: dict[str, Collection[str]] = {}
         self._plan: Callable[[Schema], list[Any]] = per_schema(
             lambda schema: [self.describe(schema), self.infers or _is_open(schema)]
         )
@@ -96,7 +100,7 @@ class PartTransform(Transform, ABC):
         is_row = record.operation != "truncate"
         if is_row:
             if self._expected and record.operation != "delete":
-                self._warn_of_missing(value)
+                self._warn_of_missing(value, record)
             value = self.change(value, record)
         if schema is not None:
             schema, infers = plan = self._plan(schema)
@@ -113,15 +117,26 @@ class PartTransform(Transform, ABC):
             plan[0] = schema
         return schema
 
-    def _excuse(self, missing: Collection[str]) -> None:
-        """Do not warn that these fields are missing, because they belong to another table. `Step` calls this."""
-        self._expected = [path for path in self._expected if path not in missing]
+    def _excuse(self, table: str, missing: Collection[str]) -> None:
+        """Do not warn that a table's rows lack these fields, because they belong to another one. `Step` calls this."""
+        self._excused[table] = missing
 
-    def _warn_of_missing(self, value: Any) -> None:
+    def _warn_of_missing(self, value: Any, record: Record) -> None:
+        """Warn of each expected field that a record lacks. If the record cannot tell, wait for one that can."""
+        excused = self._excused.get(table_of(record.extensions), ())
+        undecided = []
         for path in self._expected:
-            if paths.without(value, [path]) == value and paths.get(value, path) is paths.MISSING:
+            if path in excused:
+                undecided.append(path)
+                continue
+
+            found = paths.get(value, path)
+            if found is None and path in self._hidden:  # a null does not show which fields other records have there
+                undecided.append(path)
+            elif found is paths.MISSING and paths.without(value, [path]) == value:
                 _log.warning("%s: the first record has no field %r. Check its spelling", type(self).__name__, path)
-        self._expected = []
+
+        self._expected = undecided
 
 
 class FieldTransform(PartTransform):

@@ -141,6 +141,9 @@ class Flatten(PartTransform):
     def __init__(self, *, delimiter: str = ".", part: Part = "data") -> None:
         super().__init__(part)
         self._delimiter = delimiter
+        self._flattens_with = None if self._on_key else delimiter
+        # Without a separator, a new name does not show where the name of the struct ends.
+        self._invents_names = not delimiter or delimiter[0].islower()
 
     def change(self, value: Any, record: Record) -> Any:
         """See `PartTransform.change`."""
