@@ -549,7 +549,6 @@ def test_a_wrong_name_causes_a_warning_for_changes_from_a_queue(caplog):
         [FLATTEN, mask("p")],
         [{"type": "flatten"}, exclude("p")],
         [FLATTEN, mask("p.home", "p_home")],
-        [FLATTEN, mask("p.home", "p_home")],
         [FLATTEN, mask("p", "p_age")],
         [FLATTEN, {"type": "change_case", "to": "camel"}, mask("pHome")],
     ],
