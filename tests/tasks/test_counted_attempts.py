@@ -1,4 +1,4 @@
-"""After a worker is killed, only the jobs that it had started lose an attempt, in whatever order they started."""
+"""When a worker is killed, each job that it had started uses up an attempt. Jobs that it had only fetched do not."""
 
 import os
 import signal

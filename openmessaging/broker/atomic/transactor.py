@@ -118,7 +118,10 @@ class Transactor:
         return due
 
     def _count_checks_locked(self, now_ms: int, producer: str, max_messages: int) -> list[Prepared]:
-        """Log the counted checks that are due for a producer id, and return their messages."""
+        """Return the prepared messages that a producer id must now be asked about.
+
+        Each of these checks is written to the store's log, and counts towards its message's limit of checks.
+        """
         runner = self._runner
         entry = prepared.decide_checks(runner.engine, now_ms, producer, max_messages)
         if entry.operations:

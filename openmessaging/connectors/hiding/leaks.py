@@ -16,11 +16,11 @@ class Way(Enum):
     """How a hidden value passes."""
 
     KEY = auto()
-    """The value is hidden in the data, but the key still has it."""
+    """The column is hidden in the record's data, but is still readable in its key."""
     HEADER = auto()
-    """The value is masked in the data, but a header has a copy of it."""
+    """The column is masked in the record's data, but a header still has its original value."""
     DATA = auto()
-    """The value is masked in the key, but the data still has it."""
+    """The column is masked in the record's key, but is still readable in its data."""
     SPELLING = auto()
     """The step misses the column, because the column is spelt differently."""
     QUALIFIED = auto()
@@ -191,7 +191,7 @@ def _copied(visit: Visit, run: Run, key_only: set[Origin]) -> Iterator[Leak]:
 
 
 def _left_in_data(visit: Visit, run: Run) -> Iterator[Leak]:
-    """Yield the values that a step masks in the key, and that the data still has."""
+    """Yield a leak for each column that is masked in the record's key but is still readable in its data."""
     for name, origins in run.data.items():
         for origin in sorted(origins & visit.hidden):
             yield Leak(Way.DATA, visit.step, origin, name, is_guessed=run.is_guessed)

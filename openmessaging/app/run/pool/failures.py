@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 FAILURES_TO_SUSPECT = 3
-"""After this many failed calls without a single success, a missing connection is taken to be the cause."""
+"""If this many jobs fail before any succeeds, the worker assumes that its children lack a connection."""
 
 
 class EarlyFailures:
@@ -21,7 +21,7 @@ class EarlyFailures:
         self._has_succeeded = False
 
     def record_success(self) -> None:
-        """Record that a call has succeeded, which ends the suspicion for good."""
+        """Record that a call has succeeded. Later failures are then not blamed on a missing connection."""
         self._has_succeeded = True
 
     def record_failure(self) -> bool:

@@ -67,7 +67,7 @@ class Inherited:
         self._kept: set[Descriptor] = set()
         """The connections that the first child may use."""
         self._to_give_up: set[Descriptor] = set()
-        """Those of them that the worker closes for itself, so that its other code cannot read the child's answers."""
+        """The connections that the worker closes after handing them to the child, so that only one process reads."""
         if has_sole_child and self._needed:
             self._choose_kept(is_server=any(each.is_listening for each in sockets.values()))
 
@@ -161,7 +161,7 @@ class Inherited:
                 raise ConnectionNotInherited(uses[0])
 
     def _uses_of(self, dead: set[Descriptor], *, in_every_call: bool) -> list[str]:
-        """Return a sentence for each function that needs one of these dead sockets."""
+        """Return an error message for each function that needs a connection which this child has lost."""
         uses = []
         for function, needed in self._users.needed_by_children(in_every_call=in_every_call):
             names = sorted(self._dead[each] for each in needed & dead)

@@ -107,14 +107,14 @@ class _Search:
 
         self._unread = list(functions)
         self._seen: dict[int, object] = {}
-        """The objects that have been read, by their ids. Keeping them prevents an id from being used again."""
+        """Maps `id()` to each object already searched. The reference keeps Python from reusing that id."""
         self._packages = {_package_of(getattr(each, "__module__", None)) for each in self._unread}
 
         self._library_objects: list[object] = []
         self._namespaces: list[dict[Any, Any]] = []
         """The members of the modules, classes, instances and dicts found. Only those in `names` are followed."""
         self._dicts: list[dict[Any, Any]] = []
-        """The dicts among them, in which the code may also look up a key that it computes."""
+        """The plain dicts in `_namespaces`. The code may look up a computed key in one of these."""
         self._held_by_us: set[int] = set()
         """The ids of the attributes of our own objects. They stay out of `_dicts`, as all jobs share `app.state`."""
 
@@ -194,7 +194,7 @@ class _Search:
         return [each for each in items if not callable(each) and not self._is_of_app(type(each).__module__)]
 
     def _read(self, value: Any) -> None:
-        """Add what an object refers to, to the objects that are yet to be read."""
+        """Find the objects that a value refers to, and queue them to be searched."""
         kind = type(value)
         if value is None or issubclass(kind, str | bytes | int | float):
             return

@@ -1,4 +1,4 @@
-"""`ConnectionUsers`: which connections the code in a worker uses, and which the code in its children."""
+"""`ConnectionUsers`: finds out whether a connection is used by the worker or by its child processes."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ class ConnectionUsers:
         """
 
     def are_whole_program(self) -> bool:
-        """Return whether these functions are all that the process runs, unlike in a web server or a test."""
+        """Return whether this process is only a worker, and is not also a web server or a test run."""
         return entry.is_whole_program(self._app)
 
     def can_be_restarted(self) -> bool:
@@ -100,7 +100,7 @@ def is_handler(rule: Rule) -> bool:
 
 
 def _code_of_threads() -> Iterator[object]:
-    """Yield the function and the arguments of each running thread, except for the threads of libraries."""
+    """Yield the target function and the arguments of each running thread that runs the application's code."""
     for thread in threading.enumerate():
         function = getattr(thread, "_target", None) or thread.run
         if not reach.is_library(getattr(function, "__module__", None)):

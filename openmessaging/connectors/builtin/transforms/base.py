@@ -122,7 +122,10 @@ class PartTransform(Transform, ABC):
         self._excused[table] = missing
 
     def _warn_of_missing(self, value: Any, record: Record) -> None:
-        """Warn of each expected field that a record lacks. If the record cannot tell, wait for one that can."""
+        """Log a warning for each configured field that is missing from a record, since its name may be misspelt.
+
+        A field is checked again in later records if it is null here, or if it belongs to another table.
+        """
         excused = self._excused.get(table_of(record.extensions), ())
         undecided = []
         for path in self._expected:
