@@ -89,6 +89,9 @@ async def without_undeclared_tasks(catalog: Catalog, selection: Selection, jobs:
     declared = []
     for job in jobs:
         task = job.row.task
+        if task == GROUP and job.row.state is JobState.FAILED:
+            continue  # Only its members can be retried, so there is no need to find out whose it is.
+
         if task == GROUP:  # A group belongs to the app whose tasks it runs.
             task = await task_of_a_member(catalog, job.queue, job.row.call) or GROUP
 

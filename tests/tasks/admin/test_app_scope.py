@@ -238,6 +238,20 @@ async def test_a_bulk_action_skips_a_group_of_undeclared_tasks(new_app, monkeypa
         assert (await other.ajob()).state == "waiting"
 
 
+async def test_retrying_all_does_not_warn_about_the_apps_own_failed_group(new_app, monkeypatch):
+    shop = Team(new_app()._given_url, "shop", new_app.queue)
+    monkeypatch.setitem(sys.modules, "the_shop", SimpleNamespace(app=shop.app))
+    async with shop.app:
+        failed = await group([shop.task.step(True)]).aenqueue()
+        assert (await failed.ajob(PATIENCE)).state == "failed"
+
+    async with shop.app.sending():
+        result = await invoke("retry", "--all", "--yes")
+
+    assert result.stdout == "retried 1, skipped 1\n"
+    assert "does not declare" not in result.stderr
+
+
 async def test_a_queue_that_may_be_the_apps_is_not_left_out_in_silence(new_app, monkeypatch, caplog):
     url = new_app()._given_url
     shop = Team(url, "shop", new_app.queue)
