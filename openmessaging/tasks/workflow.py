@@ -140,7 +140,8 @@ class Workflow:
             call = replace(call, due_ms=self._now_ms + round(step.delay * 1000))
 
         has_waited_for_a_step = waiting_key(step.id) in call.notes
-        if has_waited_for_a_step and not call.part_of and not then:
+        is_last_step = all(map(is_failure_handler, then))
+        if has_waited_for_a_step and is_last_step and not call.part_of:
             # Releases before 0.6.0 did not mark the last step of a chain. Once delayed, it would look like a lone job.
             call = replace(call, part_of=step.id)
 

@@ -93,13 +93,18 @@ async def test_a_task_tells_a_released_chain_that_it_cannot_find_from_a_lone_job
 
 @with_each_release
 @on("directory", "postgresql")
-async def test_a_released_chain_is_not_taken_for_a_lone_job_once_its_last_step_is_delayed(release, shop):
-    async def enqueue(shop):
+@pytest.mark.parametrize("ending", ["plain", "handler"])
+async def test_a_released_chain_is_not_taken_for_a_lone_job_once_its_last_step_is_delayed(release, shop, ending):
+    async def enqueue(shop, ending):
+        steps = shop.echo.step("page").then(shop.echo.using(delay=3600))
+        if ending == "handler":
+            steps = steps.on_failure(shop.echo.step("failed"))
+
         async with shop.app.sending():
-            chain = await shop.echo.step("page").then(shop.echo.using(delay=3600)).aenqueue()
+            chain = await steps.aenqueue()
         return chain.id
 
-    chain = release.run(enqueue)
+    chain = release.run(enqueue, ending)
     await shop.app.run(once=True)
     assert shop.calls == ["page"]
 
