@@ -18,7 +18,16 @@ from typing import Any
 from msgspec.structs import replace
 
 from openmessaging.model.errors import OMSDestinationException, OMSSecurityException, OMSUnsupportException
-from openmessaging.model.jobs.call import GROUP, GroupStep, JoinStep, Steps, TaskCall, TaskStep, id_prefix, read_call
+from openmessaging.model.jobs.call import (
+    GROUP,
+    GroupStep,
+    JoinStep,
+    Steps,
+    TaskCall,
+    TaskStep,
+    id_prefix,
+    read_call_or_empty,
+)
 from openmessaging.model.jobs.records import waiting_key
 from openmessaging.model.jobs.types import JobRow
 from openmessaging.tasks.client import JobClient
@@ -103,7 +112,7 @@ async def _has_marked_job(app: TaskOwner, task: str, last_id: str) -> bool:
     for queue in dict.fromkeys([*tasks.by_name[task].queues, *tasks.queues]):  # `using` can choose any of these.
         with suppress(*_CANNOT_LOOK):
             marked = await app._job_record(_marked_id(last_id, task, queue), queue)
-            if marked.task == task and _leads_to(_call_in(marked.call), last_id):
+            if marked.task == task and _leads_to(read_call_or_empty(marked.call), last_id):
                 return True
     return False
 
@@ -118,7 +127,7 @@ async def _newest_calls(app: TaskOwner, task: str) -> list[TaskCall]:
     for queue in tasks.by_name[task].queues:
         with suppress(*_CANNOT_LOOK):
             newest = await app._run_connected(partial(_newest_jobs, app._job_client().queue(tasks, queue), task))
-            calls += [_call_in(job.call) for job in newest if job.task == task]
+            calls += [read_call_or_empty(job.call) for job in newest if job.task == task]
     return calls
 
 
@@ -128,7 +137,7 @@ async def _call_of(app: TaskOwner, job: Job[Any]) -> TaskCall | None:
         return None
 
     record = await app._job_record(job.id, job.queue)
-    return _call_in(record.call) if record.call else None
+    return read_call_or_empty(record.call) if record.call else None
 
 
 def _is_a_step(app: TaskOwner, job: Job[Any], call: TaskCall | None) -> bool:
@@ -161,13 +170,6 @@ async def _newest_jobs(queue: JobQueue, task: str, client: JobClient) -> Iterabl
     store = await client.store()
     page = await store.page(queue, JobFilter(task=task, limit=LIST_STEP, scan=_SCAN))
     return page.jobs
-
-
-def _call_in(body: bytes | None) -> TaskCall:
-    try:
-        return read_call(body or b"{}")
-    except (ValueError, RecursionError):
-        return TaskCall()
 
 
 def _leads_to(call: TaskCall, job_id: str) -> bool:

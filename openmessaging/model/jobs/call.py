@@ -139,12 +139,17 @@ Steps = list[TaskStep | GroupStep | JoinStep]
 read_call = msgspec.json.Decoder(TaskCall).decode
 
 
+def read_call_or_empty(body: bytes | None) -> TaskCall:
+    """Decode a call. Returns an empty call if the body is missing or invalid."""
+    try:
+        return read_call(body or b"{}")
+    except (ValueError, RecursionError):
+        return TaskCall()
+
+
 def read_debounced_call(body: bytes) -> TaskCall | None:
     """Decode the call of a debounced job. Returns None for any other body, as an interceptor may make one."""
-    try:
-        call = read_call(body)
-    except (ValueError, RecursionError):
-        return None
+    call = read_call_or_empty(body)
     return call if call.burst is not None else None
 
 

@@ -5,7 +5,7 @@ The job tables of PostgreSQL and Redis have the same rule in SQL and Lua. `spec/
 
 from __future__ import annotations
 
-from openmessaging.model.jobs.call import read_call
+from openmessaging.model.jobs.call import read_call_or_empty
 from openmessaging.model.jobs.types import JobRecord, JobState
 
 
@@ -15,11 +15,7 @@ def is_too_late(job: JobRecord, taken_ms: int, now_ms: int) -> bool:
     `taken_ms` is when the job took its key. If that was after its first attempt, it was retried by hand, and such a
     job never expires. A debounced job is never too late either, since an enqueue gives it a new due time.
     """
-    try:
-        call = read_call(job.call or b"{}")
-    except (ValueError, RecursionError):
-        return False
-
+    call = read_call_or_empty(job.call)
     was_retried_by_hand = bool(job.attempts) and taken_ms > job.attempts[0].started_ms
     if call.ttl is None or call.burst is not None or was_retried_by_hand:
         return False

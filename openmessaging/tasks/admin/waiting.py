@@ -8,7 +8,7 @@ from typing import Literal
 import msgspec
 
 from openmessaging.model.errors import OMSDestinationException, OMSSecurityException, OMSUnsupportException
-from openmessaging.model.jobs.call import GROUP, MAX_AFTER, JobAddress, TaskCall, read_call
+from openmessaging.model.jobs.call import GROUP, MAX_AFTER, JobAddress, TaskCall, read_call_or_empty
 from openmessaging.model.jobs.operations import JobConditions
 from openmessaging.model.jobs.types import JobRecord, JobState
 from openmessaging.model.spi import GroupInfo
@@ -41,7 +41,7 @@ async def wait_reasons(catalog: Catalog, queue: JobQueue, job: JobRecord) -> lis
     if job.state not in (JobState.WAITING, JobState.RETRYING):
         return []
 
-    call = _call_of(job.call)
+    call = read_call_or_empty(job.call)
     reasons = await _earlier_steps(catalog, queue, call) + _own_reasons(job, call)
     if not reasons and job.task == GROUP:
         reasons.append(WaitReason("step", "the members of its group"))
@@ -63,7 +63,7 @@ async def wait_reasons(catalog: Catalog, queue: JobQueue, job: JobRecord) -> lis
 
 async def task_of_a_member(catalog: Catalog, queue: JobQueue, group_call: bytes) -> str | None:
     """Return the task of one of the jobs that a group waits for, or None if none of them can be found."""
-    addresses = list(_call_of(group_call).after)
+    addresses = list(read_call_or_empty(group_call).after)
     seen = set()
     while addresses:
         address = addresses.pop()
@@ -76,16 +76,9 @@ async def task_of_a_member(catalog: Catalog, queue: JobQueue, group_call: bytes)
             continue
         if member.task != GROUP:
             return member.task
-        addresses += _call_of(member.call).after
+        addresses += read_call_or_empty(member.call).after
 
     return None
-
-
-def _call_of(body: bytes | None) -> TaskCall:
-    try:
-        return read_call(body or b"{}")
-    except (ValueError, RecursionError):  # A worker will make it a dead letter.
-        return TaskCall()
 
 
 def _own_reasons(job: JobRecord, call: TaskCall) -> list[WaitReason]:
