@@ -26,7 +26,7 @@ OLDEST = 13
 LOCK_TIMEOUT = "1s"
 """How long one attempt of the driver's own statements waits for a lock.
 
-The SQL function `check_new_side_queue` depends on this value: it takes a client that does not set it for 0.4.0.
+The SQL function `check_new_side_queue` depends on this value. It assumes that a client with another one is 0.4.0.
 """
 _FACTS = """
     SELECT pg_backend_pid() AS pid, current_database() AS name, current_user AS role,
