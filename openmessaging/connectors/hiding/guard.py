@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from openmessaging.connectors.captured import ADDED, MIGRATIONS, read_added, table_of, write_added
 from openmessaging.connectors.hiding import renames
 from openmessaging.connectors.hiding.leaks import Leak, Way, find_leaks
-from openmessaging.connectors.hiding.names import folded, letters_of, table_names
+from openmessaging.connectors.hiding.names import folded, is_typo, letters_of, table_names
 from openmessaging.connectors.hiding.renames import Definition, Doubt
 from openmessaging.connectors.hiding.structs import check_structs
 from openmessaging.connectors.hiding.texts import check_texts, nested_paths
@@ -136,7 +136,8 @@ class Guard:
 
         for leak in leaks:
             # A table is refused even if this row does not meet the step's condition, because its next row may.
-            may_skip = not is_table and leak.way is not Way.CONDITION
+            # A typo is only a suspicion, so a condition settles it for a table too.
+            may_skip = leak.way is Way.TYPO or (not is_table and leak.way is not Way.CONDITION)
             if may_skip and will_apply(self._steps[start:], leak.step, record) is False:
                 continue
             if not leak.is_guessed:
@@ -172,9 +173,7 @@ class Guard:
 
         `matched` are the hidden paths that lead to a column of some table.
         """
-        # At its start, the pipeline has checked the names against all tables of its database. That check passes the
-        # names that transforms before the queue may make, which a sink's steps cannot tell from other names.
-        were_checked = self._ends.reads_tables and not self._ends.follows_transforms
+        were_checked = self._ends.checks_columns
         # The trace does not look into columns, because the fields in one row's JSON are no definition.
         trace = Trace(self._steps, row)
 
@@ -244,7 +243,7 @@ class Guard:
 
 
 def _name_test(steps: Sequence[Step]) -> Callable[[Any], bool]:
-    """Return a test of whether some step may name a field, in any spelling.
+    """Return a test of whether some step may name a field, in any spelling or with a typo.
 
     Other fields are left out of a record's shape, because optional fields could give every record a shape of its own.
     """
@@ -254,7 +253,14 @@ def _name_test(steps: Sequence[Step]) -> Callable[[Any], bool]:
 
     texts = [text for step in built_in for text in (step.settings_text or "", *step.hidden_fields)]
     named = " ".join(map(letters_of, texts))
-    return lru_cache(_CACHED)(lambda name: letters_of(str(name)) in named)
+    hidden = {name for step in built_in for path in step.hidden_fields for name in path.split(".")}
+
+    @lru_cache(_CACHED)
+    def may_be_named(field: Any) -> bool:
+        name = str(field)
+        return letters_of(name) in named or any(is_typo(each, name) for each in hidden)
+
+    return may_be_named
 
 
 def _key_shape(record: Record) -> Hashable:

@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterator
 from enum import Enum, auto
 from typing import NamedTuple
 
-from openmessaging.connectors.hiding.names import folded, without_table
+from openmessaging.connectors.hiding.names import folded, is_mistyped_path, without_table
 from openmessaging.connectors.hiding.trace import Origin, Run, Trace, Visit
 from openmessaging.connectors.pipeline.copies import Ends
 from openmessaging.connectors.step import Step
@@ -23,6 +23,8 @@ class Way(Enum):
     """The column is masked in the record's key, but is still readable in its data."""
     SPELLING = auto()
     """The step misses the column, because the column is spelt differently."""
+    TYPO = auto()
+    """The step misses the field, because it names one that is a letter off."""
     QUALIFIED = auto()
     """The step misses the column, because it names the column together with its table."""
     CONDITION = auto()
@@ -60,6 +62,12 @@ class Leak(NamedTuple):
                 )
             case Way.DATA:
                 return f"{transform} hides the {column} only in the key. List it a second time, without `part: key`"
+            case Way.TYPO:
+                return (
+                    f"{transform} hides {self.name!r}, which a record lacks, and the similar {column} would pass. "
+                    "Correct the name. If these are two different fields, limit the transform with `when` to the "
+                    f"records that have {self.name!r}"
+                )
             case Way.QUALIFIED:
                 return (
                     f"{transform} names {self.name!r}, but a dot leads to a nested field, so the {column} would pass. "
@@ -96,6 +104,7 @@ def find_leaks(
             if visit.step.hides and not visit.is_guessed:
                 unlisted = run.passing - named
                 leaks += _misspelt(visit, unlisted)
+                leaks += _mistyped(visit, unlisted, matched, were_checked=is_table and ends.checks_columns)
                 leaks += _qualified(visit, unlisted, tables, matched)
                 leaks += _missed_by_condition(visit)
 
@@ -115,6 +124,22 @@ def _misspelt(visit: Visit, unlisted: set[Origin]) -> Iterator[Leak]:
         if wanted not in visit.fields:
             for path, origin in _meant_by(wanted, visit, unlisted):
                 yield Leak(Way.SPELLING, visit.step, origin, wanted, path)
+
+
+def _mistyped(visit: Visit, unlisted: set[Origin], matched: Collection[str], *, were_checked: bool) -> Iterator[Leak]:
+    """Yield the values that pass although their names are only a letter off a hidden field that the record lacks.
+
+    A name that is a column of another table is no typo. With `were_checked`, `check_tables` has judged all columns.
+    """
+    for wanted in visit.step.hidden_fields:
+        is_column = "." not in wanted and (were_checked or wanted in matched)
+        if is_column or wanted in visit.fields:
+            continue
+
+        for path, origins in visit.fields.items():
+            if is_mistyped_path(wanted, path):
+                for origin in sorted(origins & unlisted):
+                    yield Leak(Way.TYPO, visit.step, origin, wanted, path)
 
 
 def _qualified(

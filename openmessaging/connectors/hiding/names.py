@@ -1,4 +1,4 @@
-"""Recognises other ways to write the name of a column: in another spelling, or with its table in front."""
+"""Recognises other ways to write the name of a column: in another spelling, with a typo, or after its table."""
 
 from __future__ import annotations
 
@@ -16,6 +16,9 @@ _NON_LETTERS = re.compile(r"[\W_]+")
 _SEPARATORS = re.compile(r"(?<=[^\W_])[\W_]+(?=[^\W_])")
 """Matches the separators within a name. Those at its ends are kept, because a record often has both `_id` and `id`."""
 _QUOTES = re.compile(r'["`\[\]]')
+_SHORTEST_TYPO = 5
+"""Shorter names that differ in a letter, such as `pin` and `pan`, are usually different words."""
+_SHORTEST_SWAP = 3
 _ANY_TABLE = "*"
 _IN_DEFAULT_SCHEMAS = ("public.*", "dbo.*")
 """These stand for any table in the default schema of PostgreSQL or SQL Server."""
@@ -26,6 +29,37 @@ def folded(name: str) -> str:
     """Return the form that all spellings of a name share. `E-Mail` and `email` have the same."""
     plain = unicodedata.normalize("NFKC", name).casefold().strip().lstrip("\ufeff")
     return _SEPARATORS.sub("", plain)
+
+
+@lru_cache(4096)
+def is_typo(name: str, other: str) -> bool:
+    """Return whether two names differ by two swapped letters, or by one letter that is wrong, missing or added.
+
+    Related fields differ in a digit, a plural or a letter at one end, as `phone2`, `emails` and `user_ip` do.
+    """
+    shorter, longer = sorted((folded(name), folded(other)), key=len)
+    if len(longer) < _SHORTEST_SWAP or longer in (shorter, f"{shorter}s"):
+        return False
+
+    is_long = len(longer) >= _SHORTEST_TYPO
+    for at, letter in enumerate(longer):
+        before, after = longer[:at], longer[at + 1 :]
+        is_swapped = shorter == before + after[:1] + letter + after[1:]
+        is_missing = is_long and shorter == before + after
+        is_wrong = is_long and bool(before and after) and shorter == before + shorter[at : at + 1] + after
+        if letter.isalpha() and (is_swapped or is_missing or is_wrong):
+            return True
+    return False
+
+
+def is_mistyped_path(path: str, other: str) -> bool:
+    """Return whether two paths are the same but for a typo in one of their names."""
+    names, other_names = path.split("."), other.split(".")
+    if len(names) != len(other_names):
+        return False
+
+    different = [pair for pair in zip(names, other_names, strict=True) if folded(pair[0]) != folded(pair[1])]
+    return len(different) == 1 and is_typo(*different[0])
 
 
 def letters_of(text: str) -> str:

@@ -9,7 +9,7 @@ from typing import NamedTuple
 from openmessaging.connectors import plugins
 from openmessaging.connectors.captured import table_of
 from openmessaging.connectors.hiding.leaks import find_leaks
-from openmessaging.connectors.hiding.names import folded, table_names
+from openmessaging.connectors.hiding.names import folded, is_typo, table_names
 from openmessaging.connectors.hiding.renames import Definition
 from openmessaging.connectors.hiding.trace import Trace
 from openmessaging.connectors.interface import ConnectException, RetriableException
@@ -19,8 +19,6 @@ from openmessaging.connectors.step import Step
 from openmessaging.connectors.validation import InvalidPipeline
 from openmessaging.records.record import Record
 
-_SHORTEST_TYPO = 5
-"""Shorter names that differ in a letter, such as `pin` and `pan`, are usually different words."""
 _NEXT_STEP = (
     "Correct the name, or remove it if its column was dropped. If a migration is about to bring the column, start the "
     "pipeline after that"
@@ -109,7 +107,7 @@ def _check_names(step: Step, traces: Mapping[str, Trace], matched: Collection[st
 
     for path in missing:
         cause = f"The transform {step.name} names {path!r}, but there is no such column in {tables}"
-        meant = [column for column in exposed if path in step.hidden_fields and _is_typo(path, column)]
+        meant = [column for column in exposed if path in step.hidden_fields and is_typo(path, column)]
         is_for_another_table = not visits and passing.isdisjoint([folded(path), folded(path.partition(".")[0])])
         if meant:
             verdict.faults.append(f"{cause}, and {meant[0]!r} would pass. {_NEXT_STEP}")
@@ -129,25 +127,6 @@ def _exposed_names(trace: Trace) -> set[str]:
     exposed = trace.exposed
     fields = [(name, origins) for run in trace.runs for name, origins in run.data.items()]
     return exposed | {name for name, origins in fields if any(origin[0] in exposed for origin in origins)}
-
-
-def _is_typo(name: str, column: str) -> bool:
-    """Return whether a name is that of a column with two letters swapped, or with one wrong, missing or added.
-
-    Related columns differ in a digit, a plural or a letter at one end, as `phone2`, `emails` and `user_ip` do.
-    """
-    shorter, longer = sorted((folded(name), folded(column)), key=len)
-    if len(longer) < _SHORTEST_TYPO or longer == f"{shorter}s":
-        return False
-
-    for at, letter in enumerate(longer):
-        before, after = longer[:at], longer[at + 1 :]
-        is_missing = shorter == before + after
-        is_swapped = shorter == before + after[:1] + letter + after[1:]
-        is_wrong = bool(before and after) and shorter == before + shorter[at : at + 1] + after
-        if letter.isalpha() and (is_missing or is_swapped or is_wrong):
-            return True
-    return False
 
 
 def _definitions(earlier: list[Step], steps: list[Step], table: _Table) -> Iterator[Definition]:

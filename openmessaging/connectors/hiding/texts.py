@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 from msgspec.structs import replace
 
 from openmessaging.connectors.captured import table_of
-from openmessaging.connectors.hiding.names import letters_of
+from openmessaging.connectors.hiding.names import is_typo, letters_of
 from openmessaging.connectors.hiding.trace import Origin, Trace, key_fields
 from openmessaging.connectors.interface import ConnectException
 from openmessaging.connectors.step import Step
@@ -99,11 +99,20 @@ def _may_reveal(step: Step, path: str, origin: Origin, text: str) -> bool:
 
     if path in step.hidden_fields:
         unescaped = _ESCAPE.sub(lambda match: chr(int(match[1], 16)), text)
-        name = letters_of(path.rpartition(".")[2])
-        return any(letters_of(before).endswith(name) for before in _END_OF_NAME.split(unescaped)[:-1])
+        name = path.rpartition(".")[2]
+        return any(_ends_with_name(before, name) for before in _END_OF_NAME.split(unescaped)[:-1])
 
     is_kept_whole = any(".".join(origin[: at + 1]) in step.kept_fields for at in range(len(origin)))
     return not is_kept_whole
+
+
+def _ends_with_name(text: str, name: str) -> bool:
+    """Return whether the text before the closing quote of a JSON name ends with `name`, or with a typo of it."""
+    if letters_of(text).endswith(letters_of(name)):
+        return True
+
+    opening_quote = max(text.rfind('"'), text.rfind("'"))
+    return is_typo(name, text[opening_quote + 1 :].rstrip("\\"))
 
 
 def _passes(steps: Sequence[Step], packed: Packed, record: Record) -> bool:

@@ -38,6 +38,14 @@ class Ends(NamedTuple):
     """Whether the chain is a sink's, and its records have passed through transforms before the queue."""
 
     @property
+    def checks_columns(self) -> bool:
+        """Whether the check at the pipeline's start can judge every hidden column by the tables' definitions.
+
+        It passes the names that transforms before the queue may make, which a sink cannot tell from other names.
+        """
+        return self.reads_tables and not self.follows_transforms
+
+    @property
     def reads_tables(self) -> bool:
         """Whether the source is a database."""
         return self.source in (*CDC, "sql")

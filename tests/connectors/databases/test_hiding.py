@@ -487,7 +487,10 @@ async def test_wrong_names_around_json_are_noticed_by_a_run_and_a_dry_run(setup,
     await setup.refuses("'email' would pass", parse, FLATTEN, mask("name", "emial"))
     await dry_run(parse, FLATTEN, mask("p_tax"), code=0)
 
-    assert "'p.sns'" in await dry_run(parse, mask("email", "p.sns"), code=0) + caplog.text
+    await dry_run(parse, mask("email", "p.sns"), code=1)
+
     caplog.clear()
-    await setup.copy(2, parse, mask("email", "p.sns"))
-    assert "'p.sns'" in caplog.text
+    assert "'p.tax'" in await dry_run(parse, mask("email", "p.tax"), code=0) + caplog.text
+    caplog.clear()
+    await setup.copy(2, parse, mask("email", "p.tax"))
+    assert "'p.tax'" in caplog.text

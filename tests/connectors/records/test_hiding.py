@@ -504,9 +504,9 @@ def person(profile):
 @pytest.mark.parametrize("first", ["nothing", "a null", "another table"])
 def test_a_nested_name_that_matches_nothing_causes_one_warning(flow_of, caplog, hide, earlier, first):
     before = {"nothing": [], "a null": [person(None)], "another table": [row("leads", id="1", email="e")]}[first]
-    arrived(flow_of([*earlier, hide("email", "p.sns")]), *before, person({"ssn": SECRET}), person({"ssn": SECRET}))
+    arrived(flow_of([*earlier, hide("email", "p.tax")]), *before, person({"ssn": SECRET}), person({"ssn": SECRET}))
     (warning,) = caplog.messages
-    assert "'p.sns'" in warning
+    assert "'p.tax'" in warning
 
 
 def test_a_nested_name_is_not_missed_in_a_null_or_in_another_table(flow_of, caplog):
@@ -516,31 +516,31 @@ def test_a_nested_name_is_not_missed_in_a_null_or_in_another_table(flow_of, capl
 
 
 def test_a_nested_name_is_checked_after_a_null_in_a_file(caplog):
-    arrived(flow([mask("p.sns")], FILE), Record({"p": None}), Record({"p": {"ssn": SECRET}}))
-    assert "'p.sns'" in caplog.text
+    arrived(flow([mask("p.tax")], FILE), Record({"p": None}), Record({"p": {"ssn": SECRET}}))
+    assert "'p.tax'" in caplog.text
 
 
 @pytest.mark.parametrize(
     ("shared", "in_sink"),
     [
-        ([FLATTEN], [mask("email", "p_sns")]),
-        ([observes], [mask("email", "p_sns")]),
-        ([{**FLATTEN, "when": "data.p"}, mask("email", "p_sns")], []),
-        ([{**FLATTEN, "when": "extensions.table == 't'"}, mask("email", "p_sns")], []),
+        ([FLATTEN], [mask("email", "p_tax")]),
+        ([observes], [mask("email", "p_tax")]),
+        ([{**FLATTEN, "when": "data.p"}, mask("email", "p_tax")], []),
+        ([{**FLATTEN, "when": "extensions.table == 't'"}, mask("email", "p_tax")], []),
     ],
     ids=case_id,
 )
 def test_a_name_that_the_tables_cannot_rule_out_causes_a_warning(caplog, shared, in_sink):
     way = flow(shared, sink={**SQL, "transforms": in_sink})
     arrived(way, row("leads", id="1", email="e"), person({"ssn": SECRET}))
-    assert "'p_sns'" in caplog.text
+    assert "'p_tax'" in caplog.text
 
 
 def test_a_wrong_name_causes_a_warning_for_changes_from_a_queue(caplog):
     source = {"type": "queue", "url": "memory://", "queue": "changes"}
-    way = Flow(pipeline(source=source, transforms=[mask("card", "emial")], converter="json", sink=SQL))
+    way = Flow(pipeline(source=source, transforms=[mask("card", "mail_address")], converter="json", sink=SQL))
     arrived(way, row(id="1", card="4111", email=SECRET))
-    assert "'emial'" in caplog.text
+    assert "'mail_address'" in caplog.text
 
 
 @pytest.mark.parametrize(
@@ -584,3 +584,62 @@ def test_a_sink_warns_of_a_hidden_struct_that_was_flattened_before_the_queue(cap
     way = flow([FLATTEN], FILE, {**SQL, "transforms": [mask("p")]})
     arrived(way, Record({"p": None}), Record({"p": {"ssn": SECRET}}))
     assert "'p'" in caplog.text
+
+
+@pytest.mark.parametrize("hide", [mask, exclude])
+@pytest.mark.parametrize(
+    ("earlier", "name"),
+    [
+        ([], "p.sns"),
+        ([], "p.home.streeet"),
+        ([], "p.hoem.street"),
+        ([observes], "p.sns"),
+        ([observes], "emial"),
+        ([{"type": "flatten"}], "p.sns"),
+        ([FLATTEN], "p_sns"),
+    ],
+    ids=case_id,
+)
+def test_a_typo_that_no_definition_shows_stops_the_chain(hide, earlier, name):
+    way = flow([*earlier, hide(name)])
+    with pytest.raises(ConnectException, match="Correct the name") as caught:
+        arrived(way, person({"city": "Ulm"}), person({"ssn": SECRET, "home": {"street": SECRET}}))
+    assert SECRET not in str(caught.value)
+
+
+def test_a_typo_stops_a_sink_whose_fields_were_made_before_the_queue():
+    way = flow([FLATTEN], sink={**SQL, "transforms": [mask("email", "p_sns")]})
+    with pytest.raises(ConnectException, match="similar column 'p_ssn'"):
+        arrived(way, person({"ssn": SECRET}))
+
+
+@pytest.mark.parametrize("record", [Record({"email": SECRET}), row(id="1", email=SECRET)], ids=["plain", "change"])
+def test_a_typo_stops_the_chain_without_a_database(record):
+    source = {"type": "queue", "url": "memory://", "queue": "changes"}
+    way = Flow(pipeline(source=source, transforms=[mask("emial")], converter="json", sink=SQL))
+    with pytest.raises(ConnectException, match="hides 'emial'"):
+        arrived(way, record)
+
+
+@pytest.mark.parametrize("text", [PACKED, json.dumps(PACKED)], ids=["once", "twice"])
+def test_a_typo_of_a_field_in_a_text_stops_the_chain(text):
+    with pytest.raises(ConnectException, match="JSON as text"):
+        arrived(flow([mask("p.sns")], FILE), Record({"p": text}))
+
+
+@pytest.mark.parametrize(
+    ("transform", "profile"),
+    [
+        (mask("p.pin"), {"pan": "public"}),
+        (mask("p.phone"), {"phone2": "public", "phones": "public"}),
+        (mask("p.state"), {"stage": "public", "state": SECRET}),
+        (mask("p.state", "p.stage"), {"stage": SECRET}),
+        (mask("p.state", when="data.p.state"), {"stage": "public"}),
+        (mask("p.home.state"), {"stage": "public"}),
+    ],
+    ids=case_id,
+)
+def test_an_optional_field_beside_a_similar_one_is_no_typo(flow_of, transform, profile):
+    (made,) = arrived(flow_of([transform]), person(profile))
+    assert SECRET not in repr(made)
+    assert repr(made).count("'public'") >= list(profile.values()).count("public")

@@ -135,11 +135,11 @@ def test_mistakes_name_the_cure(name, settings, data, text):
         chain(name, **settings)(Record(data, schema=fit(UNKNOWN, data)))
 
 
-def test_misspelled_field_is_logged_once(caplog):
-    mask = chain("mask_field", fields=["crad", "items.card"])
+def test_field_that_no_record_has_is_logged_once(caplog):
+    mask = chain("mask_field", fields=["iban", "items.card"])
     for _ in range(2):
         mask(Record({"card": 1, "items": [{"card": 2}]}))
-    assert ["'crad'" in line for line in caplog.messages] == [True]
+    assert ["'iban'" in line for line in caplog.messages] == [True]
 
 
 def test_truncate_passes_every_transform():
