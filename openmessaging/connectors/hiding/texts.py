@@ -98,21 +98,25 @@ def _may_reveal(step: Step, path: str, origin: Origin, text: str) -> bool:
         return False
 
     if path in step.hidden_fields:
-        unescaped = _ESCAPE.sub(lambda match: chr(int(match[1], 16)), text)
-        name = path.rpartition(".")[2]
-        return any(_ends_with_name(before, name) for before in _END_OF_NAME.split(unescaped)[:-1])
+        return _has_field(text, path.rpartition(".")[2])
 
     is_kept_whole = any(".".join(origin[: at + 1]) in step.kept_fields for at in range(len(origin)))
     return not is_kept_whole
 
 
-def _ends_with_name(text: str, name: str) -> bool:
-    """Return whether the text before the closing quote of a JSON name ends with `name`, or with a typo of it."""
-    if letters_of(text).endswith(letters_of(name)):
-        return True
+def _has_field(text: str, name: str) -> bool:
+    """Return whether a string of JSON seems to have a field with this name, allowing for a typo."""
+    letters = letters_of(name)
+    unescaped = _ESCAPE.sub(lambda match: chr(int(match[1], 16)), text)
 
-    opening_quote = max(text.rfind('"'), text.rfind("'"))
-    return is_typo(name, text[opening_quote + 1 :].rstrip("\\"))
+    # Each piece ends with the name of a field, without its closing quote.
+    for piece in _END_OF_NAME.split(unescaped)[:-1]:
+        opening_quote = max(piece.rfind('"'), piece.rfind("'"))
+        field = piece[opening_quote + 1 :].rstrip("\\")
+        if letters_of(piece).endswith(letters) or is_typo(name, field):
+            return True
+
+    return False
 
 
 def _passes(steps: Sequence[Step], packed: Packed, record: Record) -> bool:
