@@ -136,7 +136,7 @@ class Guard:
 
         for leak in leaks:
             # A table is refused even if this row does not meet the step's condition, because its next row may.
-            # A typo is only a suspicion, so a condition settles it for a table too.
+            # A suspected typo is the exception: a condition is how users say that two similar fields are different.
             may_skip = leak.way is Way.TYPO or (not is_table and leak.way is not Way.CONDITION)
             if may_skip and will_apply(self._steps[start:], leak.step, record) is False:
                 continue
@@ -243,7 +243,7 @@ class Guard:
 
 
 def _name_test(steps: Sequence[Step]) -> Callable[[Any], bool]:
-    """Return a test of whether some step may name a field, in any spelling or with a typo.
+    """Return a function that tells whether any step may refer to a field, even in another spelling or with a typo.
 
     Other fields are left out of a record's shape, because optional fields could give every record a shape of its own.
     """

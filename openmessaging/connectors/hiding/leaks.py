@@ -24,7 +24,7 @@ class Way(Enum):
     SPELLING = auto()
     """The step misses the column, because the column is spelt differently."""
     TYPO = auto()
-    """The step misses the field, because it names one that is a letter off."""
+    """The step does not hide the field, because the name in its settings seems to have a typo."""
     QUALIFIED = auto()
     """The step misses the column, because it names the column together with its table."""
     CONDITION = auto()
@@ -127,9 +127,10 @@ def _misspelt(visit: Visit, unlisted: set[Origin]) -> Iterator[Leak]:
 
 
 def _mistyped(visit: Visit, unlisted: set[Origin], matched: Collection[str], *, were_checked: bool) -> Iterator[Leak]:
-    """Yield the values that pass although their names are only a letter off a hidden field that the record lacks.
+    """Yield a leak for each field that stays visible because the step seems to have a typo in its name.
 
-    A name that is a column of another table is no typo. With `were_checked`, `check_tables` has judged all columns.
+    A name is not a typo if another table has a column of that name. If `were_checked` is true, `check_tables` has
+    already checked the names of columns, so only the names of nested fields are checked here.
     """
     for wanted in visit.step.hidden_fields:
         is_column = "." not in wanted and (were_checked or wanted in matched)

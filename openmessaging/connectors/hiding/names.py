@@ -1,4 +1,4 @@
-"""Recognises other ways to write the name of a column: in another spelling, with a typo, or after its table."""
+"""Recognises a column's name when it is spelt differently, has a typo, or has the table's name in front of it."""
 
 from __future__ import annotations
 
@@ -17,8 +17,9 @@ _SEPARATORS = re.compile(r"(?<=[^\W_])[\W_]+(?=[^\W_])")
 """Matches the separators within a name. Those at its ends are kept, because a record often has both `_id` and `id`."""
 _QUOTES = re.compile(r'["`\[\]]')
 _SHORTEST_TYPO = 5
-"""Shorter names that differ in a letter, such as `pin` and `pan`, are usually different words."""
+"""The minimum length of a name in which one different letter counts as a typo. `pin` and `pan` are two words."""
 _SHORTEST_SWAP = 3
+"""The minimum length of a name in which two swapped letters count as a typo, as in `sns` for `ssn`."""
 _ANY_TABLE = "*"
 _IN_DEFAULT_SCHEMAS = ("public.*", "dbo.*")
 """These stand for any table in the default schema of PostgreSQL or SQL Server."""
@@ -33,9 +34,10 @@ def folded(name: str) -> str:
 
 @lru_cache(4096)
 def is_typo(name: str, other: str) -> bool:
-    """Return whether two names differ by two swapped letters, or by one letter that is wrong, missing or added.
+    """Return whether one name looks like a typo of the other.
 
-    Related fields differ in a digit, a plural or a letter at one end, as `phone2`, `emails` and `user_ip` do.
+    A typo is a swap of two adjacent letters, or one letter that is wrong, missing or added. A digit, a plural, or a
+    different first or last letter does not count, because `phone2`, `emails` and `user_ip` are usually separate fields.
     """
     shorter, longer = sorted((folded(name), folded(other)), key=len)
     if len(longer) < _SHORTEST_SWAP or longer in (shorter, f"{shorter}s"):
@@ -53,7 +55,7 @@ def is_typo(name: str, other: str) -> bool:
 
 
 def is_mistyped_path(path: str, other: str) -> bool:
-    """Return whether two paths are the same but for a typo in one of their names."""
+    """Return whether one field path looks like a typo of the other, such as `profile.sns` for `profile.ssn`."""
     names, other_names = path.split("."), other.split(".")
     if len(names) != len(other_names):
         return False

@@ -39,9 +39,9 @@ class Ends(NamedTuple):
 
     @property
     def checks_columns(self) -> bool:
-        """Whether the check at the pipeline's start can judge every hidden column by the tables' definitions.
+        """Whether the names of all hidden columns are checked against the source's tables when the pipeline starts.
 
-        It passes the names that transforms before the queue may make, which a sink cannot tell from other names.
+        This is false for a sink that follows other transforms, because those may have added or renamed columns.
         """
         return self.reads_tables and not self.follows_transforms
 
