@@ -38,6 +38,7 @@ from openmessaging.model.spi import Driver
 from openmessaging.runtime.direct import call_direct, send_direct
 from openmessaging.runtime.positions import messages_of
 from openmessaging.runtime.sending import send_in_order
+from openmessaging.system.batching import Batcher
 from openmessaging.tasks.store.base import (
     QueueJobStore,
     as_intercepted,
@@ -45,7 +46,6 @@ from openmessaging.tasks.store.base import (
     drops_duplicate,
     wait_for_end,
 )
-from openmessaging.tasks.store.batching import Batcher
 from openmessaging.tasks.store.changes import Changes, CompletedGroup
 from openmessaging.tasks.store.groups import GroupReader
 from openmessaging.tasks.store.interface import LIST_STEP, JobFilter, JobQueue, JobStore

@@ -42,6 +42,7 @@ from openmessaging.model.message import Message, Record, body_too_large
 from openmessaging.model.spi import Capability, Driver, SubscriptionSpec
 from openmessaging.runtime.direct import runs_in_another_thread
 from openmessaging.runtime.interceptor import SendHooks
+from openmessaging.system.batching import Batcher
 from openmessaging.system.loops import block_on
 from openmessaging.system.supervisor import supervise
 from openmessaging.tasks.store.base import (
@@ -52,7 +53,6 @@ from openmessaging.tasks.store.base import (
     requeued_copy,
     wait_for_end,
 )
-from openmessaging.tasks.store.batching import Batcher
 from openmessaging.tasks.store.changes import Changes, CompletedGroup
 from openmessaging.tasks.store.groups import GroupReader
 from openmessaging.tasks.store.interface import LIST_STEP, JobFilter, JobQueue, JobStore, JobSubscription

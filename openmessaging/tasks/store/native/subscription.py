@@ -20,8 +20,8 @@ from openmessaging.runtime.aio.primitives import Interrupted, Interruptible, Sub
 from openmessaging.runtime.clock import now_ms
 from openmessaging.runtime.intervals import Intervals
 from openmessaging.runtime.packer import process_name
+from openmessaging.system.batching import Batcher
 from openmessaging.system.supervisor import report_failure
-from openmessaging.tasks.store.batching import Batcher
 from openmessaging.tasks.store.interface import JobQueue
 from openmessaging.tasks.store.native.lease import JobLease
 from openmessaging.tasks.store.native.writes import size_of

@@ -1,4 +1,4 @@
-"""Lets the jobs that start or end at the same time share one call to the store."""
+"""Lets concurrent callers, such as jobs that start at the same time, share one call to a store."""
 
 from __future__ import annotations
 
