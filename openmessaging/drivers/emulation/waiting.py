@@ -22,12 +22,13 @@ from openmessaging.drivers.emulation.holding import MAX_BYTES, create_missing, n
 from openmessaging.drivers.emulation.layer import LayerSubscription
 from openmessaging.drivers.emulation.lookup import partitions_of
 from openmessaging.drivers.emulation.parked import Parked
-from openmessaging.drivers.emulation.side_queues import SideQueueLayer, described
+from openmessaging.drivers.emulation.side_queues import INDEX, SideQueueLayer, described
 from openmessaging.drivers.mapping import unpacked
 from openmessaging.model.batch import encode_own
 from openmessaging.model.destination import split_name
+from openmessaging.model.driver.checking import Use
 from openmessaging.model.driver.transaction import Settlement
-from openmessaging.model.errors import OMSRuntimeException, OMSSecurityException, unless_missing, unsupported
+from openmessaging.model.errors import OMSRuntimeException, OMSSecurityException, error, unless_missing, unsupported
 from openmessaging.model.headers import DEFAULT_PRIORITY
 from openmessaging.model.message import Record
 from openmessaging.model.spi import (
@@ -77,6 +78,8 @@ class WaitingLayer(SideQueueLayer):
     """The capabilities that the driver below must have."""
 
     def __init__(self, inner: Driver, periods: Sequence[float] = PERIODS) -> None:
+        self.shortest_delay = 1.5 * periods[0]
+        """The seconds from which a delayed message waits in a side queue."""
         self._periods = periods
         self._retries = {Capability.SHARE, Capability.NACK_DELAY} <= inner.capabilities
         """Whether the system keeps a failed message for its retry delay, outside any consumer."""
@@ -105,7 +108,7 @@ class WaitingLayer(SideQueueLayer):
         if period_for(left, self._periods) is None or batch.unique is not None or batch.destination in self._forbidden:
             return held
         if await self.is_exchange(batch.destination):  # the consumers of its queues would not move them
-            what = f"a delay of {1.5 * self._periods[0]:g} s or more to the exchange {batch.destination}"
+            what = f"a delay of {self.shortest_delay:g} s or more to the exchange {batch.destination}"
             raise unsupported(what, next_step="Send the message to a queue that is bound to it")
         await partitions_of(self.inner, batch.destination)  # creates it on first use, or raises
         partition = -1 if batch.partition is None else batch.partition
@@ -117,6 +120,38 @@ class WaitingLayer(SideQueueLayer):
                 "delayed messages of %s wait in its consumers, not in a queue: %s", batch.destination, refusal
             )
             return held
+
+    async def provide(self, queue: str, delay: float) -> None:
+        """Create the side queue in which a message with this delay will wait, if it needs one.
+
+        Raises OMSSecurityException, whereas a send without that right leaves the message to the queue's consumers.
+        """
+        period = period_for(delay, self._periods)
+        if period is None:
+            return
+
+        await partitions_of(self.inner, queue)
+        try:
+            await self._provide(queue, period)
+        except OMSSecurityException as refusal:
+            raise error(refusal.code, refusal.reason, next_step=self.what_to_grant(queue)) from refusal
+        self._forbidden.discard(queue)
+
+    def what_to_grant(self, queue: str) -> str:
+        """Return the next step for an account that may not use the side queues of a queue."""
+        return (
+            f"Delays of {self.shortest_delay:g} s or more wait in queues whose names begin with "
+            f"{split_name(queue)[1]}.oms-. Grant senders and workers the rights to create, write and read these queues, "
+            "and workers the right to join groups of the same names"
+        )
+
+    def uses_of(self, queue: str) -> list[Use]:
+        """Return what senders and workers do with the first side queues of a queue."""
+        side = queue + self._suffix_of[self._periods[0]]
+        return [
+            Use(queue + INDEX, sends=True, settings={}),
+            Use(side, sends=True, group=_group_of(side), settings={}),
+        ]
 
     def placed(self, batch: OutgoingBatch, parts: Sequence[OutgoingBatch], first: Placement) -> Placement:
         """Return a placement without an offset for messages that wait."""
@@ -149,10 +184,12 @@ class WaitingLayer(SideQueueLayer):
             own = encode_own(records, now_ms)
             batches.append(OutgoingBatch(queue, None if partition < 0 else partition, own, priority, timing))
         for period, records in far.items():
-            suffix = self._suffix_of[period]
-            await self.sides.provide(queue, suffix, partial(self._make, queue, period))
-            batches.append(OutgoingBatch(queue + suffix, 0, encode_own(records, now_ms)))
+            await self._provide(queue, period)
+            batches.append(OutgoingBatch(queue + self._suffix_of[period], 0, encode_own(records, now_ms)))
         return batches
+
+    async def _provide(self, queue: str, period: float) -> None:
+        await self.sides.provide(queue, self._suffix_of[period], partial(self._make, queue, period))
 
     async def _make(self, queue: str, period: float) -> bool:
         side = queue + self._suffix_of[period]
@@ -284,6 +321,14 @@ class WaitingLayer(SideQueueLayer):
         """Stop moving, and close the driver."""
         await self._stop(list(self._movers))
         await super().close()
+
+
+def waiting_layer_of(driver: Driver) -> WaitingLayer | None:
+    """Return the layer of a driver that parks its long delays in side queues, or None if it has none."""
+    layer: object = driver
+    while layer is not None and type(layer) is not WaitingLayer:  # A subclass only moves what others have parked.
+        layer = getattr(layer, "inner", None)
+    return layer
 
 
 class _Counted(LayerSubscription):
