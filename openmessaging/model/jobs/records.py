@@ -71,7 +71,11 @@ class Report(msgspec.Struct, frozen=True, omit_defaults=True):
     secrets: SecretPaths = []
     """Those of the result."""
     delay_ms: int = 0
-    """With `retrying`, the time until the next attempt. It is only shown."""
+    """With `retrying`, the time until the next attempt."""
+    run: str = ""
+    """The id of the run that has written it, if it counts only while that run owns the job. See `ownership.py`."""
+    decided: JobState | None = None
+    """With `running`, the state in which the job ends once its next steps are sent. The rest is as in that record."""
 
     def retry_ms(self, at_ms: int) -> int:
         """Return when the next attempt is due, given the time of this record, or 0 if it does not say."""

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
@@ -16,14 +15,9 @@ from openmessaging.model.errors import ErrorKind, OMSDestinationException, OMSRu
 from openmessaging.model.jobs.call import (
     JOB_ID,
     KEY,
-    REQUEUES,
     TASK,
-    due_ms_of,
     is_parked,
-    priority_of,
-    read_call,
     read_debounced_call,
-    requeues_of,
 )
 from openmessaging.model.jobs.operations import JobConditions
 from openmessaging.model.jobs.records import CANCELLATIONS, NOTES, STATES, Report, new_record, subject_of, waiting_key
@@ -41,6 +35,7 @@ from openmessaging.model.message import Message, Record, body_too_large, partiti
 from openmessaging.model.spi import Capability, Driver, SubscriptionSpec
 from openmessaging.runtime.listener import Reject
 from openmessaging.tasks.store.changes import Changes, EndedJob, NewJob
+from openmessaging.tasks.store.copies import requeued_copy
 from openmessaging.tasks.store.interface import LEASE_SECONDS, JobQueue, JobSubscription
 from openmessaging.tasks.store.queues import (
     create_queues,
@@ -270,28 +265,6 @@ def as_intercepted(conditions: JobConditions, messages: list[Message]) -> JobCon
     if conditions.newest_call and read_debounced_call(messages[-1].data):
         return replace(conditions, newest_call=messages[-1].data)
     return conditions
-
-
-def requeued_copy(producer: Producer, queue: JobQueue, message: Message, job_id: str, *, parks: bool) -> Message:
-    """Return the copy that replaces a job's message, and is marked as parked or not. Its deliveries count from 1.
-
-    A job that its worker cannot run waits as a marked copy, whose age tells for how long it has done so. The worker
-    that can run it replaces that with a fresh one, because most systems count every delivery.
-    """
-    requeues = requeues_of(message) + (2 if parks == is_parked(message) else 1)
-    properties = {**message.properties, JOB_ID: job_id, REQUEUES: requeues}
-
-    body = message.data
-    with suppress(ValueError):  # A call of a later format is left as it is.
-        call = read_call(body)
-        if call.key:
-            properties[KEY] = call.key
-        if call.ttl and call.version == 1:
-            body = _encode(replace(call, due_ms=due_ms_of(message, call)))
-
-    copy = producer.create_message(queue.name, body, properties=properties)
-    copy.set_header("priority", priority_of(message))
-    return copy
 
 
 def state_message(producer: Producer, stem: str, record: Record) -> Message:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import re
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -20,6 +20,7 @@ from openmessaging.model import dead_letter
 from openmessaging.model.errors import OMSDestinationException, OMSUnsupportException, bad_argument
 from openmessaging.model.formats.stored import JOB_STATES
 from openmessaging.model.jobs.call import JOIN, job_id_of, read_call, redrives_of, stored_ms, task_name_of
+from openmessaging.model.jobs.ownership import RecordedJob, apply_record
 from openmessaging.model.jobs.records import (
     STATES,
     RecordedState,
@@ -199,7 +200,7 @@ class Scan:
         records: defaultdict[str, list[_Record]] = defaultdict(list)
         self._begun: dict[int, int] = {}
         """By partition, the highest offset whose first attempt was seen to begin."""
-        for each in reversed(self._states.items):
+        for each in _counted(reversed(self._states.items)):
             records[each.id].append(each)
             report = each.report
             if report.worker and report.attempt == 1 and report.offset is not None:
@@ -353,6 +354,16 @@ def _with_cursor(job: JobRow, offset: int) -> JobRow:
 def _with_delayed_cursor(job: JobRow) -> JobRow:
     """Place a delayed job, whose age is not known, ahead of all others. The one that is due next comes first."""
     return replace(job, cursor=f"{_LATEST_MS:012x}{_LATEST_MS - (job.due_ms or 0):016x}{job.id}")
+
+
+def _counted(records: Iterable[_Record]) -> Iterator[_Record]:
+    """Leave out the records of runs that did not own their job. The oldest record comes first."""
+    jobs: dict[str, RecordedJob] = {}
+    for each in records:
+        job = apply_record(jobs.get(each.id), each.report, each.entry.offset, each.entry.stored_ms)
+        if job is not None:
+            jobs[each.id] = job
+            yield each
 
 
 def _by_id(copies: Sequence[_Copy]) -> dict[str, _Copy]:

@@ -11,8 +11,6 @@ import sys
 from collections.abc import Sequence
 from contextlib import suppress
 
-from msgspec.structs import replace
-
 from openmessaging.model import dead_letter
 from openmessaging.model.errors import (
     Code,
@@ -22,23 +20,20 @@ from openmessaging.model.errors import (
     OMSUnsupportException,
     error,
 )
-from openmessaging.model.formats.stored import JOB_STATES
 from openmessaging.model.jobs.call import job_id_of, read_call, redrives_of, stored_ms, task_name_of
 from openmessaging.model.jobs.records import (
     NO_TIME,
-    STATES,
     RecordedState,
     Report,
     add_history,
     add_message,
-    apply_report,
     counted_attempts,
     new_record,
     report_of,
     waiting_key,
 )
 from openmessaging.model.jobs.types import EXPIRED, LOST, EncodedValue, JobRecord, JobState
-from openmessaging.model.message import Message, partition_of_key
+from openmessaging.model.message import Message
 from openmessaging.model.spi import Capability, DelayedInfo, Driver, QueueInfo
 from openmessaging.runtime.aio.admin.dead_letters import GROUP as REDRIVING
 from openmessaging.runtime.clock import now_ms
@@ -47,9 +42,10 @@ from openmessaging.tasks.store.base import StateConnection, state_message
 from openmessaging.tasks.store.emulated.cancellations import Cancellations
 from openmessaging.tasks.store.emulated.index import Index
 from openmessaging.tasks.store.emulated.notes import Notes
+from openmessaging.tasks.store.emulated.records import Records
 from openmessaging.tasks.store.emulated.streams import missing_stream
 from openmessaging.tasks.store.interface import JobQueue
-from openmessaging.tasks.store.queues import outline, stem_of
+from openmessaging.tasks.store.queues import stem_of
 
 MAX_DELAYED = 100_000
 """The most delayed messages that a lookup lists, on a server that cannot find one by its id."""
@@ -73,30 +69,29 @@ class JobLookup:
         self._driver = driver
         self.state_driver = state.driver
         self._producer = state.producer
-        self._states = Index(state.driver, self.stem + STATES, _take_record)
+        self.records = Records(state.driver, self.stem)
         self._usual_letters = Index(driver, dead_letter.queue_of(self.queue, self.group), _take_letter)
         self._letters: Index[RecordedState] | None = None
         self._backlog = Index(driver, self.queue, self._take_message)
         self.cancellations = Cancellations(state.driver, self.stem)
         self.notes = Notes(state.driver, state.producer, self.stem)
-        self._retention = 0.0
 
     async def has_record(self, job_id: str) -> bool:
         """Whether a worker has begun the job, or it was cancelled. Raises as `find`."""
-        return (await self._entry(job_id))[1] is not None
+        return await self._entry(job_id) is not None
 
     async def find(self, job_id: str) -> JobRecord:
         """Look a job up. Raises `ErrorKind.NOT_FOUND` if the group keeps no results."""
-        partition, entry = await self._entry(job_id)
-        job = await self._find(job_id, partition, entry)
+        entry = await self._entry(job_id)
+        job = await self._find(job_id, entry)
 
         if job.state is JobState.FAILED and await self._has_changed(job_id, entry):  # It was sent back, and has run.
             return await self.find(job_id)
         return job
 
-    async def _find(self, job_id: str, partition: int, entry: RecordedState | None) -> JobRecord:
+    async def _find(self, job_id: str, entry: RecordedState | None) -> JobRecord:
         """Work out a job's state from its current record, its dead letter and its queue."""
-        record = None if entry is None else await self._states.message(partition, entry.offset, job_id)
+        record = None if entry is None else await self.records.message(job_id, entry.offset)
         report = None if record is None else report_of(record.record)
         if entry is None or record is None or report is None:
             return await self._without_record(job_id, entry)
@@ -151,13 +146,12 @@ class JobLookup:
         return JobRecord(job_id, entry.state, counted_attempts(entry), error=report.error)
 
     async def _has_changed(self, job_id: str, entry: RecordedState | None) -> bool:
-        _, latest = await self._entry(job_id)
-        return latest != entry
+        return await self._entry(job_id) != entry
 
     async def add_details(self, job: JobRecord) -> None:
         """Add the call, the times and the attempts to what `find` has just returned."""
-        for partition, entry in self._states.known(job.id):
-            records = [await self._states.message(partition, offset, job.id) for offset in entry.trail]
+        if (recorded := self.records.last_read(job.id)) is not None:
+            records = [await self.records.message(job.id, offset) for offset in recorded.state.trail]
             add_history(job, [record for record in records if record is not None])
 
         if job.attempts or job.state is JobState.DONE:
@@ -179,7 +173,7 @@ class JobLookup:
             await self.cancellations.outlast((await self._due_ms(job_id) - now_ms()) / 1000)
 
         await self._producer.send(self.cancellations.queue, b"1", key=job_id)
-        await self._write(job_id, Report(JobState.CANCELLED, self._retention))
+        await self._write(job_id, Report(JobState.CANCELLED, self.records.retention))
 
     async def forget_cancellation(self, job_id: str) -> None:
         """Delete the request to cancel a job, if there is one."""
@@ -188,7 +182,7 @@ class JobLookup:
 
     async def forget(self, job_id: str, redrives: int) -> None:
         """Make a failed job unknown, by a record that lapses at once. `redrives`: those of its dead letter."""
-        _, entry = await self._entry(job_id)
+        entry = await self._entry(job_id)
         if entry is None or entry.redrives < redrives:
             await self._write(job_id, Report(JobState.FAILED, NO_TIME, 0, redrives))
         else:
@@ -205,7 +199,7 @@ class JobLookup:
 
     async def dead_letter_queue(self, job_id: str) -> str | None:
         """The full name of the queue that has a failed job's dead letter; None if it has left none."""
-        _, entry = await self._entry(job_id)
+        entry = await self._entry(job_id)
         is_fresh = entry is not None and entry.attempt > 0 and now_ms() - entry.stored_ms < 60_000
         # The record of a failure can overtake its letter.
         async for _ in Attempts(1.2 if is_fresh else 0.0, first=0.04, longest=1.0, draw=no_jitter):
@@ -257,20 +251,18 @@ class JobLookup:
         last = LOST if entry.state is JobState.RUNNING else report.error
         return JobRecord(job_id, JobState.FAILED, entry.attempt, error=f"{EXPIRED}, after: {last}" if last else EXPIRED)
 
-    async def _entry(self, job_id: str) -> tuple[int, RecordedState | None]:
-        """The partition that has a job's state, and the latest state recorded there."""
-        info = None
-        with suppress(OMSDestinationException):
-            info = await outline(self.state_driver, self._states.queue)
-        if info is None and self.known_group is None:
-            return 0, None
-        if info is None:
+    async def _entry(self, job_id: str) -> RecordedState | None:
+        """Return the latest state that is recorded for a job."""
+        try:
+            recorded = await self.records.of(job_id)
+        except OMSDestinationException:
+            if self.known_group is None:
+                return None
             text = f"the group {self.group} of {self.queue} keeps no results"
-            raise error(Code.DESTINATION_NOT_FOUND, text, next_step="Give its listener keep_results=, and start it")
-        self._retention = info.config.get("retention_age") or 0.0
-        partition = partition_of_key(job_id, info.partitions)
-        entries = await self._states.entries(partition, *info.offsets[partition], self._since_ms())
-        return partition, entries.get(job_id)
+            step = "Give its listener keep_results=, and start it"
+            raise error(Code.DESTINATION_NOT_FOUND, text, next_step=step) from None
+
+        return None if recorded is None else recorded.state
 
     async def _dead(self, job_id: str, entry: RecordedState | None, keep: float) -> JobRecord | None:
         """The job if its latest attempt has left a dead letter, which counts for `keep` seconds (0: the most)."""
@@ -383,7 +375,7 @@ class JobLookup:
 
     async def describe(self, queue: str) -> QueueInfo | None:
         """Describe one of the group's queues. Returns None if it does not exist, or is not read."""
-        holds_state = queue in (self._states.queue, self.notes.queue)
+        holds_state = queue in (self.records.queue, self.notes.queue)
         if not holds_state and not self.reads_queues:
             return None
 
@@ -394,7 +386,8 @@ class JobLookup:
             return None
 
     def _since_ms(self) -> int:
-        return now_ms() - int(self._retention * 1000) if self._retention else 0
+        retention = self.records.retention
+        return now_ms() - int(retention * 1000) if retention else 0
 
     def _take_message(self, entries: dict[str, RecordedState], message: Message) -> None:
         at_ms = stored_ms(message)
@@ -440,18 +433,6 @@ async def state_of(lookup: JobLookup, job_id: str) -> JobState:
 
 def _unknown(job_id: str) -> JobRecord:
     return JobRecord(job_id, JobState.UNKNOWN)
-
-
-def _take_record(entries: dict[str, RecordedState], message: Message) -> None:
-    JOB_STATES.check_message(message.record, message.destination)
-    report = report_of(message.record)
-    if report is None or message.key is None:
-        return
-
-    old = entries.get(message.key)
-    new = apply_report(old, replace(report, task=_shared(report.task)), message.offset or 0, stored_ms(message))
-    if new is not old:
-        _put(entries, message.key, new)
 
 
 def _take_letter(entries: dict[str, RecordedState], message: Message) -> None:

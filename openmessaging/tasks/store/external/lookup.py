@@ -40,12 +40,12 @@ class ExternalLookup(JobLookup):
 
     async def recorded_ms(self, job_id: str) -> int:
         """Return the time of a job's current record, or 0 if it has none."""
-        _, entry = await self._entry(job_id)
+        entry = await self._entry(job_id)
         return 0 if entry is None else entry.stored_ms
 
     async def record_redrive(self, job_id: str, redrives: int) -> None:
         """Record that a failed job waits again. A record of its next attempt takes precedence, also an earlier one."""
-        await self._write(job_id, Report(JobState.WAITING, self._retention, redrives=redrives))
+        await self._write(job_id, Report(JobState.WAITING, self.records.retention, redrives=redrives))
 
     async def _dead(self, *_: object) -> None:
         return None

@@ -50,10 +50,10 @@ from openmessaging.tasks.store.base import (
     dead_letter_traceback,
     drops_duplicate,
     job_message,
-    requeued_copy,
     wait_for_end,
 )
 from openmessaging.tasks.store.changes import Changes, CompletedGroup
+from openmessaging.tasks.store.copies import requeued_copy
 from openmessaging.tasks.store.groups import GroupReader
 from openmessaging.tasks.store.interface import LIST_STEP, JobFilter, JobQueue, JobStore, JobSubscription
 from openmessaging.tasks.store.native.ownership import Ownership, needs_emulation

@@ -1,0 +1,47 @@
+"""The copies with which a worker replaces the message of a job that goes on."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+import msgspec
+from msgspec.structs import replace
+
+from openmessaging.model.jobs.call import (
+    JOB_ID,
+    KEY,
+    REQUEUES,
+    due_ms_of,
+    is_parked,
+    priority_of,
+    read_call,
+    requeues_of,
+)
+from openmessaging.model.message import Message
+from openmessaging.tasks.store.interface import JobQueue
+
+if TYPE_CHECKING:
+    from openmessaging.runtime.aio.producing.producer import Producer
+
+
+def requeued_copy(producer: Producer, queue: JobQueue, message: Message, job_id: str, *, parks: bool) -> Message:
+    """Return the copy that replaces a job's message, and is marked as parked or not. Its deliveries count from 1.
+
+    A job that its worker cannot run waits as a marked copy, whose age tells for how long it has done so. The worker
+    that can run it replaces that with a fresh one, because most systems count every delivery.
+    """
+    requeues = requeues_of(message) + (2 if parks == is_parked(message) else 1)
+    properties = {**message.properties, JOB_ID: job_id, REQUEUES: requeues}
+
+    body = message.data
+    with suppress(ValueError):  # A call of a later format is left as it is.
+        call = read_call(body)
+        if call.key:
+            properties[KEY] = call.key
+        if call.ttl and call.version == 1:
+            body = msgspec.json.encode(replace(call, due_ms=due_ms_of(message, call)))
+
+    copy = producer.create_message(queue.name, body, properties=properties)
+    copy.set_header("priority", priority_of(message))
+    return copy
