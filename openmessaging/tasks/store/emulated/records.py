@@ -13,7 +13,7 @@ from openmessaging.model.jobs.records import STATES, report_of
 from openmessaging.model.message import Message, partition_of_key
 from openmessaging.model.spi import Driver
 from openmessaging.runtime.clock import now_ms
-from openmessaging.tasks.store.batching import Batcher
+from openmessaging.system.batching import Batcher
 from openmessaging.tasks.store.emulated.index import Index
 from openmessaging.tasks.store.queues import outline
 
