@@ -33,6 +33,7 @@ MOVED = {
     "drivers.kafka.adapter": "drivers.kafka.driver",
     "drivers.pulsar.adapter": "drivers.pulsar.driver",
     "drivers.rabbitmq.adapter": "drivers.rabbitmq.driver",
+    "drivers.scheduling": "drivers.emulation.scheduling",
     "model.backup": "model.driver.backup",
     "model.checking": "model.driver.checking",
     "model.cloud_event": "model.formats.cloud_event",

@@ -8,8 +8,8 @@ subscriptions back.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from types import FunctionType
 from typing import Any, NoReturn, TypeVar, cast
@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from openmessaging.model.blocking_spi import BlockingDriver
 from openmessaging.model.driver.rpc import Mailboxes
-from openmessaging.model.errors import OMSUnsupportException, unsupported
+from openmessaging.model.errors import unsupported
 from openmessaging.model.spi import (
     Capability,
     Driver,
@@ -112,32 +112,6 @@ def has_limits(traits: Traits) -> bool:
     """Return whether the runtime has to check the queues, groups and leases of a driver with these traits."""
     is_full_log = traits.has_partitions and traits.has_groups and traits.has_replay
     return not is_full_log or traits.max_lease is not None
-
-
-def advice_for(driver: Any, next_step: str) -> str:
-    """Return the next step of an error, without an `emulate=` that cannot work over this asyncio or blocking driver."""
-    if driver is None or "emulate=" not in next_step:
-        return next_step
-
-    from openmessaging.drivers.emulation.advice import checked_advice  # This loads every emulation.
-
-    return checked_advice(driver, next_step)
-
-
-def can_emulate(driver: Any, capability: Capability) -> bool:
-    """Return whether an error may advise the emulation of a capability over this driver."""
-    advice = f"emulate={capability}"
-    return advice_for(driver, advice) == advice
-
-
-@contextmanager
-def advising(driver: Any) -> Iterator[None]:
-    """Apply `advice_for` to an OMSUnsupportException that the block raises."""
-    try:
-        yield
-    except OMSUnsupportException as refusal:
-        refusal.next_step = advice_for(driver, refusal.next_step)
-        raise
 
 
 def refuse(method: str, /, *_: Any, **__: Any) -> NoReturn:

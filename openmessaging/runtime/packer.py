@@ -23,7 +23,6 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from openmessaging.drivers.interface import advice_for, advising
 from openmessaging.model.arguments.conversion import WRONG, as_dict
 from openmessaging.model.arguments.keywords import MessageFields, Properties
 from openmessaging.model.arguments.other_words import keyword_advice
@@ -56,6 +55,7 @@ from openmessaging.model.spi import (
 )
 from openmessaging.model.timing import unpack_times
 from openmessaging.runtime import clock
+from openmessaging.runtime.advice import advice_for, advising
 from openmessaging.runtime.arguments import messages_of
 from openmessaging.runtime.result import SendResult, SentOrigin
 from openmessaging.runtime.timing import (

@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from openmessaging.drivers.interface import advice_for, complete_driver
+from openmessaging.drivers.interface import complete_driver
 from openmessaging.model.access_point import AccessPoint
 from openmessaging.model.errors import Code, OMSUnsupportException, bad_argument
 from openmessaging.model.spi import (
@@ -19,6 +19,7 @@ from openmessaging.model.spi import (
     missing_capability,
     next_step_for,
 )
+from openmessaging.runtime.advice import advice_for
 from openmessaging.runtime.drivers import STATE_URL
 
 

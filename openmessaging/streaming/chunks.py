@@ -7,11 +7,11 @@ from typing import Any
 
 import msgspec
 
-from openmessaging.drivers.interface import advising
 from openmessaging.model.blocking_spi import BlockingDriver
 from openmessaging.model.errors import Code, bad_argument, error
 from openmessaging.model.message import Record
 from openmessaging.model.spi import Capability, Delivery, QueueInfo
+from openmessaging.runtime.advice import advising
 from openmessaging.runtime.lease import DeliveryOrigin
 from openmessaging.runtime.positions import end_of
 from openmessaging.runtime.requirements import require

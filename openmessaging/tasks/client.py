@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING
 import msgspec
 from msgspec.structs import replace
 
-from openmessaging.drivers.interface import advising
 from openmessaging.model.errors import bad_argument
 from openmessaging.model.headers import DEFAULT_PRIORITY
 from openmessaging.model.jobs.call import GroupStep, Steps, TaskStep
@@ -27,6 +26,7 @@ from openmessaging.model.jobs.records import MARK
 from openmessaging.model.jobs.types import ENDED, JobRecord, JobState
 from openmessaging.model.message import Message
 from openmessaging.model.spi import Capability, Driver, Traits
+from openmessaging.runtime.advice import advising
 from openmessaging.runtime.clock import now_ms
 from openmessaging.runtime.requirements import require
 from openmessaging.runtime.timing import check_backoff, check_max_delay

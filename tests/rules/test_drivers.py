@@ -116,3 +116,16 @@ def test_drivers_retry_with_attempts() -> None:
     }
     others = " ".join(sorted(found.difference(TIMERS)))
     assert not others, f"Use openmessaging/system/attempts.py in {others}"
+
+
+def test_what_drivers_share_imports_no_emulation() -> None:
+    """The emulations build on these modules, so an import in the other direction is a cycle, even inside a function."""
+    shared = [path for path in DRIVERS if path.parent.name == "drivers"]
+    imports = [
+        f"{path.name}: {ast.unparse(node)}"
+        for path in shared
+        for node in ast.walk(ast.parse(path.read_text()))
+        if isinstance(node, ast.Import | ast.ImportFrom)
+    ]
+    assert shared
+    assert not [each for each in imports if "emulation" in each]

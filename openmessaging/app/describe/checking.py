@@ -15,7 +15,6 @@ from openmessaging.app.describe.own_queues import of_schedule_owners, of_shared_
 from openmessaging.app.run.results import has_messages
 from openmessaging.app.run.state import lack_of_support
 from openmessaging.drivers.checking import not_checked
-from openmessaging.drivers.interface import advice_for, can_emulate
 from openmessaging.model.arguments.keywords import settings_for
 from openmessaging.model.destination import is_pattern, split_name
 from openmessaging.model.driver.checking import NotChecked, Problem, Unanswered, Use
@@ -27,6 +26,7 @@ from openmessaging.model.errors import (
 from openmessaging.model.formats.window_checkpoint import has_exact_windows
 from openmessaging.model.headers import DEFAULT_PRIORITY
 from openmessaging.model.spi import Capability, Driver, GroupConfig, Traits, capabilities_of, next_step_for
+from openmessaging.runtime.advice import advice_for, can_emulate
 from openmessaging.runtime.aio.consuming.consumer import matches
 from openmessaging.runtime.aio.requesting import mailboxes
 from openmessaging.runtime.timing import check_backoff, check_max_delay

@@ -22,7 +22,6 @@ from openmessaging.drivers.emulation.layer import Layer, native_of
 from openmessaging.drivers.emulation.lookup import partitions_of
 from openmessaging.drivers.emulation.replica import View, encoded
 from openmessaging.drivers.emulation.state import logger, shared_state, state_obstacle
-from openmessaging.drivers.interface import advising
 from openmessaging.model import dead_letter
 from openmessaging.model.batch import decode, with_own
 from openmessaging.model.driver.routing import Deduplicate, Explanation, Route, RouteInfo
@@ -154,8 +153,7 @@ class RoutingLayer(Layer):
             step = "Leave the operator out, and deduplicate with send_once where the messages are sent"
             raise unsupported("deduplicate in an emulated route, whose state a crash could lose,", next_step=step)
         if route.functions and Capability.KEY_ORDER not in self.capabilities:
-            with advising(self):
-                raise missing_capability(Capability.KEY_ORDER, "a route with functions")
+            raise missing_capability(Capability.KEY_ORDER, "a route with functions")
         defined = Defined(route, self._state.new_id().hex())
 
         def check(view: View) -> dict[str, Defined]:

@@ -25,8 +25,6 @@ from openmessaging.drivers.emulation.lookup import partitions_of
 from openmessaging.drivers.emulation.occurrences import OccurrenceSender
 from openmessaging.drivers.emulation.replica import View, encoded
 from openmessaging.drivers.emulation.state import SharedState, logger, shared_state, state_obstacle
-from openmessaging.drivers.interface import advising
-from openmessaging.drivers.scheduling import SchedulingDriver
 from openmessaging.model.driver.schedule import ScheduleInfo, ScheduleSpec
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.jobs.call import TASK
@@ -112,8 +110,7 @@ class ScheduleLayer(Layer):
         rules.check_spec(spec)
         needs_priority = "priority" in (spec.record.headers or {}) and not self._job_store_has_priority(spec)
         if needs_priority and Capability.PRIORITY not in self.capabilities:
-            with advising(self):
-                raise missing_capability(Capability.PRIORITY, "priority")
+            raise missing_capability(Capability.PRIORITY, "priority")
         await partitions_of(self.inner, spec.queue)
         drawn = random.SystemRandom().random()  # It identifies the messages, so a seed must not repeat it.
 
@@ -280,7 +277,7 @@ def start_scheduler(driver: Any) -> None:
     """Have a driver with `clients_send_schedules` send them, through its emulations if it has any."""
     if isinstance(driver, ScheduleLayer):
         driver.start()
-    elif isinstance(driver, SchedulingDriver):
+    elif hasattr(type(driver), "scheduler"):  # It is a `SchedulingDriver`.
         driver.scheduler().start()
     else:  # It is another layer, or the wrapper that applies the timeout.
         start_scheduler(driver.inner)

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from openmessaging.drivers.checking import run_checks
 from openmessaging.drivers.consuming import ForeignSubscription
+from openmessaging.drivers.emulation.scheduling import SchedulingDriver
 from openmessaging.drivers.partial import Outcome, check_spec
 from openmessaging.drivers.polling import Poller
 from openmessaging.drivers.postgresql import checks, migrations
@@ -29,7 +30,6 @@ from openmessaging.drivers.postgresql.sender import Sender
 from openmessaging.drivers.postgresql.source import Source
 from openmessaging.drivers.postgresql.subscription import PostgresSubscription
 from openmessaging.drivers.queues import position_of
-from openmessaging.drivers.scheduling import SchedulingDriver
 from openmessaging.model.batch import PRODUCER_BITS
 from openmessaging.model.driver.checking import Problem, Use
 from openmessaging.model.driver.transaction import Settlement

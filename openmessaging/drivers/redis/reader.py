@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
 
+from openmessaging.drivers.emulation.scheduling import SchedulingDriver
 from openmessaging.drivers.mapping import consecutive, packed
 from openmessaging.drivers.partial import check_partition
 from openmessaging.drivers.queues import no_queue
@@ -20,7 +21,6 @@ from openmessaging.drivers.redis.connection import Connection, checked, script
 from openmessaging.drivers.redis.failures import is_missing
 from openmessaging.drivers.redis.idle import IdleWatcher
 from openmessaging.drivers.redis.node import ConnectionLost, as_dict
-from openmessaging.drivers.scheduling import SchedulingDriver
 from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.model.spi import Delivery
 from openmessaging.system.supervisor import detach

@@ -12,7 +12,6 @@ from contextlib import suppress
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Unpack
 
-from openmessaging.drivers.interface import advice_for, advising
 from openmessaging.model.arguments.conversion import Key, Limit, converting
 from openmessaging.model.arguments.keywords import Properties, QueueSettings, ScheduleHeaders, settings_for
 from openmessaging.model.arguments.rate import per_second
@@ -35,6 +34,7 @@ from openmessaging.model.message import Message
 from openmessaging.model.spi import Backoff, Capability, DelayedInfo, GroupInfo, QueueInfo, missing_capability
 from openmessaging.model.timing import Seconds
 from openmessaging.routing.text import read_operator
+from openmessaging.runtime.advice import advice_for, advising
 from openmessaging.runtime.aio.admin.dead_letters import MAX_REDRIVES, Redrive, letters
 from openmessaging.runtime.aio.admin.replay import COPY_MESSAGES, PEEK_BYTES, between, find_key, resolve
 from openmessaging.runtime.aio.consuming.reader import Reader
@@ -650,7 +650,8 @@ class ResourceManager:
             trace,
             either("retry", retry, "backoff", backoff) or Backoff(),
         )
-        await driver.create_route(route, as_text(start))
+        with advising(driver):
+            await driver.create_route(route, as_text(start))
         return await driver.describe_route(named)
 
     async def delete_routing(self, name: str) -> None:
@@ -779,7 +780,9 @@ class ResourceManager:
         message = scheduled_message(queue, body, message_key, properties, {"key": key, **headers})
         rule = Rule(cron, every, zone, start, end, count, catch_up, growth)
         spec = spec_of(name, self._access_point.full(queue), message, rule)
-        return await (await self._driver_with(Capability.SCHEDULE)).create_schedule(spec, replace)
+        driver = await self._driver_with(Capability.SCHEDULE)
+        with advising(driver):
+            return await driver.create_schedule(spec, replace)
 
     async def list_schedules(self) -> list[ScheduleInfo]:
         """Describe all schedules, sorted by name. Finished schedules are listed until you delete them."""

@@ -10,10 +10,11 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-from openmessaging.drivers.interface import advising, complete_subscription
+from openmessaging.drivers.interface import complete_subscription
 from openmessaging.model.destination import split_name
 from openmessaging.model.errors import OMSDestinationException, OMSRuntimeException
 from openmessaging.model.spi import Capability, missing_capability
+from openmessaging.runtime.advice import advising
 from openmessaging.runtime.aio.admin.resources import Extension
 from openmessaging.runtime.aio.lifecycle import Service
 from openmessaging.runtime.aio.primitives import Driver, Event, Lock, Subscription, SupervisedTask, Task, call

@@ -8,7 +8,6 @@ from time import monotonic
 from typing import TYPE_CHECKING
 from weakref import WeakKeyDictionary
 
-from openmessaging.drivers.interface import advising
 from openmessaging.model.arguments.conversion import Key, converting, shown
 from openmessaging.model.arguments.keywords import Properties
 from openmessaging.model.driver.replay import TableView, is_stale
@@ -17,6 +16,7 @@ from openmessaging.model.message import Message, Record, as_body
 from openmessaging.model.offset_table import NewestByKey
 from openmessaging.model.spi import Capability
 from openmessaging.model.timing import Seconds, seconds
+from openmessaging.runtime.advice import advising
 from openmessaging.runtime.aio.admin.replay import before, between
 from openmessaging.runtime.aio.consuming.reader import Reader
 from openmessaging.runtime.aio.primitives import Driver, Lock, current_scope, has_ended, sleep

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from openmessaging.drivers.interface import can_emulate
 from openmessaging.model.batch import attributes_of
 from openmessaging.model.driver.transaction import Settlement
 from openmessaging.model.errors import unsupported
 from openmessaging.model.message import Message
 from openmessaging.model.spi import Capability, OutgoingBatch, Placement
+from openmessaging.runtime.advice import can_emulate
 from openmessaging.runtime.aio.primitives import Driver, call, call_within
 from openmessaging.runtime.interceptor import SendHooks
 from openmessaging.runtime.packer import Checked, Packer, Route, spread

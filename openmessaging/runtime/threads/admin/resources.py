@@ -13,7 +13,6 @@ from contextlib import suppress
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Unpack
 
-from openmessaging.drivers.interface import advice_for, advising
 from openmessaging.model.arguments.conversion import Key, Limit, converting
 from openmessaging.model.arguments.keywords import Properties, QueueSettings, ScheduleHeaders, settings_for
 from openmessaging.model.arguments.rate import per_second
@@ -36,6 +35,7 @@ from openmessaging.model.message import Message
 from openmessaging.model.spi import Backoff, Capability, DelayedInfo, GroupInfo, QueueInfo, missing_capability
 from openmessaging.model.timing import Seconds
 from openmessaging.routing.text import read_operator
+from openmessaging.runtime.advice import advice_for, advising
 from openmessaging.runtime.arguments import either, message_of
 from openmessaging.runtime.packer import encode_single
 from openmessaging.runtime.positions import (
@@ -651,7 +651,8 @@ class ResourceManager:
             trace,
             either("retry", retry, "backoff", backoff) or Backoff(),
         )
-        driver.create_route(route, as_text(start))
+        with advising(driver):
+            driver.create_route(route, as_text(start))
         return driver.describe_route(named)
 
     def delete_routing(self, name: str) -> None:
@@ -780,7 +781,9 @@ class ResourceManager:
         message = scheduled_message(queue, body, message_key, properties, {"key": key, **headers})
         rule = Rule(cron, every, zone, start, end, count, catch_up, growth)
         spec = spec_of(name, self._access_point.full(queue), message, rule)
-        return (self._driver_with(Capability.SCHEDULE)).create_schedule(spec, replace)
+        driver = self._driver_with(Capability.SCHEDULE)
+        with advising(driver):
+            return driver.create_schedule(spec, replace)
 
     def list_schedules(self) -> list[ScheduleInfo]:
         """Describe all schedules, sorted by name. Finished schedules are listed until you delete them."""

@@ -11,10 +11,11 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-from openmessaging.drivers.interface import advising, complete_subscription
+from openmessaging.drivers.interface import complete_subscription
 from openmessaging.model.destination import split_name
 from openmessaging.model.errors import OMSDestinationException, OMSRuntimeException
 from openmessaging.model.spi import Capability, missing_capability
+from openmessaging.runtime.advice import advising
 from openmessaging.runtime.interceptor import ConsumerInterceptor, for_consumers, logger
 from openmessaging.runtime.membership import Membership
 from openmessaging.runtime.requirements import require

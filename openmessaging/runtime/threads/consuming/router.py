@@ -13,13 +13,13 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
-from openmessaging.drivers.interface import advising
 from openmessaging.model.driver.routing import Route, Transform
 from openmessaging.model.driver.transaction import Settlement
 from openmessaging.model.errors import OMSDestinationException, OMSRuntimeException
 from openmessaging.model.message import Message
 from openmessaging.model.spi import Capability, GroupConfig
 from openmessaging.routing.steps import Step, behind_filter, step_of
+from openmessaging.runtime.advice import advising
 from openmessaging.runtime.arguments import count_of
 from openmessaging.runtime.interceptor import logger
 from openmessaging.runtime.membership import Membership

@@ -9,7 +9,6 @@ from time import monotonic
 from typing import TYPE_CHECKING
 from weakref import WeakKeyDictionary
 
-from openmessaging.drivers.interface import advising
 from openmessaging.model.arguments.conversion import Key, converting, shown
 from openmessaging.model.arguments.keywords import Properties
 from openmessaging.model.driver.replay import TableView, is_stale
@@ -18,6 +17,7 @@ from openmessaging.model.message import Message, Record, as_body
 from openmessaging.model.offset_table import NewestByKey
 from openmessaging.model.spi import Capability
 from openmessaging.model.timing import Seconds, seconds
+from openmessaging.runtime.advice import advising
 from openmessaging.runtime.positions import READ_MESSAGES, end_of, messages_of, partitions_of
 from openmessaging.runtime.requirements import require
 from openmessaging.runtime.threads.admin.replay import before, between

@@ -10,13 +10,13 @@ from __future__ import annotations
 from contextlib import suppress
 from time import monotonic
 
-from openmessaging.drivers.interface import advising
 from openmessaging.model.batch import attributes_of, is_at_most_once
 from openmessaging.model.driver.rpc import CODE, IDEMPOTENT, KEPT, RpcMessage
 from openmessaging.model.driver.transaction import Settlement
 from openmessaging.model.errors import OMSDestinationException, bad_argument, unless_exists
 from openmessaging.model.message import Message, Record, partition_of_key
 from openmessaging.model.spi import Capability, QueueInfo
+from openmessaging.runtime.advice import advising
 from openmessaging.runtime.packer import Packer
 from openmessaging.runtime.positions import READ_MESSAGES, end_of, messages_of
 from openmessaging.runtime.requirements import require

@@ -16,6 +16,7 @@ from openmessaging.model.errors import bad_argument
 from openmessaging.model.jobs.call import TASK
 from openmessaging.model.message import Message, Record
 from openmessaging.model.spi import Capability, Driver
+from openmessaging.runtime.advice import advising
 from openmessaging.runtime.aio.primitives import settled
 from openmessaging.runtime.clock import now_ms
 from openmessaging.runtime.schedule import Rule, scheduled_message, spec_of
@@ -201,7 +202,8 @@ async def put_schedule(request: Request) -> ScheduleView:
     message = scheduled_message(queue, given.data, given.message_key, properties, headers)
     start, end = (None if at is None else at / 1000 for at in (new.start_timestamp, new.end_timestamp))
     rule = Rule(new.cron, new.every, new.zone, start, end, new.count, new.catch_up)
-    return view_of(await request.driver.create_schedule(spec_of(name, queue, message, rule), True))
+    with advising(request.driver):
+        return view_of(await request.driver.create_schedule(spec_of(name, queue, message, rule), True))
 
 
 async def change_schedule(request: Request) -> ScheduleView:

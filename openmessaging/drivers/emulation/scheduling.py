@@ -1,4 +1,4 @@
-"""Schedules that need no `emulate=`, for a system that has none of its own."""
+"""The emulation of schedules as a part of a driver, so that they need no `emulate=` on its system."""
 
 from __future__ import annotations
 
