@@ -44,6 +44,7 @@ from openmessaging.broker.state import Contents, State, merged
 from openmessaging.broker.timers import delays, expiry, schedules
 from openmessaging.broker.timers.delayed_partition import DelayedPartition
 from openmessaging.filters import compile_condition
+from openmessaging.model.driver.ranges import group_out_of_range
 from openmessaging.model.driver.replay import Refused
 from openmessaging.model.driver.schedule import ScheduleSpec
 from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, bad_argument, error
@@ -1057,25 +1058,8 @@ def place(queue: Queue, to: str | Sequence[int]) -> list[int]:
 
 def check_config(config: GroupConfig) -> None:
     """Raise `Code.BAD_PARAMETER` for the first setting of a group that is out of range."""
-    backoff = config.backoff
-    invisible_time = config.invisible_time
-    checks = (
-        ("order", config.order, config.order in ("none", "key"), "none or key"),
-        (
-            "invisible_time",
-            invisible_time,
-            0 < invisible_time <= MAX_SECONDS,
-            "a positive number of seconds, up to a year",
-        ),
-        ("backoff.initial", backoff.initial, 0 <= backoff.initial <= MAX_SECONDS, "between 0 seconds and a year"),
-        ("backoff.factor", backoff.factor, 1 <= backoff.factor <= 1e6, "from 1 to 1,000,000"),
-        ("backoff.maximum", backoff.maximum, 0 <= backoff.maximum <= MAX_SECONDS, "between 0 seconds and a year"),
-        ("backoff.jitter", backoff.jitter, 0 <= backoff.jitter <= 1, "from 0 to 1"),
-        ("backoff.max_delivery", backoff.max_delivery, backoff.max_delivery >= 1, "at least 1"),
-    )
-    for field, value, is_valid, expected in checks:
-        if not is_valid:
-            raise bad_argument(f"{field}: {value!r} is not {expected}", field=field)
+    if wrong := group_out_of_range(config):
+        raise wrong[0].error()
 
     if config.filter:
         compile_condition(config.filter)

@@ -2,11 +2,33 @@
 
 from __future__ import annotations
 
+import logging
 import uuid
 
+from msgspec.structs import replace
+
+from openmessaging.model.driver.ranges import capped, group_out_of_range
 from openmessaging.model.spi import GroupConfig, SubscriptionSpec
 
 _COMPARED = ("order", "invisible_time", "backoff")
+logger = logging.getLogger("openmessaging")
+
+
+def checked_config(config: GroupConfig) -> GroupConfig:
+    """Check the settings that a program asks for, and return them as every driver gets them.
+
+    Raises `ErrorKind.BAD_ARGUMENT` for a value with which no system can deliver. Other values that are out of range
+    only cause a warning, because released programs use them on the systems that accept them.
+    """
+    config = replace(config, backoff=capped(config.backoff))
+    wrong = group_out_of_range(config)
+    for setting in wrong:
+        if setting.is_fatal:
+            raise setting.error()
+
+    for setting in wrong:
+        logger.warning("%s, so the embedded store and `oms serve` refuse it", setting.reason)
+    return config
 
 
 class Membership:
@@ -19,12 +41,13 @@ class Membership:
         self._update = update
 
     def spec(self, queue: str) -> SubscriptionSpec:
-        """The subscription request for a queue (full name)."""
-        return SubscriptionSpec(queue, self.group, self.config, self._broadcast, self._update)
+        """The subscription request for a queue (full name). Raises as `checked_config`."""
+        return SubscriptionSpec(queue, self.group, checked_config(self.config), self._broadcast, self._update)
 
     def overruled(self, theirs: GroupConfig) -> list[str]:
         """Describe the requested settings that differ from an existing group's."""
-        pairs = [(name, getattr(self.config, name), getattr(theirs, name)) for name in _COMPARED]
+        ours = replace(self.config, backoff=capped(self.config.backoff))
+        pairs = [(name, getattr(ours, name), getattr(theirs, name)) for name in _COMPARED]
         return [f"{name}={has!r}, not {asked!r}" for name, asked, has in pairs if asked != has]
 
     @property

@@ -21,6 +21,7 @@ from openmessaging.model.arguments.conversion import convert, shown
 from openmessaging.model.arguments.other_words import unknown_keyword
 from openmessaging.model.arguments.rate import per_second
 from openmessaging.model.destination import split_name
+from openmessaging.model.driver.ranges import backoff_out_of_range, capped
 from openmessaging.model.errors import bad_argument
 from openmessaging.model.jobs.call import DEFAULT_QUEUE
 from openmessaging.model.spi import Backoff
@@ -131,8 +132,9 @@ def retry_of(given: Any, field: str) -> Backoff:
         _warn_of_retry_none()
 
     retry = backoff_of(given, field)
-    if not (retry.max_delivery >= 1 and retry.initial >= 0 and retry.factor >= 1 and 0 <= retry.jitter <= 1):
-        raise _wrong(field, retry, "a max_delivery and a factor of at least 1, and a jitter from 0 to 1")
+    if wrong := backoff_out_of_range(capped(retry), field):
+        raise bad_argument(wrong[0].reason, next_step=wrong[0].next_step, field=field)
+
     check_nack_delay(retry.maximum * (1 + retry.jitter))
     return retry
 

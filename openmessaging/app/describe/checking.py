@@ -18,6 +18,7 @@ from openmessaging.drivers.checking import not_checked
 from openmessaging.model.arguments.keywords import settings_for
 from openmessaging.model.destination import is_pattern, split_name
 from openmessaging.model.driver.checking import NotChecked, Problem, Unanswered, Use
+from openmessaging.model.driver.ranges import capped, group_out_of_range
 from openmessaging.model.errors import (
     Code,
     OMSRuntimeException,
@@ -60,6 +61,7 @@ async def missing_features(
 
     found = list(_unmet_needs(_needs(app, chosen, driver.traits), driver.capabilities, driver))
     found += _unmet_needs(_needs_of_tasks(tasks), task_capabilities, driver)
+    found += _invalid_settings(chosen.listeners)
     found += _beyond_limits(tasks, driver.traits)
     found += _unsupported_job_features(chosen, tasks, access_point, driver)
     found += _unsupported_services(chosen, driver)
@@ -92,6 +94,19 @@ def _unmet_needs(
     for who, needed in needs:
         if needed not in available:
             yield Problem(f"{who} needs the feature {needed.value!r}", _how_to_enable(needed, driver))
+
+
+def _invalid_settings(listeners: Sequence[Listener]) -> Iterator[Problem]:
+    """Yield a problem for each setting of a listener's group with which no system can deliver."""
+    for listener in listeners:
+        for setting in group_out_of_range(_config_of(listener)):
+            if setting.is_fatal:
+                yield Problem(f"{listener.name}: {setting.reason}", setting.next_step or "Give a value in that range")
+
+
+def _config_of(listener: Listener) -> GroupConfig:
+    retry = capped(listener.retry)
+    return GroupConfig(listener.start, listener.order, listener.invisible_time, retry, filter=listener.filter)
 
 
 def _unsupported_job_features(
@@ -325,8 +340,7 @@ async def results_would_fail(chosen: Selection, access_point: AccessPoint) -> bo
 def _uses_of(listeners: Sequence[Listener], access_point: AccessPoint) -> list[Use]:
     uses = []
     for listener in listeners:
-        config = GroupConfig(listener.start, listener.order, listener.invisible_time, listener.retry)
-        config = replace(config, filter=listener.filter)
+        config = _config_of(listener)
         commits = _sends(listener) or (listener.has_tasks and listener.keep_results is not None)
         uses += [
             Use(access_point.full(each), group=listener.group, config=config, transactional=commits)

@@ -31,7 +31,15 @@ from openmessaging.model.errors import (
     unsupported,
 )
 from openmessaging.model.message import Message
-from openmessaging.model.spi import Backoff, Capability, DelayedInfo, GroupInfo, QueueInfo, missing_capability
+from openmessaging.model.spi import (
+    Backoff,
+    Capability,
+    DelayedInfo,
+    GroupConfig,
+    GroupInfo,
+    QueueInfo,
+    missing_capability,
+)
 from openmessaging.model.timing import Seconds
 from openmessaging.routing.text import read_operator
 from openmessaging.runtime.advice import advice_for, advising
@@ -40,6 +48,7 @@ from openmessaging.runtime.aio.admin.replay import COPY_MESSAGES, PEEK_BYTES, be
 from openmessaging.runtime.aio.consuming.reader import Reader
 from openmessaging.runtime.aio.primitives import Driver
 from openmessaging.runtime.arguments import either, message_of
+from openmessaging.runtime.membership import checked_config
 from openmessaging.runtime.packer import encode_single
 from openmessaging.runtime.positions import (
     Position,
@@ -648,7 +657,7 @@ class ResourceManager:
             [full(target) for target in wanted],
             [read_operator(each) if isinstance(each, str) else each for each in operators],
             trace,
-            either("retry", retry, "backoff", backoff) or Backoff(),
+            checked_config(GroupConfig(backoff=either("retry", retry, "backoff", backoff) or Backoff())).backoff,
         )
         with advising(driver):
             await driver.create_route(route, as_text(start))

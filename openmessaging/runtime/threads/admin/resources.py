@@ -32,11 +32,20 @@ from openmessaging.model.errors import (
     unsupported,
 )
 from openmessaging.model.message import Message
-from openmessaging.model.spi import Backoff, Capability, DelayedInfo, GroupInfo, QueueInfo, missing_capability
+from openmessaging.model.spi import (
+    Backoff,
+    Capability,
+    DelayedInfo,
+    GroupConfig,
+    GroupInfo,
+    QueueInfo,
+    missing_capability,
+)
 from openmessaging.model.timing import Seconds
 from openmessaging.routing.text import read_operator
 from openmessaging.runtime.advice import advice_for, advising
 from openmessaging.runtime.arguments import either, message_of
+from openmessaging.runtime.membership import checked_config
 from openmessaging.runtime.packer import encode_single
 from openmessaging.runtime.positions import (
     Position,
@@ -649,7 +658,7 @@ class ResourceManager:
             [full(target) for target in wanted],
             [read_operator(each) if isinstance(each, str) else each for each in operators],
             trace,
-            either("retry", retry, "backoff", backoff) or Backoff(),
+            checked_config(GroupConfig(backoff=either("retry", retry, "backoff", backoff) or Backoff())).backoff,
         )
         with advising(driver):
             driver.create_route(route, as_text(start))
