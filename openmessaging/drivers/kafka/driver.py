@@ -19,6 +19,7 @@ from confluent_kafka import KafkaError, KafkaException
 from openmessaging.drivers.checking import run_checks
 from openmessaging.drivers.consuming import Received
 from openmessaging.drivers.kafka.catalog import Catalog
+from openmessaging.drivers.kafka.census import Census
 from openmessaging.drivers.kafka.checks import Checks
 from openmessaging.drivers.kafka.clients import AdminClient
 from openmessaging.drivers.kafka.discovery import Cluster, Overrides, common_settings, discover, producer_settings
@@ -89,6 +90,7 @@ class KafkaDriver(PartialDriver):
 
     traits = Traits(
         group_offsets="assigned",
+        forgets_nack_delays=True,
         max_first_offset=0,
         store_times="indexed",  # Producers set them.
         counts_uncommitted=True,
@@ -396,8 +398,10 @@ class KafkaDriver(PartialDriver):
         }
         if given := settings.get(INSTANCE):
             settings[INSTANCE] = instance_id(str(given), topic.native, spec.config.order)
+
+        census = None if group is None else Census(partial(self._groups.client_ids, group, topic))
         try:
-            return Member(settings, topic, spec.config, starts, self._forget)
+            return Member(settings, topic, spec.config, starts, census, self._forget)
         except KafkaException as cause:
             raise translate_error(cause, "KAFKA_SETTINGS") from cause
 

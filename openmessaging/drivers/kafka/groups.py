@@ -16,7 +16,7 @@ from openmessaging.drivers.kafka.failures import is_retriable, kafka_code, trans
 from openmessaging.drivers.kafka.login import blame_login, native_settings
 from openmessaging.drivers.kafka.offsets import NOTHING_OPEN, Progress, decode_metadata, is_ours
 from openmessaging.drivers.kafka.reader import Reader
-from openmessaging.drivers.kafka.survey import survey
+from openmessaging.drivers.kafka.survey import client_ids, survey
 from openmessaging.drivers.kafka.topics import NAMING, UNSEEN, Topic, Topics
 from openmessaging.drivers.naming import Naming, in_use
 from openmessaging.model.dead_letter import queue_of
@@ -184,6 +184,10 @@ class Groups:
 
     def _survey(self, groups: Sequence[str]) -> dict[str, list[TopicPartition]]:
         return survey(native_settings(self._settings), groups, self._timeout)
+
+    async def client_ids(self, group: str, topic: Topic) -> list[str]:
+        """The client ids of a group's members that may read a topic, or none if they cannot be read."""
+        return await in_thread(lambda: client_ids(native_settings(self._settings), group, topic.native, self._timeout))
 
     async def commit(self, group: str, topic: Topic, offsets: Mapping[int, int]) -> None:
         """Set the offsets of an inactive group. Raises `Code.BAD_REQUEST` if it has members."""

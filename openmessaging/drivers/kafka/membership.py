@@ -18,6 +18,7 @@ from typing import Any
 
 from confluent_kafka import OFFSET_BEGINNING, KafkaError, KafkaException, TopicPartition
 
+from openmessaging.drivers.kafka.census import MARK
 from openmessaging.drivers.kafka.clients import Consumer
 from openmessaging.drivers.kafka.contact import CHECK_EVERY, is_cut_off, log_replaced
 from openmessaging.drivers.kafka.failures import is_passing, is_retriable, translate_error
@@ -56,6 +57,7 @@ _NO_ANSWER = (KafkaError._TIMED_OUT, KafkaError._TIMED_OUT_QUEUE, KafkaError._TR
 
 def member_settings(settings: Mapping[str, Any], invisible_time: float) -> list[dict[str, Any]]:
     """The client settings to try in turn when joining a group, in case the group refuses an assignment strategy."""
+    settings = {**settings, "client.id": f"{settings.get('client.id', '')}{MARK}"}
     if settings.get("group.protocol") == "consumer":  # the brokers decide on assignment and times
         return [dict(settings)]
     session = int(settings.get("session.timeout.ms") or min(max(invisible_time, _SESSION[0]), _SESSION[1]) * 1000)
@@ -112,6 +114,8 @@ class Membership:
         self.joins_within = self._session + _DELAYED
         """The seconds that joining may take."""
         self.joined = False
+        self.last_rebalance = object()
+        """A token that is replaced whenever this member takes part in a rebalance."""
         self.failure: OMSRuntimeException | None = None
         """The error that stopped the thread, if any."""
         self._committing = threading.Lock()
@@ -364,6 +368,7 @@ class Membership:
 
     def _on_assign(self, consumer: Consumer, partitions: list[TopicPartition]) -> None:
         self.identity = consumer.consumer_group_metadata()
+        self.last_rebalance = object()
         self._begin(partitions)
         self.joined, self._refusals = True, 0
         consumer.assign([]) if self._is_eager else consumer.incremental_assign([])  # this client reads nothing

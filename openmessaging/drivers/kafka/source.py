@@ -20,6 +20,7 @@ from operator import attrgetter
 from typing import Any, cast
 
 from openmessaging.drivers.consuming import KeyOrder, Received
+from openmessaging.drivers.kafka.census import Census
 from openmessaging.drivers.kafka.failures import is_passing, translate_error
 from openmessaging.drivers.kafka.feed import Feed, Fetched
 from openmessaging.drivers.kafka.membership import GROUP_SETTINGS, Broadcast, Membership
@@ -43,7 +44,8 @@ on their way to a consumer."""
 class Member:
     """A group member shared by local consumers. Without a `group.id`, it reads all partitions.
 
-    `starts`: the offsets for partitions without a commit. `ended` is called when the last consumer leaves.
+    `starts`: the offsets for partitions without a commit. `census` looks at the group's other members. `ended` is
+    called when the last consumer leaves.
     """
 
     def __init__(
@@ -52,11 +54,13 @@ class Member:
         topic: Topic,
         config: GroupConfig,
         starts: dict[int, int],
+        census: Census | None,
         ended: Callable[[Member], object],
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self.topic = topic
         self._in_order = config.order == "key"
+        self._census = census
         self._ended = ended
         self._starts = starts
         self._consumers: list[KafkaSource] = []
@@ -104,6 +108,12 @@ class Member:
             self._ready_since = self._ready_by
         elif self.group.joined and all(each.is_read for each in list(self._feed.trackers.values())):
             self._ready_since = now
+
+    async def has_earlier_members(self) -> bool:
+        """Whether the group may have a member of release 0.5.0 or earlier."""
+        if self._census is None or isinstance(self.group, Broadcast):
+            return False
+        return await self._census.has_earlier_members(self.group.last_rebalance)
 
     def enter(self, consumer: KafkaSource) -> None:
         """Add a consumer."""
