@@ -65,7 +65,9 @@ class FailsWithoutLease(ConsumerInterceptor):
             raise ConnectionError("the network was down")
 
 
-async def test_a_last_attempt_that_has_lost_its_lease_does_not_fail_the_steps_after_it(app):
+async def test_a_last_attempt_that_has_lost_its_lease_does_not_fail_the_steps_after_it():
+    app = oms.App("memory://never-opened")
+
     @app.task(retry=oms.Backoff(max_delivery=1))
     async def charge():
         return "paid"

@@ -126,9 +126,9 @@ async def test_a_record_factory_may_use_the_names_of_our_fields(app, caplog, mon
     assert [line.job_id for line in lines_of_jobs(caplog)] == [handle.id]
 
 
-async def test_a_lost_last_attempt_is_not_logged_as_one_more(app, caplog):
+async def test_a_lost_last_attempt_is_not_logged_as_one_more(caplog):
+    app = oms.App(memory())
     pay = raising(app, ValueError, retry=oms.Backoff(max_delivery=1))
-    app.url = memory()
     async with oms.connect(app.url) as mq:
         async with app:
             pass

@@ -123,7 +123,7 @@ async def check_that_a_redelivery_stops_the_first_run(url, queue):
     assert kitchen.events == ["start soup", "stop soup", "start soup"]
 
 
-async def test_a_run_is_stopped_before_its_worker_starts_the_same_job_again(each_job_store):
+async def test_a_run_is_stopped_before_its_worker_starts_the_same_job_again():
     await check_that_a_redelivery_stops_the_first_run(memory(), "tasks")
 
 

@@ -159,7 +159,8 @@ async def test_steps_and_notes(each_job_store, app):
     assert len(stored) == len(VECTORS["steps_with_after"]) - spared_locks
 
 
-async def test_records(app):
+async def test_records(app, each_job_store):
+    vectors = VECTORS["records_with_run" if each_job_store == "emulated" else "records_with_delay"]
     app.queue(STATES, 16)
 
     @app.task(name="t")
@@ -172,7 +173,7 @@ async def test_records(app):
         job = await task.aenqueue(7)
         await test.settle()
         await test.advance(11)
-        for record, vector in zip(test.messages(STATES), VECTORS["records_with_delay"], strict=True):
+        for record, vector in zip(test.messages(STATES), vectors, strict=True):
             assert (record.key, record.partition) == (job.id, partition_of_key(job.id, 16))
             assert masked(record.properties["job"]) == vector["record"]
             assert re.sub("(?s)^Traceback.*", "TRACEBACK", record.data.decode()) == vector["body"]
@@ -180,7 +181,11 @@ async def test_records(app):
 
 @pytest.mark.parametrize(
     ("older", "newer", "part", "field"),
-    [("steps", "steps_with_after", "body", "after"), ("records", "records_with_delay", "record", "delay_ms")],
+    [
+        ("steps", "steps_with_after", "body", "after"),
+        ("records", "records_with_delay", "record", "delay_ms"),
+        ("records_with_delay", "records_with_run", "record", "run"),
+    ],
 )
 def test_the_newer_vectors_only_add_a_field(older, newer, part, field):
     vectors = deepcopy(VECTORS[newer])

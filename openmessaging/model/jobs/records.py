@@ -15,7 +15,9 @@ from openmessaging.model.jobs.call import SecretPaths, read_call, stored_ms, tas
 from openmessaging.model.jobs.types import (
     ENDED,
     LOST,
+    TAGGED,
     AttemptRecord,
+    EncodedValue,
     JobClaim,
     JobHeartbeat,
     JobOutcome,
@@ -148,6 +150,13 @@ def outcome_report(claim: JobClaim, outcome: JobOutcome) -> tuple[Report, bytes]
     return report, outcome.result.data or outcome.traceback.encode()
 
 
+def decision_report(claim: JobClaim, outcome: JobOutcome, lasts: float) -> tuple[Report, bytes]:
+    """Return the report and the body of the record that holds an outcome while its next steps are sent."""
+    report, body = outcome_report(claim, outcome)
+    # Without an encoding, no reader takes the body for progress.
+    return replace(report, state=JobState.RUNNING, lasts=lasts, body="", decided=outcome.state), body
+
+
 def _report(claim: JobClaim, state: JobState, lasts: float) -> Report:
     return Report(
         state,
@@ -205,6 +214,20 @@ def report_of(record: Record) -> Report | None:
         return _read_report((record.properties or {})[PROPERTY])
     except (KeyError, TypeError, msgspec.DecodeError, UnicodeError, RecursionError):
         return None
+
+
+def outcome_in(record: Record) -> JobOutcome | None:
+    """Return the outcome that a task's record has, or has decided on. Returns None if it has no report."""
+    report = report_of(record)
+    if report is None:
+        return None
+
+    state = report.decided or report.state
+    if state is JobState.DONE:
+        return JobOutcome(state, EncodedValue(TAGGED, record.data), report.secrets)
+
+    traceback = record.data.decode(errors="replace")
+    return JobOutcome(state, error=report.error, exception=report.exception, traceback=traceback)
 
 
 def apply_report(old: RecordedState | None, report: Report, offset: int, at_ms: int) -> RecordedState:

@@ -32,6 +32,7 @@ from openmessaging.tasks.store.changes import Changes, CompletedGroup
 
 if TYPE_CHECKING:
     from openmessaging.runtime.aio.consuming.message import ReceivedMessage
+    from openmessaging.tasks.store.emulated.runs import Runs
 
 LEASE_SECONDS = 30.0
 """The length of a job's lease. If a worker stops renewing it, the job goes to another worker after this time."""
@@ -80,6 +81,8 @@ class JobSubscription(Protocol):
 
     can_release_uncounted: bool
     """Whether a claimed job can be released without using up an attempt. Some systems count every delivery."""
+    runs: Runs | None
+    """Finds and takes the owners of jobs in their records. It is None if a job's lease is what owns it."""
 
     async def declare_limits(self, limits: TaskLimits) -> None:
         """Have the store enforce the limits of tasks. Raises OMSUnsupportException for a limit that it cannot."""

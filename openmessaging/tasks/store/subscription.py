@@ -6,7 +6,7 @@ import asyncio
 import logging
 from contextlib import suppress
 from functools import partial
-from typing import cast
+from typing import TYPE_CHECKING, cast
 
 from openmessaging.drivers.interface import complete_subscription
 from openmessaging.model.errors import Code, OMSRuntimeException, OMSSecurityException, OMSUnsupportException
@@ -24,6 +24,9 @@ from openmessaging.runtime.positions import READ_MESSAGES, end_of
 from openmessaging.tasks.store.interface import JobQueue
 from openmessaging.tasks.store.queues import has_job_store, outline, stem_of
 
+if TYPE_CHECKING:
+    from openmessaging.tasks.store.emulated.runs import Runs
+
 logger = logging.getLogger("openmessaging.app")
 
 _MAX_BYTES = 8 << 20
@@ -37,6 +40,7 @@ class QueueSubscription:
 
     def __init__(self, driver: Driver, subscription: Subscription, queue: JobQueue, access_point: AccessPoint) -> None:
         self.can_release_uncounted = access_point.is_own
+        self.runs: Runs | None = None
         self._state_driver: Driver = driver.state_driver or driver
         self._broker = cast(JobOperations, driver) if has_job_store(access_point, driver) else None
         self._queue = queue

@@ -1,10 +1,11 @@
 """`JobAttempt`: what a worker does with one claimed job, from its message to its stored outcome.
 
 1. The message is decoded into a `ClaimedJob`.
-2. `Triage` decides whether the task runs now, and deals with the job if not.
-3. A first heartbeat records the start, and tells whether the job was cancelled in the meantime.
-4. An `Execution` calls the task within its time limit.
-5. `Finisher` stores the outcome, together with the steps that follow it.
+2. Where a broker may deliver a job twice, `Admission` compares the delivery with the job's record.
+3. `Triage` decides whether the task runs now, and deals with the job if not.
+4. A first heartbeat records the start, and tells whether the job was cancelled in the meantime.
+5. An `Execution` calls the task within its time limit.
+6. `Finisher` stores the outcome, together with the steps that follow it.
 
 All of this happens inside the consumer's interceptors.
 """
@@ -12,7 +13,7 @@ All of this happens inside the consumer's interceptors.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 from msgspec.structs import replace
@@ -22,7 +23,6 @@ from openmessaging.model.jobs.operations import JobConditions
 from openmessaging.model.jobs.types import LOST, ClaimStatus, JobHeartbeat, JobOutcome, JobState
 from openmessaging.model.spi import Capability
 from openmessaging.runtime.aio.consuming.message import ReceivedMessage, release, settle_first
-from openmessaging.runtime.clock import now_ms
 from openmessaging.runtime.interceptor import (
     ON_ERROR,
     POST_RECEIVE,
@@ -37,6 +37,7 @@ from openmessaging.runtime.sending import is_pending
 from openmessaging.tasks.arguments.parameters import ArgumentMismatch
 from openmessaging.tasks.definition import TaskDefinition
 from openmessaging.tasks.worker import policy
+from openmessaging.tasks.worker.admission import Admission
 from openmessaging.tasks.worker.claimed import ClaimedJob, read_job
 from openmessaging.tasks.worker.execution import Execution
 from openmessaging.tasks.worker.finisher import Finisher
@@ -47,21 +48,20 @@ from openmessaging.tasks.worker.triage import Triage
 
 
 class JobAttempt:
-    """One attempt at a job. `free_slot` is called once, as soon as the next job may start."""
+    """One attempt at a job. It begins with a slot, and frees that as soon as the next job may start."""
 
-    def __init__(
-        self, message: ReceivedMessage, services: WorkerServices, free_slot: Callable[[JobAttempt], None]
-    ) -> None:
+    def __init__(self, message: ReceivedMessage, services: WorkerServices) -> None:
         self.message = message
         self._services = services
         self._store = services.store
         self._queue = services.queue
-        self._free_slot: Callable[[JobAttempt], None] | None = free_slot
         self._job: ClaimedJob | None = None
         self._execution: Execution | None = None
         self._report = AttemptReport()
-        self._finisher = Finisher(services, self._report)
+        self._has_lost_job = False
+        self._finisher = Finisher(services, self._report, self._make_way)
         self._triage = Triage(services, self._finisher)
+        self._admission = None if services.runs is None else Admission(services, services.runs, self._finisher, self)
 
     async def run(self, interceptors: Sequence[ConsumerInterceptor]) -> None:
         """Run the job inside the consumer's interceptors, and store its outcome."""
@@ -74,10 +74,12 @@ class JobAttempt:
         except Exception as failure:  # It comes from an interceptor's `around`.
             if not is_pending(self.message):
                 raise
-            await self._finisher.fail(self._read_job(), failure)
+            await self._fail(failure)
             self._publish_report(failure)
         finally:
-            self._release_slot()
+            if self._admission is not None:
+                self._admission.close(has_lost_job=self._has_lost_job)
+            self._services.slots.forget(self)
 
     async def _work_or_fail(self, interceptors: Sequence[ConsumerInterceptor]) -> None:
         """Run the job and store its outcome, between the interceptors' hooks for before and after a message."""
@@ -86,14 +88,14 @@ class JobAttempt:
         try:
             context = run_pre(interceptors, PRE_RECEIVE, self.message)
             job = self._read_job()
-            task = await self._triage.task_to_run(job)
+            task = await self._triage.task_to_run(job) if await self._is_admitted(job) else None
             if task is not None:
                 failure = await self._run_task(job, task, context.attributes)
         except Exception as raised:
             failure = raised
 
         if failure is not None:
-            await self._finisher.fail(self._read_job(), failure)
+            await self._fail(failure)
         self._publish_report(failure)
 
         if context is None or not interceptors:
@@ -105,9 +107,22 @@ class JobAttempt:
         else:
             run_post(interceptors, ON_ERROR, self.message, context, failure)
 
+    async def _is_admitted(self, job: ClaimedJob) -> bool:
+        return self._admission is None or job.has_run or await self._admission.admit(job)
+
+    async def _fail(self, failure: BaseException) -> None:
+        """Store a failure. That of an interceptor may come before the delivery was compared with the job's record."""
+        job = self._read_job()
+        if await self._is_admitted(job):
+            await self._finisher.fail(job, failure)
+
     def _publish_report(self, failure: BaseException | None) -> None:
         """Count the attempt in the metrics, and log how it has ended."""
         job = self._read_job()
+        self._has_lost_job = self._report.outcome == "lost"
+        if self._has_lost_job and job.has_run and not self._finisher.has_called_task:  # It was only a duplicate.
+            self._report.outcome = ""
+
         if job.definition is not None:
             self._report.task = job.definition.name
         elif job.task == JOIN and failure is None:  # The check of a group is internal, and is not reported.
@@ -120,6 +135,9 @@ class JobAttempt:
     def is_caller(self) -> bool:
         """Return whether this is called from inside the job's own task."""
         return self._execution is not None and self._execution.is_caller()
+
+    def _make_way(self) -> None:
+        self._services.slots.set_aside(self)
 
     def _read_job(self) -> ClaimedJob:
         # This is not done earlier, because an interceptor may change the message.
@@ -136,12 +154,10 @@ class JobAttempt:
         services = self._services
 
         # A job is delivered after its last attempt if that attempt's worker has died. Pulsar also counts deliveries
-        # that were only prefetched, so it lacks `COUNT`, and there a job always gets one more attempt.
-        is_past_last_attempt = job.attempt > job.retry.max_delivery
-        if is_past_last_attempt and Capability.COUNT in services.client.capabilities:
-            if not await self._has_attempt_left(job):
-                raise Refusal(LOST)
-            job.attempt = job.retry.max_delivery
+        # that were only prefetched, so it lacks `COUNT`, and there a job without records always gets one more attempt.
+        is_count_exact = job.has_run or Capability.COUNT in services.client.capabilities
+        if job.attempt > job.retry.max_delivery and is_count_exact:
+            raise Refusal(LOST)
 
         execution = Execution(job, attributes, policy.time_limit(job, task))
         self._execution = execution
@@ -160,28 +176,10 @@ class JobAttempt:
         # Free the slot before the outcome is stored, if that is safe: a job in a child process cannot crash the
         # worker, and after a crash from another cause this job would still have an attempt left.
         if task.runs_in_child and job.attempt < job.retry.max_delivery:
-            self._release_slot()
+            services.slots.free(self)
             await services.gathering.before_finish()
 
         return await self._store_outcome(job, execution)
-
-    async def _has_attempt_left(self, job: ClaimedJob) -> bool:
-        """Return whether the records at a state URL prove that a job's last attempt has not begun.
-
-        The broker's count can be too high. SQS also counts a delivery that has reached nobody, such as one to the long
-        poll of a stopped worker.
-        """
-        access_point = self._services.client.access_point
-        has_state_url = access_point._for_state() is not access_point
-        has_all_records = job.keep is not None and now_ms() - job.enqueued_ms < job.keep * 1000
-        if not has_state_url or not has_all_records:
-            return False
-
-        found = await self._services.outages.retry(self._store.get, [self._queue], job.id)
-        record = found.get(self._queue)
-        if record is None:  # A job from a schedule has no record until its first attempt.
-            return True
-        return record.state is not JobState.DONE and record.attempt < job.retry.max_delivery
 
     async def _store_outcome(self, job: ClaimedJob, execution: Execution) -> BaseException | None:
         """Store how an execution has ended. A failure is returned instead, for the caller to store."""
@@ -239,10 +237,3 @@ class JobAttempt:
         source = self._services.client.queue(self._services.tasks, DEFAULT_QUEUE)
         inquiry = JobHeartbeat(replace(job.claim(), lease_id=0, keep=None))
         return await self._store.heartbeat(source, job.message, inquiry) is ClaimStatus.CANCELLED
-
-    def _release_slot(self) -> None:
-        """Let the next job start. Only the first call has an effect."""
-        free_slot = self._free_slot
-        if free_slot is not None:
-            self._free_slot = None
-            free_slot(self)

@@ -62,6 +62,8 @@ class ClaimedJob(msgspec.Struct):
     """Whether its task is limited by a key that the sender has not given, so that the store could not apply that."""
     defect: str = ""
     """Why no worker will ever run it. Its steps are then not taken either."""
+    has_run: bool = False
+    """Whether it is owned through its records, so that it goes on if its delivery is lost."""
 
     @classmethod
     def of(cls, message: ReceivedMessage, task: str | None, keep: float | None) -> ClaimedJob:

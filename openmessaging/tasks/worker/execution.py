@@ -163,7 +163,8 @@ class Execution(Call):
 
         if status is ClaimStatus.LOST and not self.is_lost:
             self.is_lost = True
-            self.job.message.lease.settled((self.job.message.leased_offset,))
+            if not self.job.has_run:  # Otherwise its delivery may well be valid, and has to be returned.
+                self.job.message.lease.settled((self.job.message.leased_offset,))
             if self._task is not None:
                 logger.warning("the job %s has lost its lease, and is stopped here", self.job.id)
         self.cancel()
@@ -253,7 +254,7 @@ class Executions:
         """Register an execution that is about to run. Raises TimeoutError if too many earlier runs of its job hang."""
         key = execution.key
 
-        # A job that is delivered again while it runs here has lost its first lease.
+        # A job that starts again while it runs here is no longer owned by its earlier run.
         while (earlier := self._running.get(key)) is not None and not earlier.ended.done():
             earlier.apply_status(ClaimStatus.LOST)
             await asyncio.wait([earlier.ended])
@@ -301,9 +302,10 @@ class Executions:
             self._alarm.ring_by(execution.enforce_limits(now))
 
     def stop_lost(self, lease_ids: Collection[int]) -> None:
-        """Stop the jobs whose leases are lost."""
+        """Stop the jobs whose leases are lost, except those that are owned through their records."""
         for execution in self.running():
-            if execution.job.message.lease.id in lease_ids and execution.has_pending():
+            is_lost = execution.job.message.lease.id in lease_ids and execution.has_pending()
+            if is_lost and not execution.job.has_run:
                 execution.apply_status(ClaimStatus.LOST)
 
     def announce_shutdown(self) -> None:

@@ -6,7 +6,9 @@ those steps to the store in one call, and repeats that call during an outage.
 
 from __future__ import annotations
 
+import asyncio
 import logging
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from random import SystemRandom
@@ -30,13 +32,19 @@ from openmessaging.tasks.worker.services import WorkerServices
 logger = logging.getLogger("openmessaging.app")
 
 _random = SystemRandom().random
+_SLOW_STEPS = 1.0
+"""Seconds after which a job whose next steps the broker does not take, as during an alarm, makes way for others."""
 
 
 class Finisher:
-    """Ends one attempt in the store, and records the result in `report` for the log and the metrics."""
+    """Ends one attempt in the store, and records the result in `report` for the log and the metrics.
 
-    def __init__(self, services: WorkerServices, report: AttemptReport) -> None:
+    `make_way` has the worker go on with other jobs while this one waits.
+    """
+
+    def __init__(self, services: WorkerServices, report: AttemptReport, make_way: Callable[[], None]) -> None:
         self.has_called_task = False
+        self._make_way = make_way
         self._services = services
         self._store = services.store
         self._queue = services.queue
@@ -56,8 +64,9 @@ class Finisher:
         # Give up before the broker's own delivery limit. If the broker made the dead letter, no worker would record
         # the failure or run the failure handlers.
         limit = job.message.lease.settler.delivery_limit
-        if limit is not None and limit < job.retry.max_delivery:
-            job.retry = replace(job.retry, max_delivery=limit)
+        if limit is not None:
+            deliveries_left = limit - (job.message.delivery_count or 1)
+            job.retry = replace(job.retry, max_delivery=min(job.retry.max_delivery, job.attempt + deliveries_left))
 
         outcome = policy.outcome_of_failure(job, failure, _random(), self._services.client.traits.max_lease)
         if job.call.burst is not None and outcome.state is JobState.FAILED:
@@ -66,6 +75,28 @@ class Finisher:
                 await self._services.outages.retry(take_newest_call, self._store, self._queue, job)
             outcome = replace(outcome, call=job.body)
 
+        await self._finish_or_simplify(job, outcome)
+
+    async def complete(self, job: ClaimedJob, outcome: JobOutcome) -> None:
+        """Store an outcome that an earlier run has decided on, with its next steps. Raises as `succeed`."""
+        if outcome.state is JobState.DONE:
+            await self.succeed(job, TaskResult(outcome.result.data, outcome.secrets))
+        else:
+            await self._finish_or_simplify(job, outcome)
+
+    async def settle(self, job: ClaimedJob, outcome: JobOutcome) -> None:
+        """Settle a delivery by an outcome that is stored already, and whose next steps have been sent."""
+        workflow = self._services.workflow()
+        if outcome.state in ENDED:  # Its worker may have died before it could delete them.
+            workflow.free(self._queue.name, job.call.notes)
+
+        claim = replace(job.claim(), keep=None)
+        await self._services.outages.retry(
+            self._store.finish, self._queue, job.message, claim, outcome, workflow.changes
+        )
+
+    async def _finish_or_simplify(self, job: ClaimedJob, outcome: JobOutcome) -> None:
+        """Store the outcome of a job that has not succeeded, if need be without the steps that the store refuses."""
         for simpler_job in policy.fallbacks_of(job):
             try:
                 await self.finish(simpler_job, outcome)
@@ -89,12 +120,24 @@ class Finisher:
         if not self.has_called_task:
             outcome = replace(outcome, skipped=True)
 
-        finish = partial(self._store.finish, self._queue, job.message, job.claim(), outcome, changes)
-        status = await self._services.outages.retry(finish)
+        status = await self._store_outcome(job, outcome, changes)
         if status is ClaimStatus.LOST:
             self._report.lost()
         else:
             self._report.stored(outcome, was_returned)
+
+    async def _store_outcome(self, job: ClaimedJob, outcome: JobOutcome, changes: Changes) -> ClaimStatus:
+        """Repeat the store's `finish` until it answers."""
+        finish = partial(self._store.finish, self._queue, job.message, job.claim(), outcome, changes)
+        if not changes.jobs or self._services.runs is None:
+            return await self._services.outages.retry(finish)
+
+        # If it is the records that cannot be written, the next job cannot start either.
+        timer = asyncio.get_running_loop().call_later(_SLOW_STEPS, self._make_way)
+        try:
+            return await self._services.outages.retry(finish)
+        finally:
+            timer.cancel()
 
     def _next_steps(self, job: ClaimedJob, outcome: JobOutcome) -> Changes:
         """Return the changes that follow from an outcome: the next steps, and the locks and pending jobs to delete."""
@@ -108,7 +151,7 @@ class Finisher:
             step_outcome = StepOutcome(outcome.state, job_id=job.id, error=outcome.error or "")
 
         workflow = self._services.workflow()
-        workflow.follow(job.call.then, step_outcome)
+        workflow.follow(policy.steps_after(job), step_outcome)
         workflow.free(self._queue.name, job.call.notes)
 
         # A debounced job that ends without running may still hold the lock of its open burst.

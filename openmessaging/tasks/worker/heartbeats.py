@@ -40,6 +40,7 @@ class Heartbeats:
         execution.last_heartbeat = self._loop.time()
         report = partial(self._on_progress, execution)
         context = JobContext(execution.job.message, execution, report)
+        context.attempt = execution.job.attempt
         context._link = link
         execution.attributes[ATTRIBUTE] = context
 
@@ -102,7 +103,7 @@ class Heartbeats:
             return
 
         has_settled_meanwhile = status is ClaimStatus.LOST and not execution.has_pending()
-        if not has_settled_meanwhile:
+        if execution.job.has_run or not has_settled_meanwhile:
             execution.apply_status(status)
 
     def _keep(self, task: asyncio.Task[None]) -> None:

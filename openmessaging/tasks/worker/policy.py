@@ -5,8 +5,10 @@ These functions only decide. They do no I/O, and get the time and random numbers
 
 from __future__ import annotations
 
+import hashlib
 import math
 from collections.abc import Iterator
+from enum import Enum, auto
 
 from msgspec.structs import replace
 
@@ -17,13 +19,24 @@ from openmessaging.model.errors import (
     OMSRuntimeException,
     OMSUnsupportException,
 )
-from openmessaging.model.jobs.call import TaskCall, due_ms_of, is_parked, stored_ms, task_name_of
+from openmessaging.model.jobs.call import (
+    GroupStep,
+    Steps,
+    TaskCall,
+    due_ms_of,
+    id_prefix,
+    is_parked,
+    stored_ms,
+    task_name_of,
+)
+from openmessaging.model.jobs.ownership import Owner
 from openmessaging.model.jobs.types import JobOutcome, JobState
 from openmessaging.model.message import Message
 from openmessaging.runtime.failures import class_and_traceback, storable
 from openmessaging.runtime.listener import ASKED, Refusal, Reject, Retry, cause_of, reason_of, retry_delay
 from openmessaging.runtime.sending import is_pending
 from openmessaging.tasks.definition import TaskDefinition
+from openmessaging.tasks.store.interface import LEASE_SECONDS
 from openmessaging.tasks.worker.claimed import ClaimedJob
 from openmessaging.tasks.workflow import is_failure_handler
 
@@ -33,6 +46,54 @@ MAX_POSTPONEMENT = 60.0
 """The longest delay, in seconds, before such a job is offered to the workers again."""
 _SHORTEST_DELAY = 0.001
 """The shortest delay of a retry. Without any delay, it would overtake the jobs that are already waiting."""
+_WATCH_SECONDS = LEASE_SECONDS / 2
+"""How long a lapsed run is watched before it counts as dead. After an outage of the records, every run has lapsed."""
+_NEARLY_DUE_MS = 5_000
+"""A delivery that comes less than this before its job is due is held instead of returned, as clocks differ a little."""
+
+
+class Verdict(Enum):
+    """What a worker does with a delivery, given the owner of its job."""
+
+    START = auto()
+    """Begin the next attempt."""
+    HOLD = auto()
+    """Keep the delivery, and look again."""
+    COMPLETE = auto()
+    """Send the next steps of an outcome that a dead run has decided on, and store that outcome."""
+    SETTLE = auto()
+    """Acknowledge, reject or delay the delivery without running the job."""
+
+
+def verdict_on(job: ClaimedJob, owner: Owner | None, now_ms: int, watched: float) -> Verdict:
+    """Decide what to do with a delivery. `watched` is the seconds for which the owner has been seen not to change."""
+    if owner is None:
+        return Verdict.START
+    if owner.is_final_for(job.redrives):
+        return Verdict.SETTLE
+
+    is_running = owner.state is JobState.RUNNING
+    if is_running and (owner.is_alive(now_ms) or watched < _WATCH_SECONDS):
+        return Verdict.HOLD
+    if job.redrives > owner.redrives:
+        return Verdict.START
+    if is_running:
+        return Verdict.START if owner.decision is None else Verdict.COMPLETE
+
+    if owner.until_ms > now_ms + _NEARLY_DUE_MS:
+        return Verdict.SETTLE
+    return Verdict.HOLD if owner.until_ms > now_ms else Verdict.START
+
+
+def next_attempt(job: ClaimedJob, owner: Owner | None, kept_since_ms: float) -> int:
+    """Return the number of the attempt that a delivery begins. Records from before `kept_since_ms` have expired."""
+    if owner is not None:
+        return owner.next_attempt(job.redrives)
+    if max(job.enqueued_ms, job.call.due_ms) >= kept_since_ms:
+        return 1
+
+    # Only the broker's count is left. That may be too high, so the job gets at least one attempt.
+    return min(job.attempt, job.retry.max_delivery)
 
 
 def has_expired(job: ClaimedJob, now_ms: int) -> bool:
@@ -84,6 +145,29 @@ def outcome_of_postponing(job: ClaimedJob, reason: str, now_ms: int) -> JobOutco
     # Each delay is as long as the wait so far, so the delays double.
     delay = min(max(waited, 1.0), MAX_POSTPONEMENT)
     return JobOutcome(JobState.WAITING, error=storable(reason), delay=delay)
+
+
+def steps_after(job: ClaimedJob) -> Steps:
+    """Return the steps that follow a job. If it was retried by hand, its failure handlers get new ids.
+
+    They may have run after its first failure, and a job whose id has ended does not run again.
+    """
+    if not job.was_redriven:
+        return job.call.then
+    return _with_new_handlers(job.call.then, f"{job.id}\n{job.redrives}")
+
+
+def _with_new_handlers(steps: Steps, seed: str) -> Steps:
+    renewed: Steps = []
+    for step in steps:
+        if is_failure_handler(step):
+            digest = hashlib.sha256(f"{seed}\n{step.id}".encode()).hexdigest()
+            renewed.append(replace(step, id=id_prefix(step.queue) + digest[:24]))
+        elif isinstance(step, GroupStep):
+            renewed.append(replace(step, members=[_with_new_handlers(member, seed) for member in step.members]))
+        else:
+            renewed.append(step)
+    return renewed
 
 
 def fallbacks_of(job: ClaimedJob) -> Iterator[ClaimedJob]:

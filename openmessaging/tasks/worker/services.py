@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
 from openmessaging.tasks.client import JobClient
 from openmessaging.tasks.definition import TaskDefinition, TaskRegistry
@@ -12,11 +13,16 @@ from openmessaging.tasks.worker.deadlocks import Deadlocks
 from openmessaging.tasks.worker.execution import Executions, TaskHandler
 from openmessaging.tasks.worker.gathering import Gathering
 from openmessaging.tasks.worker.heartbeats import Heartbeats
+from openmessaging.tasks.worker.held import HeldDeliveries
 from openmessaging.tasks.worker.log import JobLog
 from openmessaging.tasks.worker.metrics import JobMetrics
 from openmessaging.tasks.worker.outages import Outages
+from openmessaging.tasks.worker.slots import AttemptSlots
 from openmessaging.tasks.worker.successors import Successors
 from openmessaging.tasks.workflow import Workflow
+
+if TYPE_CHECKING:
+    from openmessaging.tasks.store.emulated.runs import Runs
 
 
 @dataclass(frozen=True)
@@ -34,6 +40,9 @@ class WorkerServices:
     deadlocks: Deadlocks
     heartbeats: Heartbeats
     outages: Outages
+    runs: Runs | None
+    held: HeldDeliveries
+    slots: AttemptSlots
     successors: Successors
     log: JobLog
     metrics: JobMetrics

@@ -37,16 +37,20 @@ from openmessaging.tasks.worker.deadlocks import deadlocks_of
 from openmessaging.tasks.worker.execution import Executions, TaskHandler
 from openmessaging.tasks.worker.gathering import Gathering
 from openmessaging.tasks.worker.heartbeats import Heartbeats
+from openmessaging.tasks.worker.held import HeldDeliveries
 from openmessaging.tasks.worker.log import JobLog
 from openmessaging.tasks.worker.metrics import JobMetrics, TaskStats
 from openmessaging.tasks.worker.outages import Outages
 from openmessaging.tasks.worker.services import WorkerServices
+from openmessaging.tasks.worker.slots import AttemptSlots
 from openmessaging.tasks.worker.successors import Successors
 
 logger = logging.getLogger("openmessaging.app")
 
 _MAX_UNSTORED = 64
 """A worker stops claiming while this many outcomes are waiting to be stored."""
+_MAX_ASIDE = 10_000
+"""It also stops while this many jobs wait for another run, or for the broker to take their next steps."""
 _PROBE_TIMEOUT = 5.0
 """Seconds that `may_find_job` waits for a claim."""
 _INTERRUPT_TIMEOUT = 2.0
@@ -96,7 +100,6 @@ class Worker(Consumer):
         """The jobs that are claimed, and wait for a slot."""
         self._claimed_at = 0.0
         self._attempts: dict[JobAttempt, asyncio.Task[None]] = {}
-        self._slots_taken = 0
         self._gathering = Gathering(is_on=not client.access_point._is_test_kit)
         self._changed = asyncio.Event()
         """Set whenever the loop may have something new to do."""
@@ -130,13 +133,15 @@ class Worker(Consumer):
 
     def _claim_limit(self) -> int:
         """Return how many jobs to claim now."""
-        unstored = len(self._attempts) - self._slots_taken
-        if unstored >= _MAX_UNSTORED or not self._may_start():
+        taken = len(self._services.slots.taken)
+        aside = len(self._services.slots.aside)
+        unstored = len(self._attempts) - taken - aside
+        if unstored >= _MAX_UNSTORED or aside >= _MAX_ASIDE or not self._may_start():
             return 0
 
         is_only_queue = len(self._slots.shares) == 1
         if is_only_queue:
-            return self._slots.size - self._slots_taken
+            return self._slots.size - taken
         return self._share.room(ahead=0, waiting=0)
 
     def _may_start(self) -> bool:
@@ -157,10 +162,12 @@ class Worker(Consumer):
         if self._claimed and not self._may_start():
             self._release_claimed()
 
+        self._services.slots.serve_returning(may_start=self._may_start())
+
         started = []
         while self._claimed and self._share.take():
-            attempt = JobAttempt(self._claimed.popleft(), self._services, self._free_slot)
-            self._slots_taken += 1
+            attempt = JobAttempt(self._claimed.popleft(), self._services)
+            self._services.slots.taken.add(attempt)
             self._attempts[attempt] = self._loop.create_task(self._work(attempt), context=self._context.copy())
             started.append(attempt)
         return started
@@ -176,12 +183,6 @@ class Worker(Consumer):
             del self._attempts[attempt]
             self.ended_attempts += 1
             self._changed.set()
-
-    def _free_slot(self, attempt: JobAttempt) -> None:
-        self._gathering.slot_freed(attempt)
-        self._slots_taken -= 1
-        self._share.give()
-        self._wake()
 
     def _wake(self) -> None:
         self._start_claimed()
@@ -283,7 +284,11 @@ class Worker(Consumer):
                 lease.renew_anywhere(LEASE_SECONDS)
 
     def _stop_lost(self, lease_ids: Collection[int]) -> None:
-        """Drop the waiting jobs and stop the running jobs whose leases are lost."""
+        """Drop the waiting jobs whose leases are lost, and stop the running ones unless their records own them."""
+        if self._services.runs is not None:
+            self._services.runs.doubt(lease_ids)
+            self._services.held.drop_lost(lease_ids)
+
         self._claimed = deque(message for message in self._claimed if message.lease.id not in lease_ids)
         self._executions.stop_lost(lease_ids)
         self._changed.set()
@@ -304,9 +309,6 @@ class Worker(Consumer):
             await self._subscription.close()
             raise
 
-        self._subscription.on_lost(self._stop_lost)
-        self._subscription.on_revoke(self._release_claimed)
-
         self._loop = asyncio.get_running_loop()
         self._context = copy_context()
         self._is_stopping = False
@@ -325,12 +327,17 @@ class Worker(Consumer):
             deadlocks=deadlocks_of(self._slots),
             heartbeats=Heartbeats(store, self._queue, self._subscription, self._executions),
             outages=Outages(self._queue, intervals.retry),
+            runs=self._subscription.runs,
+            held=HeldDeliveries(),
+            slots=AttemptSlots(self._share, self._gathering, self._wake),
             successors=Successors(),
             log=JobLog(self._queue, intervals.log_summary),
             metrics=self._metrics,
             worker_name=process_name(),
         )
         self._services.deadlocks.queues[self._queue.name] = self._services
+        self._subscription.on_lost(self._stop_lost)
+        self._subscription.on_revoke(self._release_claimed)
 
         self._renewals = Heartbeat(LEASE_SECONDS / 3, self._renew_leases, self._renew_leases_from_thread)
         self._main = supervise("job-claims", self._run)
@@ -341,6 +348,7 @@ class Worker(Consumer):
         self._access_point.detach(self)
         self._is_stopping = True
         self._executions.announce_shutdown()
+        self._services.held.close()
         self._services.deadlocks.queues.pop(self._queue.name, None)
         self._share.close()
         self._subscription.interrupt()

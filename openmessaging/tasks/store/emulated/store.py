@@ -7,14 +7,14 @@ from collections import Counter
 from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from functools import cache
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 import msgspec
 from msgspec.structs import replace
 
-from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, OMSUnsupportException
+from openmessaging.model.errors import Code, OMSRuntimeException, OMSUnsupportException
 from openmessaging.model.jobs.operations import JobConditions
-from openmessaging.model.jobs.records import heartbeat_record, outcome_record, subject_of, unique_lock_key
+from openmessaging.model.jobs.records import STATES, subject_of, unique_lock_key
 from openmessaging.model.jobs.types import (
     CHARTED,
     ENDED,
@@ -33,23 +33,26 @@ from openmessaging.model.jobs.types import (
 )
 from openmessaging.model.message import Message
 from openmessaging.model.spi import Capability, Driver, SubscriptionSpec
-from openmessaging.runtime.sending import is_pending, send_and_ack, send_in_order
+from openmessaging.runtime.sending import send_and_ack, send_in_order
 from openmessaging.system.attempts import Attempts, no_jitter
-from openmessaging.tasks.store.base import QueueJobStore, StateConnection, dead_letter_traceback
+from openmessaging.tasks.store.base import QueueJobStore, StateConnection
 from openmessaging.tasks.store.changes import Changes, CompletedGroup
 from openmessaging.tasks.store.emulated import failed
+from openmessaging.tasks.store.emulated.attempts import AttemptWriter, Ending, Sending
 from openmessaging.tasks.store.emulated.listing import Scan
 from openmessaging.tasks.store.emulated.locks import id_lock, require_unused, take_unique_lock
 from openmessaging.tasks.store.emulated.lookup import JobLookup, locate, state_of
+from openmessaging.tasks.store.emulated.runs import Runs
 from openmessaging.tasks.store.emulated.streams import add_streams
 from openmessaging.tasks.store.groups import GroupReader
-from openmessaging.tasks.store.interface import LEASE_SECONDS, SCAN, JobFilter, JobQueue, JobSubscription
+from openmessaging.tasks.store.interface import SCAN, JobFilter, JobQueue, JobSubscription
 from openmessaging.tasks.store.queues import driver_for_jobs, needs_job_store
 
 if TYPE_CHECKING:
     from openmessaging.runtime.aio.access_point import AccessPoint
     from openmessaging.runtime.aio.consuming.message import ReceivedMessage
     from openmessaging.runtime.aio.producing.producer import Producer
+    from openmessaging.tasks.store.subscription import QueueSubscription
 
 
 class EmulatedJobStore(QueueJobStore):
@@ -58,7 +61,7 @@ class EmulatedJobStore(QueueJobStore):
     It reads and claims jobs with the emulations that any sender may have used, whatever this client's URL allows.
     """
 
-    uses_transactions = True
+    has_state_url = False
 
     def __init__(
         self, access_point: AccessPoint, driver: Driver, producer: Producer, state: StateConnection | None = None
@@ -68,6 +71,7 @@ class EmulatedJobStore(QueueJobStore):
         self._adapted_producer: Producer | None = None
         self._readable: set[JobQueue] = set()
         self._lookups: dict[tuple[str, str | None], JobLookup] = {}
+        self._writers: dict[JobQueue, AttemptWriter] = {}
         self._redriving = asyncio.Lock()
         self._groups = cache(lambda lookup: GroupReader(lookup.notes.body))
 
@@ -90,7 +94,11 @@ class EmulatedJobStore(QueueJobStore):
             await producer.start()
             self._adapted_producer = producer
 
-        return await super().subscribe(queue, spec)
+        writer = await self._writer(queue)
+        subscription = cast("QueueSubscription", await super().subscribe(queue, spec))
+        if queue.retention:
+            subscription.runs = writer.runs
+        return subscription
 
     def _job_producer(self) -> Producer:
         if self._adapted_producer is None:
@@ -166,54 +174,45 @@ class EmulatedJobStore(QueueJobStore):
 
     # ---- working -----------------------------------------------------------------------------------------------------
 
-    async def _heartbeat(self, queue: JobQueue, _message: ReceivedMessage, heartbeat: JobHeartbeat) -> ClaimStatus:
+    async def _heartbeat(self, queue: JobQueue, message: ReceivedMessage, heartbeat: JobHeartbeat) -> ClaimStatus:
         if heartbeat.checkpoint:
             raise needs_job_store("checkpoint")
 
-        lookup = await self._lookup(queue)
-
-        # In this order, either the one who cancels sees that the job runs, or the worker sees that it is cancelled.
-        if heartbeat.claim.keep is not None:
-            await self._state.producer.send(self._state_message(queue, heartbeat_record(heartbeat, LEASE_SECONDS)))
-        if await lookup.cancellations.has(heartbeat.claim.job_id):
-            return ClaimStatus.CANCELLED
-        return ClaimStatus.HELD
+        writer = await self._writer(queue)
+        return await writer.heartbeat(message, heartbeat)
 
     async def _finish(
         self, queue: JobQueue, message: ReceivedMessage, claim: JobClaim, outcome: JobOutcome, following: list[Message]
     ) -> ClaimStatus:
-        records = await self._records_of(queue, claim, outcome)
+        deletions = await self._deletions_after(queue, claim, outcome)
+        has_steps = any(each.data or each.destination.endswith(STATES) for each in following)
+        if has_steps:
+            ending = Ending(message, claim, outcome, following, deletions)
+        else:
+            ending = Ending(message, claim, outcome, [], [*following, *deletions])
 
-        try:
-            if outcome.state in ENDED and not outcome.exception:
-                await self._acknowledge(message, [*following, *records])
-            else:  # No transaction can include a retry or a dead letter.
-                await self._send([*records, *following])
-                _return_or_reject(message, outcome)
-        except OMSRuntimeException as failure:
-            if failure.kind != ErrorKind.REBALANCED and failure.field != "receipt":
-                raise
-            message.lease.release([message.leased_offset])
-            return ClaimStatus.LOST
-        return ClaimStatus.HELD
+        writer = await self._writer(queue)
+        return await writer.finish(ending)
 
-    async def _records_of(self, queue: JobQueue, claim: JobClaim, outcome: JobOutcome) -> list[Message]:
-        """Return the messages that record the end of an attempt."""
-        records = []
-        if claim.keep is not None:
-            records.append(self._state_message(queue, outcome_record(claim, outcome)))
+    async def _deletions_after(self, queue: JobQueue, claim: JobClaim, outcome: JobOutcome) -> list[Message]:
+        """Return the messages that delete what the store itself has noted about a job, if its outcome ends it."""
         if outcome.state is JobState.CANCELLED and queue.retention:
-            records += self._forget_cancellation(queue, claim.job_id)
-        return records
+            return self._forget_cancellation(queue, claim.job_id)
+        return []
 
-    async def _acknowledge(self, message: ReceivedMessage, messages: list[Message]) -> None:
-        if messages and self.uses_transactions and Capability.TRANSACTIONS in self._driver.capabilities:
-            await send_and_ack(self._job_producer(), [message], messages)
-            return
+    async def _writer(self, queue: JobQueue) -> AttemptWriter:
+        if queue in self._writers:
+            return self._writers[queue]
 
-        await self._send(messages)
-        if is_pending(message):
-            await message.ack()
+        # A queue without results has nothing to prepare, and its system may be unable to.
+        lookup = await self._lookup(queue) if queue.retention else self._new_lookup(queue)
+        has_transactions = not self.has_state_url and Capability.TRANSACTIONS in self._driver.capabilities
+        sending = Sending(self._send, self._send_and_ack if has_transactions else None)
+        runs = Runs(lookup.records, checks_every_start=self.has_state_url)
+        return self._writers.setdefault(queue, AttemptWriter(self._state, sending, lookup, runs))
+
+    async def _send_and_ack(self, message: ReceivedMessage, messages: list[Message]) -> None:
+        await send_and_ack(self._job_producer(), [message], messages)
 
     async def checkpoint(self, queue: JobQueue, job_id: str) -> bytes:  # noqa: ARG002
         """Raise OMSUnsupportException, since nothing here could keep a lost worker from overwriting a checkpoint."""
@@ -304,16 +303,3 @@ class EmulatedJobStore(QueueJobStore):
     def get_directly(self, queue: JobQueue, job_id: str, wait: float) -> JobRecord | None:  # noqa: ARG002
         """Return None, for the same reason."""
         return None
-
-
-def _return_or_reject(message: ReceivedMessage, outcome: JobOutcome) -> None:
-    if not is_pending(message):
-        return
-
-    offsets = [message.leased_offset]
-    if outcome.state is JobState.FAILED:
-        message.lease.reject(offsets, outcome.error or "", dead_letter_traceback(message, outcome))
-    elif outcome.state is JobState.RETRYING or outcome.delay:
-        message.lease.nack(offsets, outcome.delay, outcome.error or "")
-    else:
-        message.lease.release(offsets)

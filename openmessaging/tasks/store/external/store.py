@@ -45,7 +45,7 @@ if TYPE_CHECKING:
 class ExternalJobStore(EmulatedJobStore):
     """A `JobStore` that sends jobs through one system, and keeps their records, notes and cancellations in another."""
 
-    uses_transactions = False
+    has_state_url = True
 
     def __init__(self, access_point: AccessPoint, driver: Driver, producer: Producer, state: StateConnection) -> None:
         super().__init__(access_point, driver, producer, state)
@@ -118,13 +118,13 @@ class ExternalJobStore(EmulatedJobStore):
             changes = _with_notes(changes)
         return await super()._checked_messages(queue, changes)
 
-    async def _records_of(self, queue: JobQueue, claim: JobClaim, outcome: JobOutcome) -> list[Message]:
-        records = await super()._records_of(queue, claim, outcome)
+    async def _deletions_after(self, queue: JobQueue, claim: JobClaim, outcome: JobOutcome) -> list[Message]:
+        deletions = await super()._deletions_after(queue, claim, outcome)
 
         if queue.retention and outcome.state in ENDED and outcome is not REQUEUED:
             ending = Changes(freed=[(queue.name, waiting_key(claim.job_id))])
-            records += await self._checked_messages(queue, ending)
-        return records
+            deletions += await self._checked_messages(queue, ending)
+        return deletions
 
     async def _send_new(self, queue: JobQueue, messages: list[Message], conditions: JobConditions) -> None:
         if conditions.unique_key or conditions.ids:

@@ -6,7 +6,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Collection, Coroutine
 from itertools import count
-from typing import Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from openmessaging.drivers.mapping import is_expired
 from openmessaging.model import dead_letter
@@ -26,6 +26,9 @@ from openmessaging.tasks.store.interface import JobQueue
 from openmessaging.tasks.store.native.lease import JobLease
 from openmessaging.tasks.store.native.writes import size_of
 from openmessaging.tasks.worker.outages import Outages
+
+if TYPE_CHECKING:
+    from openmessaging.tasks.store.emulated.runs import Runs
 
 logger = logging.getLogger("openmessaging.app")
 
@@ -47,6 +50,7 @@ class TableSubscription:
         self.worker = process_name()
         self.outages = Outages(queue, intervals.retry)
         self.declare_limits = source.declare_limits
+        self.runs: Runs | None = None
         self.wait_for_cancellation = source.wait_for_cancellation
 
         self._source = source
