@@ -327,6 +327,7 @@ class Catalog:
         keys = queue.keys
         used = [keys.registry, keys.config, *queue.streams, *map(keys.of, METADATA)]
         used += map(keys.tombstones, queue.streams)
+        used += map(keys.index, queue.streams)
         if self.connection.topology.needs_declared_keys:
             for stream in queue.streams:
                 used += [keys.retry(stream, group) for group in await self.groups(stream)]

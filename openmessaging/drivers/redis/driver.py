@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 from weakref import WeakKeyDictionary
@@ -15,16 +16,19 @@ from openmessaging.drivers.consuming import ForeignSubscription
 from openmessaging.drivers.partial import Outcome, check_spec, closed, dead_letter
 from openmessaging.drivers.redis import checks, names
 from openmessaging.drivers.redis.admin import Admin
-from openmessaging.drivers.redis.catalog import Catalog, Queue, logger
+from openmessaging.drivers.redis.catalog import MAX_AGE, Catalog, Queue, logger
 from openmessaging.drivers.redis.connection import Connection, Outage
 from openmessaging.drivers.redis.features import Features, detect
+from openmessaging.drivers.redis.keys import RedisKeyIndex, update_index
 from openmessaging.drivers.redis.node import ConnectionLost
 from openmessaging.drivers.redis.plain import MORE_RIGHTS, PlainCatalog, PlainSender, PlainSource
 from openmessaging.drivers.redis.sender import Sender
 from openmessaging.drivers.redis.source import RedisSource
 from openmessaging.drivers.redis.topology import Sentinels, Topology, UnknownMaster
 from openmessaging.model.driver.checking import Problem, Use
-from openmessaging.model.errors import bad_argument, unsupported
+from openmessaging.model.errors import OMSRuntimeException, bad_argument, unsupported
+from openmessaging.model.jobs.keys import INDEXED, KeyPage
+from openmessaging.model.jobs.operations import NotePage
 from openmessaging.model.message import Record
 from openmessaging.model.spi import (
     Capability,
@@ -105,7 +109,11 @@ class RedisDriver(Admin):
         self.one_answer = not topology.sharded
         self._topology = topology
         self._wait_replicas = wait_replicas
-        self._sender = (Sender if scripted else PlainSender)(Connection(topology, wait_replicas), catalog, self._stored)
+        self._sender = (Sender if scripted else PlainSender)(
+            Connection(topology, wait_replicas), catalog, self._stored, indexes=features.has_job_table
+        )
+        self._key_indexes: dict[str, RedisKeyIndex] = defaultdict(lambda: RedisKeyIndex(catalog))
+        """By `Keys.prefix`."""
         self._sources: WeakKeyDictionary[object, RedisSource] = WeakKeyDictionary()
         """By subscription."""
         self._limits: dict[tuple[str, str], float | None] = {}
@@ -139,6 +147,39 @@ class RedisDriver(Admin):
             return None
 
         return cast("RedisJobTable", self.job_table).commands
+
+    # ---- reading by key --------------------------------------------------------------------------------------------
+
+    async def read_key(self, queue: str, partition: int, key: str, start: int = 0) -> KeyPage:
+        """See `KeyedReads.read_key`."""
+        return await self._key_index(queue).read_key(queue, partition, key, start)
+
+    async def list_keys(self, queue: str, partition: int, subject: str, after: int = -1) -> NotePage:
+        """See `KeyedReads.list_keys`."""
+        return await self._key_index(queue).list_keys(queue, partition, subject, after)
+
+    def _key_index(self, queue: str) -> RedisKeyIndex:
+        if not self._features.has_job_table:  # The index needs the same of scripts as the job table does.
+            raise unsupported("reading by key, for this server or account,", next_step=MORE_RIGHTS)
+        return self._key_indexes[self._sender.prefix_of(queue)]
+
+    async def _trim(self, queue: Queue, stream: str) -> None:
+        await super()._trim(queue, stream)
+        await self._update_key_index(queue, stream)
+
+    async def purge_queue(self, name: str) -> int:
+        """See `Admin.purge_queue`."""
+        count = await super().purge_queue(name)
+
+        queue = await self._catalog.get(name, MAX_AGE)
+        for stream in queue.streams:
+            await self._update_key_index(queue, stream)
+        return count
+
+    async def _update_key_index(self, queue: Queue, stream: str) -> None:
+        if self._features.has_job_table and queue.keys.queue.endswith(INDEXED):
+            with suppress(OMSRuntimeException):  # The next send or read goes on with it.
+                await update_index(self.connection, queue, stream)
 
     # ---- sending ---------------------------------------------------------------------------------------------------
 

@@ -91,6 +91,10 @@ class Keys(msgspec.Struct, frozen=True):
         in ms."""
         return f"{self.prefix}tombstones/{stream}"
 
+    def index(self, stream: str) -> str:
+        """The index by key of a partition at a state URL, which `keys.lua` describes."""
+        return f"{self.prefix}index/{stream}"
+
     def retry(self, stream: str, group: str) -> str:
         """The retry set: entry ids sorted by the time of their next attempt, in ms since the epoch."""
         return f"{self.prefix}retry/{stream}/{group}"

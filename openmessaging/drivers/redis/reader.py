@@ -119,7 +119,7 @@ class Reader(SchedulingDriver):
             entries = await self._ask("XRANGE", stream, names.entry_at(max(offset, 0)), "+", "COUNT", max_messages)
             left = deadline - self._loop.time()
             if entries or left <= 0:
-                return _deliveries(queue, partition, entries or ())
+                return deliveries_of(queue, partition, entries or ())
             with suppress(TimeoutError):
                 async with asyncio.timeout(min(left, _POLL_INTERVAL)):
                     await grown.wait()
@@ -149,13 +149,13 @@ class Reader(SchedulingDriver):
         (streams,) = checked([command], replies)
         if not streams:
             return []
-        return _deliveries(found, 0, streams[0][1])
+        return deliveries_of(found, 0, streams[0][1])
 
     async def read_before(self, destination: str, partition: int, offset: int) -> Delivery | None:
         """The message before an offset. Raises `Code.DESTINATION_NOT_FOUND`."""
         queue, stream = await self._stream(destination, partition)
         entries = await self._ask("XREVRANGE", stream, names.entry_before(offset), "-", "COUNT", 1)
-        return _deliveries(queue, partition, entries)[0] if entries else None
+        return deliveries_of(queue, partition, entries)[0] if entries else None
 
     async def find_time(self, destination: str, partition: int, timestamp_ms: int) -> int:
         """The first offset stored at or after a time, by the server's clock, exactly.
@@ -188,7 +188,7 @@ class Reader(SchedulingDriver):
         return (names.known_offset(first[0]) if first else following), following
 
 
-def _deliveries(queue: Queue, partition: int, entries: Sequence[Any]) -> list[Delivery]:
+def deliveries_of(queue: Queue, partition: int, entries: Sequence[Any]) -> list[Delivery]:
     """Entries as deliveries: one for each run whose offsets follow one another."""
     found: list[Delivery] = []
     offsets = [names.known_offset(entry) for entry, _ in entries]

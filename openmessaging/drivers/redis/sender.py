@@ -22,11 +22,14 @@ from openmessaging.drivers.partial import Outcome, check_partition, closed
 from openmessaging.drivers.redis import names, scripts
 from openmessaging.drivers.redis.catalog import Catalog, Queue
 from openmessaging.drivers.redis.codec import Argument, to_entry, to_field_map, to_redriven
-from openmessaging.drivers.redis.connection import Connection, script
+from openmessaging.drivers.redis.connection import Connection, checked, script
 from openmessaging.drivers.redis.failures import fenced, translate_error
+from openmessaging.drivers.redis.keys import index_command
+from openmessaging.drivers.redis.node import Command
 from openmessaging.drivers.redis.producers import Producers
 from openmessaging.model.batch import HEADER, BatchHeader
 from openmessaging.model.errors import Code, OMSRuntimeException, bad_argument, error
+from openmessaging.model.jobs.keys import INDEXED
 from openmessaging.model.message import Record
 from openmessaging.model.spi import Durability, OutgoingBatch, Placement
 
@@ -82,12 +85,18 @@ class _Lane:
 
 
 class Sender:
-    """The send path of one driver. `stored` is called with the queue and partition of each stored batch."""
+    """The send path of one driver. `stored` is called with the queue and partition of each stored batch.
 
-    def __init__(self, connection: Connection, catalog: Catalog, stored: Callable[[Queue, int], None]) -> None:
+    With `indexes`, a send to a queue at a state URL also advances its index by key, so that no lookup has to.
+    """
+
+    def __init__(
+        self, connection: Connection, catalog: Catalog, stored: Callable[[Queue, int], None], *, indexes: bool
+    ) -> None:
         self._connection = connection
         self._catalog = catalog
         self._stored = stored
+        self._indexes = indexes
         self.producers = Producers(catalog)
         self._lanes: dict[str, _Lane] = defaultdict(_Lane)
         self._awaited: set[asyncio.Future[None]] = set()
@@ -244,16 +253,22 @@ class Sender:
         """Run `PUT`, retrying after a lost connection, and return its answer for each step."""
         keys: dict[str, int] = defaultdict(itertools.count(2).__next__)
         plan, arguments = [], []
+        indexed: list[Part] = []
         for step in steps:
             batches = []
             for part in step.parts:
                 batches.append(_planned(part, keys))
                 arguments += part.arguments
+                if self._indexes and part.outgoing.destination.endswith(INDEXED):
+                    indexed.append(part)
             acks = [_planned_acks(held, keys) for held in step.acks]
             plan.append({"batches": batches, "acks": acks})
         self._number += 1
         command = script(scripts.PUT, [f"{prefix}sent/{self._token}", *keys], self._number, _encode(plan), *arguments)
-        (answer,), durability = await self._connection.write(command)
+
+        # A failure to index must not fail the send. The next read by key reports it.
+        replies, durability = await self._connection.try_write(command, *_index_commands(indexed) if indexed else ())
+        (answer,) = checked([command], replies[:1])
         return answer.decode().split("|"), durability
 
     def _outcome(
@@ -274,6 +289,12 @@ class Sender:
             assert part.queue is not None
             self._stored(part.queue, part.partition)
         return placements
+
+
+def _index_commands(parts: list[Part]) -> list[Command]:
+    sent = sum(len(part.records) for part in parts)
+    queues = {part.queue.streams[part.partition]: part.queue for part in parts if part.queue is not None}
+    return [index_command(queue, stream, sent=sent) for stream, queue in queues.items()]
 
 
 def _planned_acks(acks: Acks, keys: dict[str, int]) -> dict[str, Any]:

@@ -7,7 +7,14 @@ from typing import Protocol
 import msgspec
 
 from openmessaging.model.jobs.operations import NotePage
+from openmessaging.model.jobs.records import CANCELLATIONS, NOTES, STATES
 from openmessaging.model.spi import Delivery
+
+SUFFIX = ".external"
+"""How the name of each queue at a state URL ends."""
+NOTES_TABLE = NOTES + SUFFIX
+INDEXED = (STATES + SUFFIX, CANCELLATIONS + SUFFIX, NOTES_TABLE)
+"""How the names of the queues end that are read by key. Only the notes are also listed."""
 
 
 class KeyPage(msgspec.Struct, frozen=True):
@@ -24,13 +31,14 @@ class KeyedReads(Protocol):
 
     The index is derived from the queue, so it covers whatever any client or release has sent there. An answer includes
     every message whose send was confirmed before the call, and all that precede it in its partition. Its cost does not
-    depend on other keys. Both methods raise `ErrorKind.NOT_FOUND` for a missing queue, and create none.
+    depend on other keys. Both methods raise `ErrorKind.NOT_FOUND` for a missing queue, and create none. They
+    raise OMSUnsupportException if this server or account has no such index.
     """
 
     async def read_key(self, queue: str, partition: int, key: str, start: int = 0) -> KeyPage:
         """Return up to 1,000 messages with this key, from the offset `start` on.
 
-        A compacted queue may leave out all but the newest, and that one too if it is a deletion.
+        Of notes, and of a compacted queue, all but the newest may be left out, and that one too if it is a deletion.
         """
 
     async def list_keys(self, queue: str, partition: int, subject: str, after: int = -1) -> NotePage:
