@@ -26,6 +26,7 @@ _LOOKUPS = {
     "list_jobs": 2,
     "list_workers": 2,
     "read_checkpoint": 2,
+    "read_keys": 3,
 }
 """The read-only SQL functions, each with the schema version that introduced it."""
 _PLAIN_WRITES = ("create_queue", "delete_queue", "lock_queue", "send", "trim_before")

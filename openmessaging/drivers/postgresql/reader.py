@@ -1,8 +1,9 @@
-"""Reading by offset or time, without a group."""
+"""Reading by offset, time or key, without a group."""
 
 from __future__ import annotations
 
 from contextlib import closing
+from functools import cached_property
 
 import asyncpg
 
@@ -11,9 +12,12 @@ from openmessaging.drivers.partial import check_partition
 from openmessaging.drivers.polling import Poller
 from openmessaging.drivers.postgresql.codec import to_record
 from openmessaging.drivers.postgresql.connection import Pool
+from openmessaging.drivers.postgresql.keys import PostgresKeyIndex
 from openmessaging.drivers.queues import END, no_queue
 from openmessaging.model.destination import full_name
 from openmessaging.model.driver.replay import Delivery, Page, stale_offset
+from openmessaging.model.jobs.keys import KeyPage
+from openmessaging.model.jobs.operations import NotePage
 
 _MAX_READ = 10_000
 _FIND_TIME = """
@@ -23,7 +27,7 @@ _FIND_TIME = """
 
 
 class Reader:
-    """The driver's methods for BROWSE."""
+    """The driver's methods for BROWSE, and its `KeyedReads`."""
 
     _pool: Pool
     _poller: Poller
@@ -104,3 +108,15 @@ class Reader:
         for (offset,) in await self._pool.query(_FIND_TIME, destination, partition, min(timestamp_ms, END)):
             return int(offset)
         raise no_queue(destination)
+
+    @cached_property
+    def _key_index(self) -> PostgresKeyIndex:
+        return PostgresKeyIndex(self._pool)
+
+    async def read_key(self, queue: str, partition: int, key: str, start: int = 0) -> KeyPage:
+        """See `KeyedReads.read_key`."""
+        return await self._key_index.read_key(queue, partition, key, start)
+
+    async def list_keys(self, queue: str, partition: int, subject: str, after: int = -1) -> NotePage:
+        """See `KeyedReads.list_keys`."""
+        return await self._key_index.list_keys(queue, partition, subject, after)
