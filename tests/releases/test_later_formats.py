@@ -59,8 +59,9 @@ async def test_jobs_at_a_state_url(part, sqs_moto_server, tmp_path):
     async with oms.connect(tmp_path) as state:
         name = f"{queue}.default.job-{part}.external"
         described = await state.resource_manager().describe_queue(name)
+        key = f"job:{handle.id}/waiting" if part == "notes" else handle.id
         for partition in range(described.partitions):
-            await state.send(name, b"?", key=handle.id, partition=partition, properties=LATER)
+            await state.send(name, b"?", key=key, partition=partition, properties=LATER)
 
     async with app.sending():
         with refused("states of jobs"):
@@ -75,11 +76,11 @@ async def test_a_worker_holds_its_job_and_is_not_ready(sqs_moto_server, tmp_path
     calls = []
     task = app.task(calls.append, name="task", queue="held", run_in="thread", retry=oms.Backoff(max_delivery=1))
     async with app.sending():
-        await task.aenqueue(1)
+        handle = await task.aenqueue(1)
 
     async with oms.connect(tmp_path) as state:
         cancellations = "held.default.job-cancellations.external"
-        await state.send(cancellations, b"?", key="another job", properties=LATER)
+        await state.send(cancellations, b"?", key=handle.id, properties=LATER)
 
         async with app:
             await until_async(lambda: "states of jobs in format 2" in str(app.health().reasons))

@@ -19,13 +19,22 @@ from openmessaging.model.access_point import AccessPoint
 from openmessaging.model.destination import full_name, split_name
 from openmessaging.model.driver.checking import Problem, Use
 from openmessaging.model.errors import Code, OMSDestinationException, error
+from openmessaging.model.jobs.keys import SUFFIX
 from openmessaging.model.spi import Capability, Done, Driver, OutgoingBatch, Placement, QueueInfo
-
-SUFFIX = ".external"
 
 _CAPABILITIES = frozenset((Capability.ADMIN, Capability.BROWSE, Capability.KEEP, Capability.TABLE))
 _BY_QUEUE = frozenset(
-    ("find_time", "partition_count", "read", "read_before", "read_page", "recent_partition_count", "update_queue")
+    (
+        "find_time",
+        "list_keys",
+        "partition_count",
+        "read",
+        "read_before",
+        "read_key",
+        "read_page",
+        "recent_partition_count",
+        "update_queue",
+    )
 )
 """The methods whose first argument is a queue, and whose result need not be translated."""
 _FORWARDED = frozenset(
@@ -65,6 +74,8 @@ class StateDriver:
         self.address = address
         self.capabilities = driver.capabilities & _CAPABILITIES
         self.schedules: SharedState = shared_state(native, full_name(STATE_QUEUE + SUFFIX))
+        self.keyed_reads = self if hasattr(driver, "read_key") else None
+        """This driver as `KeyedReads`, if the system's driver has them."""
         self._driver = driver
 
     def __getattr__(self, name: str) -> Any:

@@ -1,4 +1,4 @@
-"""A client's copy of a group's requests to cancel."""
+"""Reads a group's requests to cancel: by key if their system has an index, and otherwise into a copy in memory."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from openmessaging.model.jobs.records import CANCELLATIONS
 from openmessaging.model.spi import Driver
 from openmessaging.runtime.aio.consuming.reader import Reader
 from openmessaging.runtime.positions import READ_MESSAGES, end_of, messages_of
+from openmessaging.tasks.store.emulated.keyed import KeyedQueue
 from openmessaging.tasks.store.queues import CANCELLATION_AGE
 
 RELOAD_AFTER = 12 * 3600.0
@@ -25,8 +26,9 @@ class Cancellations:
     def __init__(self, driver: Driver, stem: str) -> None:
         self.queue = stem + CANCELLATIONS
         self.ids: dict[str, int] = {}
-        """Each with the offset of its request."""
+        """Each with the offset of its request, as of the last `refresh`."""
         self._driver = driver
+        self._keyed = KeyedQueue(driver, self.queue)
         self._reader, self._position = Reader(driver, self.queue, 0), 0
         self._read_at: float | None = None
         self._turn = asyncio.Lock()
@@ -46,6 +48,10 @@ class Cancellations:
 
         Raises `ErrorKind.NOT_FOUND`.
         """
+        requests = await self._keyed.messages(job_id)
+        if requests is not None:
+            return bool(requests and requests[-1].data)
+
         await self.refresh()
         return job_id in self.ids
 

@@ -55,7 +55,7 @@ _MESSAGE_ID = re.compile("[0-9a-f]{32}")
 
 
 class JobLookup:
-    """Finds the jobs of a group in a queue. It indexes what it reads in memory, and later reads only what is new."""
+    """Finds the jobs of a group in a queue. What it cannot read by key, it indexes in memory."""
 
     reads_queues = True
     """Whether it reads the queue and the dead letters of the jobs, and not only their records and notes."""
@@ -150,7 +150,7 @@ class JobLookup:
 
     async def add_details(self, job: JobRecord) -> None:
         """Add the call, the times and the attempts to what `find` has just returned."""
-        if (recorded := self.records.last_read(job.id)) is not None:
+        if (recorded := await self.records.last_read(job.id)) is not None:
             records = [await self.records.message(job.id, offset) for offset in recorded.state.trail]
             add_history(job, [record for record in records if record is not None])
 

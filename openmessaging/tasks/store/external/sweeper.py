@@ -9,14 +9,18 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
+from enum import Enum, auto
 from functools import cache
 
 from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.model.formats.stored import JOB_STATES
 from openmessaging.model.jobs.call import GROUP, MAX_AFTER, read_call, stored_ms, task_name_of
 from openmessaging.model.jobs.records import NOTES, waiting_job_of
 from openmessaging.model.jobs.types import ENDED, JobState
 from openmessaging.model.message import Message
 from openmessaging.model.spi import Driver
+from openmessaging.runtime.aio.admin.replay import between
+from openmessaging.runtime.aio.consuming.reader import Reader
 from openmessaging.runtime.clock import now_ms
 from openmessaging.tasks.store.base import StateConnection
 from openmessaging.tasks.store.emulated.listing import Scan
@@ -26,10 +30,20 @@ from openmessaging.tasks.store.queues import outline, stem_of
 
 logger = logging.getLogger("openmessaging.app")
 
-_AT_ONCE = 100
+_NOTES_PER_LOOK = 50_000
+"""A job that waits for long makes each sweep read the notes after its own again. For so many, one look is skipped."""
 
 _Lookups = Callable[[str], ExternalLookup]
 """Returns the lookup for the full name of a queue."""
+
+
+class _Fate(Enum):
+    """What a sweep has made of a job's note."""
+
+    KEPT = auto()
+    OBSOLETE = auto()
+    """The note was deleted or replaced, or its job has ended."""
+    LOST = auto()
 
 
 class Sweeper:
@@ -46,8 +60,9 @@ class Sweeper:
         self._interval = interval
         self._empty_at_ms = 0
         """When the last look found the queue empty; 0 if it did not."""
-        self._clean_offsets: list[tuple[int, int]] = []
-        """The offsets of the notes when no job was waiting. While they stay the same, the broker is not asked."""
+        self._floors: dict[int, int] = {}
+        """By partition of the notes, the offset before which no job waits."""
+        self._looks_to_skip = 0
 
     async def run(self) -> None:
         """Look for lost jobs until cancelled."""
@@ -60,17 +75,20 @@ class Sweeper:
                 self._empty_at_ms = 0
 
     async def _look(self) -> None:
+        if self._looks_to_skip:
+            self._looks_to_skip -= 1
+            return
+
         was_empty_at_ms = self._empty_at_ms
         self._empty_at_ms = 0
 
-        notes = await outline(self._state.driver, stem_of(self._queue) + NOTES)
-        if notes.offsets == self._clean_offsets:
+        unswept = await self._unswept()
+        if not unswept:  # Then the broker need not be asked.
             return
 
-        # A lookup holds an index of all jobs, which a worker should not keep in memory.
+        # Where notes have no index by key, a lookup holds all of them, which a worker should not keep in memory.
         lookup_of = cache(lambda name: ExternalLookup(self._driver, self._state, self._queue.sibling(name)))
-        lookup = lookup_of(self._queue.name)
-        if not await self._is_empty(lookup):
+        if not await self._is_empty(lookup_of(self._queue.name)):
             return
 
         self._empty_at_ms = now_ms()
@@ -78,11 +96,19 @@ class Sweeper:
             return
 
         due_before_ms = was_empty_at_ms - int(self._interval * 1000)
-        keys = [key for key in await lookup.notes.all_keys() if waiting_job_of(key)]
-        if not keys:
-            self._clean_offsets = notes.offsets
+        await self._sweep(lookup_of, unswept, due_before_ms)
 
-        await self._sweep(lookup_of, keys, due_before_ms)
+    async def _unswept(self) -> dict[int, range]:
+        """Return the offsets at which a job may have a note, by partition."""
+        notes = await outline(self._state.driver, stem_of(self._queue) + NOTES)
+
+        unswept = {}
+        for partition, (start, end) in enumerate(notes.offsets):
+            floor = self._floors.get(partition, 0)
+            was_made_anew = floor > end
+            if offsets := range(start if was_made_anew else max(start, floor), end):
+                unswept[partition] = offsets
+        return unswept
 
     async def _is_empty(self, lookup: ExternalLookup) -> bool:
         group = await self._driver.describe_group(self._queue.name, self._queue.group_name)
@@ -93,37 +119,58 @@ class Sweeper:
         running = await Scan(self._driver, lookup, JobFilter(JobState.RUNNING, limit=1)).run()
         return not running.jobs
 
-    async def _sweep(self, lookup_of: _Lookups, keys: list[str], due_before_ms: int) -> None:
+    async def _sweep(self, lookup_of: _Lookups, unswept: dict[int, range], due_before_ms: int) -> None:
         lookup = lookup_of(self._queue.name)
         lost = 0
-        for start in range(0, len(keys), _AT_ONCE):
-            some = keys[start : start + _AT_ONCE]
-            lost += sum(await asyncio.gather(*(_forget_if_lost(lookup, lookup_of, key, due_before_ms) for key in some)))
+        to_read_again = 0
 
+        for partition, offsets in unswept.items():
+            floor = offsets.stop
+            reader = Reader(self._state.driver, lookup.notes.queue, partition)
+            async for messages in between(reader, offsets.start, offsets.stop):
+                notes = [each for each in messages if each.data and waiting_job_of(each.key)]
+                fates = await asyncio.gather(*(_sweep_note(lookup, lookup_of, each, due_before_ms) for each in notes))
+                lost += fates.count(_Fate.LOST)
+
+                kept = [note.offset or 0 for note, fate in zip(notes, fates, strict=True) if fate is _Fate.KEPT]
+                floor = min([floor, *kept])
+                if floor < offsets.stop:
+                    to_read_again += len(messages)
+
+            self._floors[partition] = floor
+
+        self._looks_to_skip = to_read_again // _NOTES_PER_LOOK
         if lost:
             text = "%d job(s) of %s are forgotten, because their messages were purged, have expired or were never sent"
             logger.warning(text, lost, self._queue.name)
 
 
-async def _forget_if_lost(lookup: ExternalLookup, lookup_of: _Lookups, key: str, due_before_ms: int) -> bool:
-    """Delete the note of a job that should be in the queue, and return whether that job had yet to end."""
-    note = await lookup.notes.get(key)
-    if note is None or not _was_due(note, due_before_ms) or await _waits_for_other_jobs(note, lookup_of):
-        return False
+async def _sweep_note(lookup: ExternalLookup, lookup_of: _Lookups, note: Message, due_before_ms: int) -> _Fate:
+    """Delete the note of a job that should be in the queue."""
+    JOB_STATES.check_message(note.record, note.destination)
+    if not _was_due(note, due_before_ms):
+        return _Fate.KEPT
+
+    key = note.key or ""
+    current = await lookup.notes.get(key)
+    if current is None or current.offset != note.offset:
+        return _Fate.OBSOLETE
+    if await _waits_for_other_jobs(note, lookup_of):
+        return _Fate.KEPT
 
     job = await lookup.find(waiting_job_of(key))
     if job.state is JobState.RUNNING:
-        return False
+        return _Fate.KEPT
 
     recorded_ms = await lookup.recorded_ms(job.id)
     if recorded_ms and job.state in (JobState.WAITING, JobState.RETRYING):
         await lookup.add_details(job)
         if max(recorded_ms, job.retry_ms) >= due_before_ms:
-            return False
+            return _Fate.KEPT
         await lookup.forget(job.id, 0)
 
     await lookup.notes.delete(key)
-    return job.state not in ENDED
+    return _Fate.OBSOLETE if job.state in ENDED else _Fate.LOST
 
 
 def _was_due(note: Message, before_ms: int) -> bool:
