@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import random
 import secrets
 import time
@@ -30,6 +31,7 @@ from openmessaging.drivers.dead_letters import UnstoredLetters
 from openmessaging.drivers.mapping import is_expired, packed
 from openmessaging.drivers.partial import unexpected
 from openmessaging.model import dead_letter
+from openmessaging.model.driver.losses import delivery_lost
 from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, error, unsupported
 from openmessaging.model.message import Record
 from openmessaging.model.spi import Delivery, SubscriptionDefaults, SubscriptionSpec
@@ -48,6 +50,8 @@ emulation of priorities uses the higher bits."""
 
 _PREFETCH_MIN, _PREFETCH_AFTER = 100, 3
 """Prefetching starts after `_PREFETCH_AFTER` consecutive full pulls of at least `_PREFETCH_MIN` messages each."""
+_CONFIRM_WITHIN = 1.0
+"""Seconds by which the system's confirmation of an extension may come after the end of the lease."""
 _REQUEST_AGAIN_AFTER = 1.0
 """Seconds until a pull tries again to reach a broker that pushes messages."""
 PAUSE_AFTER = 0.02
@@ -78,11 +82,19 @@ class Prefetched(Received):
     """Seconds of its lease that have passed. Earlier messages must have waited at least as long."""
 
 
+Gone = Callable[[Received], bool]
+"""Returns True for each message that a consumer has lost."""
+
+
 class Source(Protocol):
     """The system-specific part of a subscription.
 
     It may also have a coroutine function `probe`, as described for `SubscriptionDefaults.probe`. That is called only
     while no messages arrive.
+
+    If it can learn that the system has taken messages back, it has a method `report_losses_to(callback)`. It then calls
+    `callback` with a function that returns True for each such message. It may still be asked to acknowledge or release
+    those, which must do no harm.
     """
 
     async def pull(self, maximum: int, wait: float) -> Sequence[Received]:
@@ -122,12 +134,25 @@ Bury = DeadLetter
 
 
 class _Lease(msgspec.Struct, eq=False):
+    id: int
     left: dict[int, Received]
+    """The messages that are still held, by their numbers."""
     deadline: float
-    lost: set[int] | None = None
+    hidden_until: float
+    """When the system redelivers the messages, by the last extension that it has confirmed; infinite for never."""
+    siblings: Sequence[int] = ()
+    """The ids of all leases of its fetch, if that has several. They are extended together."""
+    lost: dict[int, Received] = {}
+    """The messages that the system has taken back, and that the consumer has not tried to settle."""
+    revoked: set[int] | None = None
     """Numbers of the messages that the system reassigned to another consumer."""
     commits: int = 0
     """The commits under way that have taken messages out of `left`. The lease can be extended until they end."""
+
+    @property
+    def next_check(self) -> float:
+        """The time at which it expires, or at which its messages count as lost."""
+        return min(self.deadline, self.hidden_until + _CONFIRM_WITHIN)
 
 
 class _Action(Enum):
@@ -143,6 +168,8 @@ class _Settlement(msgspec.Struct, eq=False):
     messages: list[Received]
     delay: float = 0.0
     reason: str = ""
+    leases: Sequence[_Lease] = ()
+    """The leases that an extension is for."""
 
 
 class ForeignSubscription(SubscriptionDefaults):
@@ -166,6 +193,9 @@ class ForeignSubscription(SubscriptionDefaults):
     Raises:
         TypeError: `dead_letter` or `redelivers` is missing.
     """
+
+    _leases_by_partition = False
+    """Whether each partition of a fetch gets a lease of its own, because the system can take back just one."""
 
     def __init__(
         self,
@@ -207,6 +237,9 @@ class ForeignSubscription(SubscriptionDefaults):
         """`_next_lease` at the last health check, to tell whether messages have come since; None if it failed."""
         if (probe := getattr(source, "probe", None)) is not None:
             self.probe = partial(self._probe_if_idle, probe)
+        self._on_lost: Callable[[frozenset[int]], None] | None = None
+        if (report_losses_to := getattr(source, "report_losses_to", None)) is not None:
+            report_losses_to(self._on_taken_back)
         lease = spec.config.invisible_time
         self._unstored: UnstoredLetters[Received] = UnstoredLetters(
             self.dead_letter_queue,
@@ -296,10 +329,23 @@ class ForeignSubscription(SubscriptionDefaults):
         return self._leased(taken, deadline)
 
     def _leased(self, taken: Sequence[Received], deadline: float) -> list[Delivery]:
+        """Lease the messages of one fetch, and return their deliveries."""
+        if not self._leases_by_partition:
+            return self._open_lease(taken, deadline, ())
+
+        partitions: dict[int, list[Received]] = {}
+        for message in taken:
+            partitions.setdefault(message.partition, []).append(message)
+
+        siblings = range(self._next_lease, self._next_lease + len(partitions)) if len(partitions) > 1 else ()
+        return [each for messages in partitions.values() for each in self._open_lease(messages, deadline, siblings)]
+
+    def _open_lease(self, taken: Sequence[Received], deadline: float, siblings: Sequence[int]) -> list[Delivery]:
         """Deliveries of messages under one lease: one for each run with the same partition and attempt."""
         lease_id, self._next_lease = self._next_lease, self._next_lease + 1
         number, self._next_number = self._next_number, self._next_number + len(taken)
-        self._leases[lease_id] = _Lease(dict(enumerate(taken, number)), deadline)
+        hidden_until = deadline if self._redelivers else math.inf
+        self._leases[lease_id] = _Lease(lease_id, dict(enumerate(taken, number)), deadline, hidden_until, siblings)
         self._schedule_expiry()
         now_ms = time.time_ns() // 1_000_000
         deadline_ms = now_ms + int((deadline - self._loop.time()) * 1000)
@@ -313,7 +359,10 @@ class ForeignSubscription(SubscriptionDefaults):
 
     def ack(self, lease_id: int, offsets: Sequence[int] | None) -> None:
         """Acknowledge the given offsets of a lease, or all of them for None. `flush` waits for the system."""
-        self._enqueue(_Action.ACK, self._remove(lease_id, offsets))
+        lease = self._active_lease(lease_id)
+        self._enqueue(_Action.ACK, self._remove(lease, offsets))
+        if lease.lost:
+            self._refuse_lost(lease, offsets, _Action.ACK)
 
     def nack(self, lease_id: int, offsets: Sequence[int] | None, delay: float | None, reason: str) -> None:
         """Have messages delivered again after `delay` seconds, or after the group's back-off for None.
@@ -322,9 +371,10 @@ class ForeignSubscription(SubscriptionDefaults):
         """
         if delay is not None and delay > FOREVER:  # it would overflow in the background, where nobody hears of it
             check_nack_delay(delay)
+        lease = self._active_lease(lease_id)
         backoff = self._spec.config.backoff
         groups: dict[int, list[Received]] = {}
-        for message in self._remove(lease_id, offsets):
+        for message in self._remove(lease, offsets):
             groups.setdefault(message.attempt, []).append(message)
         for attempt, messages in groups.items():
             if attempt >= backoff.max_delivery:
@@ -332,21 +382,36 @@ class ForeignSubscription(SubscriptionDefaults):
             else:
                 jitter = random.random()  # noqa: S311 - jitter
                 self._enqueue(_Action.NACK, messages, backoff.delay(attempt, jitter) if delay is None else delay)
+        self._refuse_lost(lease, offsets, _Action.RELEASE)
 
     def reject(self, lease_id: int, offsets: Sequence[int] | None, reason: str) -> None:
         """Dead-letter messages now."""
-        self._enqueue(_Action.REJECT, self._remove(lease_id, offsets), reason=reason)
+        lease = self._active_lease(lease_id)
+        self._enqueue(_Action.REJECT, self._remove(lease, offsets), reason=reason)
+        self._refuse_lost(lease, offsets, _Action.RELEASE)
 
     def release(self, lease_id: int, offsets: Sequence[int] | None) -> None:
         """Release unprocessed messages without counting the attempt."""
-        self._enqueue(_Action.RELEASE, self._remove(lease_id, offsets))
+        lease = self._active_lease(lease_id)
+        self._enqueue(_Action.RELEASE, self._remove(lease, offsets))
+        self._let_go(self._remove_lost(lease, offsets))
 
     def extend(self, lease_id: int, invisible_time: float) -> int:
         """Extend a lease to `invisible_time` seconds from now, and return its new deadline in milliseconds."""
-        lease = self._active_lease(lease_id)
-        lease.deadline = self._loop.time() + invisible_time
-        self._enqueue(_Action.EXTEND, list(lease.left.values()), invisible_time)
+        asked = self._active_lease(lease_id)
+        now = self._loop.time()
+        fetched = filter(None, map(self._leases.get, asked.siblings or (lease_id,)))
+        leases = [lease for lease in fetched if lease is asked or lease.deadline > now]
+        for lease in leases:
+            lease.deadline = now + invisible_time
+
+        messages = [message for lease in leases for message in lease.left.values()]
+        self._enqueue(_Action.EXTEND, messages, invisible_time, leases=leases)
         self._schedule_expiry()
+
+        # A lost lease is extended too, so that its late settlement is not mistaken for one after its deadline.
+        if asked.lost and not asked.left and not asked.commits:
+            raise delivery_lost(lease_id, self._spec.group)
         return time.time_ns() // 1_000_000 + int(invisible_time * 1000)
 
     @contextmanager
@@ -367,11 +432,14 @@ class ForeignSubscription(SubscriptionDefaults):
                 (`ErrorKind.LEASE_EXPIRED`), or a message went to another consumer (`ErrorKind.REBALANCED`).
         """
         lease = self._active_lease(lease_id)
+        if lease.lost and (offsets is None or not lease.lost.keys().isdisjoint(offsets)):
+            raise delivery_lost(lease_id, self._spec.group)
+
         before = dict(lease.left)
-        if offsets is not None and not lease.lost and not before.keys() >= set(offsets):
+        if offsets is not None and not lease.revoked and not before.keys() >= set(offsets):
             reason = f"a message of lease {lease_id} of group {self._spec.group} is already settled"
             raise error(Code.BAD_PARAMETER, reason, next_step="Acknowledge it in the transaction only", field="receipt")
-        messages = self._remove(lease_id, offsets)
+        messages = self._remove(lease, offsets)
         taken = {number: message for number, message in before.items() if number not in lease.left}
         self._leases[lease_id] = lease
         lease.commits += 1
@@ -384,11 +452,11 @@ class ForeignSubscription(SubscriptionDefaults):
             raise
         finally:
             lease.commits -= 1
-            self._drop_if_empty(lease_id, lease)
+            self._drop_if_empty(lease)
 
-    def _drop_if_empty(self, lease_id: int, lease: _Lease) -> None:
-        if not lease.left and not lease.commits:
-            self._leases.pop(lease_id, None)
+    def _drop_if_empty(self, lease: _Lease) -> None:
+        if not lease.left and not lease.lost and not lease.commits:
+            self._leases.pop(lease.id, None)
 
     async def move(self, *_: Any) -> Any:
         """Raise `OMSUnsupportException`. On these systems, a redrive sends a dead letter and then acknowledges it."""
@@ -403,28 +471,83 @@ class ForeignSubscription(SubscriptionDefaults):
             )
         return lease
 
+    def on_lost(self, callback: Callable[[frozenset[int]], None]) -> None:
+        """Have `callback` called in the event loop with the ids of leases that have expired or lost their messages.
+
+        A lease that has lost only some is reported once the others are settled or lost too.
+        """
+        self._on_lost = callback
+
+    def _report_lost(self, lease_ids: Sequence[int]) -> None:
+        if lease_ids and self._on_lost is not None:  # It runs by itself, so that it may settle messages.
+            self._loop.call_soon(self._on_lost, frozenset(lease_ids))
+
     def lose(self, gone: Callable[[Received], bool]) -> None:
         """Drop the messages that the system has given to another consumer, for example in a rebalance.
 
-        Settling such a message afterwards raises an `OMSRuntimeException`.
+        Settling such a message afterwards raises an `OMSRuntimeException`, also in the application. The source hears
+        no more of it.
 
         Args:
             gone: Returns True for each message to drop.
         """
-        self._ready = deque(message for message in self._ready if not gone(message))
-        self._unstored.drop(gone)
-        for lease_id, lease in list(self._leases.items()):
-            lost = {place for place, message in lease.left.items() if gone(message)}
-            if lost:
-                lease.lost = lost | (lease.lost or set())
-                lease.left = {place: message for place, message in lease.left.items() if place not in lost}
-                self._drop_if_empty(lease_id, lease)
+        self._drop_unleased(gone)
+        for lease, messages in self._take_from_leases(gone):
+            lease.revoked = set(messages) | (lease.revoked or set())
+            self._drop_if_empty(lease)
 
-    def _remove(self, lease_id: int, offsets: Sequence[int] | None) -> list[Received]:
-        """Remove messages from a lease, skipping offsets that are already settled."""
-        lease = self._active_lease(lease_id)
-        if lease.lost and (offsets is None or not lease.lost.isdisjoint(offsets)):
-            reason = f"messages of lease {lease_id} went to another consumer of group {self._spec.group}"
+    def _on_taken_back(self, gone: Gone) -> None:
+        """Note the messages that the source reports as lost. Settling them raises `DeliveryLost`."""
+        self._let_go(self._drop_unleased(gone))
+        for lease, messages in self._take_from_leases(gone):
+            lease.lost.update(messages)
+
+    def _drop_unleased(self, gone: Gone) -> list[Received]:
+        """Remove and return the lost messages that are buffered, or wait for their dead letters to be stored."""
+        dropped = list(filter(gone, self._ready))
+        if dropped:
+            self._ready = deque(message for message in self._ready if not gone(message))
+        return dropped + self._unstored.drop(gone)
+
+    def _take_from_leases(self, gone: Gone) -> list[tuple[_Lease, dict[int, Received]]]:
+        """Take lost messages out of their leases, and report the leases that hold no others."""
+        found = []
+        for lease in self._leases.values():
+            lost = {number: message for number, message in lease.left.items() if gone(message)}
+            if lost:
+                lease.left = {number: message for number, message in lease.left.items() if number not in lost}
+                found.append((lease, lost))
+
+        self._report_lost([lease.id for lease, _ in found if not lease.left])
+        return found
+
+    def _refuse_lost(self, lease: _Lease, offsets: Sequence[int] | None, action: _Action) -> None:
+        """Raise `DeliveryLost` if a settlement names lost messages."""
+        lost = self._remove_lost(lease, offsets)
+        if not lost:
+            return
+
+        if action is _Action.ACK:  # Some systems still accept it. On the others, `flush` says that it came too late.
+            self._enqueue(_Action.ACK, lost)
+        else:
+            self._let_go(lost)
+        raise delivery_lost(lease.id, self._spec.group)
+
+    def _remove_lost(self, lease: _Lease, offsets: Sequence[int] | None) -> list[Received]:
+        numbers = list(lease.lost) if offsets is None else offsets
+        lost = [lease.lost.pop(number) for number in numbers if number in lease.lost]
+        self._drop_if_empty(lease)
+        return lost
+
+    def _let_go(self, lost: list[Received]) -> None:
+        """Have the source forget lost messages, if it keeps each message until that is settled."""
+        if not self._redelivers:
+            self._enqueue(_Action.RELEASE, lost)
+
+    def _remove(self, lease: _Lease, offsets: Sequence[int] | None) -> list[Received]:
+        """Remove messages from a lease, skipping offsets that are already settled or lost."""
+        if lease.revoked and (offsets is None or not lease.revoked.isdisjoint(offsets)):
+            reason = f"messages of lease {lease.id} went to another consumer of group {self._spec.group}"
             raise error(
                 Code.BAD_PARAMETER,
                 reason,
@@ -436,18 +559,28 @@ class ForeignSubscription(SubscriptionDefaults):
             messages, lease.left = list(lease.left.values()), {}
         else:
             messages = [lease.left.pop(offset) for offset in offsets if offset in lease.left]
-        if not lease.left and not lease.commits:
-            del self._leases[lease_id]
+
+        if not lease.left:
+            if messages and (lease.lost or lease.revoked):
+                self._report_lost([lease.id])
+            self._drop_if_empty(lease)
         return messages
 
-    def _enqueue(self, action: _Action, messages: list[Received], delay: float = 0.0, reason: str = "") -> None:
+    def _enqueue(
+        self,
+        action: _Action,
+        messages: list[Received],
+        delay: float = 0.0,
+        reason: str = "",
+        leases: Sequence[_Lease] = (),
+    ) -> None:
         if not messages:
             return
         last = self._settlements[-1] if self._settlements else None
         if last is not None and last.action is action is _Action.ACK:
             last.messages += messages
             return
-        self._settlements.append(_Settlement(action, messages, delay, reason))
+        self._settlements.append(_Settlement(action, messages, delay, reason, leases))
         if self._settling is None:
             self._settling = self._loop.create_task(self._settle_all())
 
@@ -477,7 +610,7 @@ class ForeignSubscription(SubscriptionDefaults):
             case _Action.RELEASE:
                 await self._nack(messages, 0.0, False)
             case _Action.EXTEND:
-                await source.extend(messages, step.delay)
+                await self._extend(step)
             case _Action.REJECT if self._reject is not None:
                 await self._reject(messages)
             case _Action.REJECT:
@@ -488,6 +621,13 @@ class ForeignSubscription(SubscriptionDefaults):
                     self._unstored.add(messages, records, failure)
                 else:
                     await self._acknowledge_dead_letters(messages)
+
+    async def _extend(self, step: _Settlement) -> None:
+        hidden_until = self._loop.time() + step.delay
+        await self._source.extend(step.messages, step.delay)
+        if self._redelivers:
+            for lease in step.leases:
+                lease.hidden_until = hidden_until
 
     async def _write_dead_letters(self, messages: Sequence[Received], records: list[Record]) -> None:  # noqa: ARG002
         """Store one record for each message. A subclass may acknowledge the messages in the same transaction."""
@@ -541,7 +681,8 @@ class ForeignSubscription(SubscriptionDefaults):
     def _schedule_expiry(self) -> None:
         """Set the timer for the next expiry of a lease or a buffered message."""
         if self._expiry is None and (self._leases or self._ready) and not self._closed:
-            ends = [lease.deadline for lease in self._leases.values()] + [each.until for each in islice(self._ready, 1)]
+            ends = [lease.next_check for lease in self._leases.values()]
+            ends += [each.until for each in islice(self._ready, 1)]
             self._expiry = supervise("lease-expiry", partial(self._expire_at, min(ends)))
 
     async def _expire_at(self, deadline: float) -> None:
@@ -553,18 +694,31 @@ class ForeignSubscription(SubscriptionDefaults):
 
     def _expire(self) -> None:
         now = self._loop.time()
-        for lease_id in [number for number, lease in self._leases.items() if lease.deadline <= now]:
-            lease = self._leases.pop(lease_id)
-            messages, lease.left = list(lease.left.values()), {}  # a commit that fails brings back only its own
-            last = [each for each in messages if each.attempt >= self._spec.config.backoff.max_delivery]
-            self._enqueue(_Action.REJECT, last, reason="the lease expired")
-            if not self._redelivers:
-                self._enqueue(_Action.NACK, [each for each in messages if each not in last])
+        due = [lease for lease in self._leases.values() if lease.next_check <= now]
+        self._report_lost([lease.id for lease in due if lease.left])
+
+        for lease in due:
+            if lease.deadline <= now:
+                self._end_lease(lease)
+            else:  # Its extension has not reached the system, which has made the messages visible again.
+                lease.lost.update(lease.left)
+                lease.left, lease.hidden_until = {}, math.inf
+
         stale: list[Received] = []
         while self._ready and self._ready[0].until <= now:
             stale.append(self._ready.popleft())
         if not self._redelivers:  # their fetch was abandoned, so let another consumer have them
             self._enqueue(_Action.RELEASE, stale)
+
+    def _end_lease(self, lease: _Lease) -> None:
+        """Have the messages of an expired lease delivered again, or dead-lettered after their last attempt."""
+        del self._leases[lease.id]
+        messages, lease.left = list(lease.left.values()), {}  # a commit that fails brings back only its own
+        last = [each for each in messages if each.attempt >= self._spec.config.backoff.max_delivery]
+        self._enqueue(_Action.REJECT, last, reason="the lease expired")
+        if not self._redelivers:
+            self._enqueue(_Action.NACK, [each for each in messages if each not in last])
+        self._let_go(self._remove_lost(lease, None))
 
     async def flush(self) -> None:
         """Wait until every settlement made so far is durable.
@@ -640,6 +794,11 @@ class PushedSource:
         self._idle_task: asyncio.Task[None] | None = None
         self._down_since: float | None = None
         self._closed = False
+        self._report_lost: Callable[[Gone], None] = lambda _: None
+
+    def report_losses_to(self, callback: Callable[[Gone], None]) -> None:
+        """Have `callback` told which messages the broker has taken back. A subclass calls it as `_report_lost`."""
+        self._report_lost = callback
 
     async def pull(self, maximum: int, wait: float) -> Sequence[Received]:
         """Return messages as soon as one is available. Expired messages are dropped.

@@ -63,9 +63,11 @@ class UnstoredLetters(Generic[M]):
         if self._retrying is None:
             self._retrying = supervise("dead-letter-retry", self._retry)
 
-    def drop(self, gone: Callable[[M], bool]) -> None:
-        """Forget the messages that went to another consumer."""
+    def drop(self, gone: Callable[[M], bool]) -> list[M]:
+        """Forget and return the messages that went to another consumer."""
+        dropped = [message for message, _ in self._waiting if gone(message)]
         self._waiting = [each for each in self._waiting if not gone(each[0])]
+        return dropped
 
     def stop(self) -> list[M]:
         """Stop retrying, and return the messages whose dead letters are still unstored."""

@@ -189,6 +189,10 @@ class BridgedSubscription(Bridged):
         """Have `callback` called in a thread, since it makes calls that wait for the background loop."""
         _call(self.inner.on_revoke, lambda partitions: threads.start(partial(callback, partitions)))
 
+    def on_lost(self, callback: Callable[[frozenset[int]], None]) -> None:
+        """Have `callback` called in a thread, as `on_revoke` does."""
+        _call(self.inner.on_lost, lambda lease_ids: threads.start(partial(callback, lease_ids)))
+
     def close(self) -> None:
         """Close the subscription."""
         _held.discard(self)

@@ -45,6 +45,8 @@ class Call(ListenerContext):
     """When it is abandoned if it has not ended; infinite until it is interrupted."""
     failure: BaseException | None = None
     """Set if it exceeded its time limit."""
+    on_lease_lost: Callable[[], object] | None = None
+    """Tells the child process that runs it, if there is one."""
 
     def enter_debugger(self) -> None:
         """Note that it has come to a breakpoint in a terminal, and lift its time limit."""
@@ -55,6 +57,12 @@ class Call(ListenerContext):
         """See `ListenerContext.cancel`."""
         self._cancelled = True
         self.wake()
+
+    def lose_lease(self) -> None:
+        """Note that one of its messages has lost its lease."""
+        self._lease_lost = True
+        if (tell_child := self.on_lease_lost) is not None:
+            tell_child()
 
     def has_pending(self) -> bool:
         """Whether one of its messages has yet to be settled."""

@@ -15,6 +15,7 @@ import base64
 import binascii
 import threading
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from itertools import count, repeat
 from typing import Any, Protocol, TypeVar, overload
 
@@ -22,6 +23,7 @@ import msgspec
 
 from openmessaging.model.batch import AT_MOST_ONCE, OWN_IDS, SINGLE_BYTES, BatchHeader, damaged, decode_one, opened
 from openmessaging.model.driver.in_flight import LeaseProgress
+from openmessaging.model.driver.losses import DeliveryLost
 from openmessaging.model.driver.replay import DecodedDelivery, VerifiedDelivery, contents
 from openmessaging.model.errors import Code, OMSRuntimeException, bad_receipt
 from openmessaging.model.message import Record
@@ -154,12 +156,17 @@ class DeliveryOrigin:
 
 
 class Lease:
-    """The messages that were fetched under one lease, and which of them are settled. It is thread-safe."""
+    """The messages that were fetched under one lease, and which of them are settled. It is thread-safe.
+
+    With `forgives_loss`, settling a message that the system has taken back raises no `DeliveryLost`. That is for the
+    application's own messages: a program must not crash because its broker has restarted.
+    """
 
     __slots__ = (
         "_behind",
         "_failed",
         "_first",
+        "_forgiven",
         "_mutex",
         "_report_in_flight",
         "_skipped",
@@ -177,7 +184,9 @@ class Lease:
         first: int = 0,
         *,
         per_message: bool = False,
+        forgives_loss: bool = False,
     ) -> None:
+        self._forgiven = (DeliveryLost,) if forgives_loss else ()
         self.settler = settler
         self.id = lease_id
         self.per_message = per_message
@@ -267,6 +276,8 @@ class Lease:
             pending.remove(offset)
             try:
                 self.settler.ack(self.id, (offset,) if pending else None)
+            except self._forgiven:
+                pass
             except BaseException:
                 pending.add(offset)
                 raise
@@ -283,6 +294,8 @@ class Lease:
 
             try:
                 self.settler.ack(self.id, fresh if self.pending else None)
+            except self._forgiven:
+                pass
             except BaseException:
                 self.pending.update(fresh)
                 raise
@@ -317,7 +330,8 @@ class Lease:
         """
         with self._mutex:
             self._check_pending(offsets)
-            self.settler.nack(self.id, offsets, delay, storable(reason) + traceback)
+            with suppress(*self._forgiven):
+                self.settler.nack(self.id, offsets, delay, storable(reason) + traceback)
             self.pending.difference_update(offsets)
             self._failed.update(offsets)
 
@@ -325,7 +339,8 @@ class Lease:
         """Dead-letter messages. Raises as `nack`."""
         with self._mutex:
             self._check_pending(offsets)
-            self.settler.reject(self.id, offsets, storable(reason) + traceback)
+            with suppress(*self._forgiven):
+                self.settler.reject(self.id, offsets, storable(reason) + traceback)
             self.pending.difference_update(offsets)
             self._failed.update(offsets)
 
@@ -348,7 +363,8 @@ class Lease:
         """Extend the lease to `seconds` from now. Raises as `nack`."""
         with self._mutex:
             self._check_pending((offset,))
-            self.settler.extend(self.id, seconds)
+            with suppress(*self._forgiven):
+                self.settler.extend(self.id, seconds)
 
     def renew_anywhere(self, seconds: float) -> None:
         """Renew from another thread while the event loop is blocked, if the subscription has `extends_anywhere`."""
@@ -391,8 +407,10 @@ class Lease:
             raise _settled("nacked, rejected or released")
 
 
-def leased(settler: Settler, deliveries: Sequence[Delivery]) -> list[tuple[Lease, Delivery]]:
-    """Pair the deliveries of one fetch with their leases; several may share one."""
+def leased(
+    settler: Settler, deliveries: Sequence[Delivery], *, forgives_loss: bool = False
+) -> list[tuple[Lease, Delivery]]:
+    """Pair the deliveries of one fetch with their leases; several may share one. See `Lease` for the rest."""
     leases: dict[int, Lease] = {}
     found: list[tuple[Lease, Delivery]] = []
     tracker = settler.in_flight_tracker
@@ -408,7 +426,12 @@ def leased(settler: Settler, deliveries: Sequence[Delivery]) -> list[tuple[Lease
             if isinstance(report_in_flight, LeaseProgress):
                 per_message |= report_in_flight.reports_each
             lease = leases[delivery.lease_id] = Lease(
-                settler, delivery.lease_id, report_in_flight, first, per_message=per_message
+                settler,
+                delivery.lease_id,
+                report_in_flight,
+                first,
+                per_message=per_message,
+                forgives_loss=forgives_loss,
             )
 
         lease.pending.update(offsets_of(delivery))
@@ -435,7 +458,7 @@ def leased_one(settler: Settler, delivery: Delivery, kind: Callable[..., M]) -> 
 
     offset = delivery.base_offset
     report_in_flight = None if tracker is None else tracker.fetched(delivery.lease_id)
-    lease = Lease(settler, delivery.lease_id, report_in_flight, offset)
+    lease = Lease(settler, delivery.lease_id, report_in_flight, offset, forgives_loss=True)
     lease.pending.add(offset)
     if report_in_flight is not None:
         report_in_flight(offset, offset + 1)

@@ -40,7 +40,7 @@ class ListenerContext:
     None of the methods waits, so they work in coroutines and in threads.
     """
 
-    _cancelled = _timed_out = False
+    _cancelled = _timed_out = _lease_lost = False
 
     def __init__(self, messages: Sequence[LeasedMessage], attributes: dict[str, Any]) -> None:
         self.attributes = attributes
@@ -60,6 +60,14 @@ class ListenerContext:
     def timed_out(self) -> bool:
         """Whether the call is cancelled because it took longer than `max_processing`."""
         return self._timed_out
+
+    @property
+    def lease_lost(self) -> bool:
+        """Whether a message of this call has lost its lease, as after a lost connection, and is delivered again.
+
+        The call is not interrupted. A long one can check this and return, since another call may do the same work.
+        """
+        return self._lease_lost
 
     def cancel(self) -> None:
         """Stop the call as its time limit would, but acknowledge its messages. Any thread may call this."""

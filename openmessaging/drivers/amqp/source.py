@@ -97,10 +97,15 @@ class AmqpSource(PushedSource):
             def take(delivery: Delivery, data: bytes, partition: int = partition, path: str = path) -> None:
                 self._arrive(receivers[partition], delivery, data, partition, path)
 
-            receivers.append(await wire.receiver(path, take, lambda: self._wake.set()))
+            receivers.append(await wire.receiver(path, take, self._on_link_ended))
         self._receivers = receivers
 
+    def _on_link_ended(self) -> None:
+        self._report_lost(lambda message: message.receipt.receiver.close_reason is not None)
+        self._wake.set()
+
     def _forget(self) -> None:
+        self._report_lost(lambda _: True)
         self._ready.clear()
         for timer in self._retries:
             timer.cancel()

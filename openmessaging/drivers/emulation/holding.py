@@ -16,11 +16,12 @@ from itertools import groupby
 import msgspec
 from msgspec.structs import replace
 
-from openmessaging.drivers.consuming import ForeignSubscription, Received
+from openmessaging.drivers.consuming import ForeignSubscription, Gone, Received
 from openmessaging.drivers.emulation.layer import Layer, LayerSubscription
 from openmessaging.drivers.emulation.lookup import partitions_of
 from openmessaging.drivers.repeating import repeat
 from openmessaging.model.batch import HOLE, encode_own, with_own
+from openmessaging.model.driver.losses import DeliveryLost
 from openmessaging.model.driver.replay import Delivery, contents
 from openmessaging.model.driver.transaction import Settlement
 from openmessaging.model.errors import Code, OMSRuntimeException, unless_exists
@@ -91,13 +92,17 @@ class HoldingSource:
 
     def __init__(self, inner: Subscription, invisible_time: float) -> None:
         self.inner = inner
-        self.on_lost: Callable[[Callable[[Received], bool]], None] = lambda _: None
-        """Is told which messages have lost their lease below."""
+        self._report_lost: Callable[[Gone], None] = lambda _: None
         self._invisible_time = invisible_time
         self._loop = asyncio.get_running_loop()
         self._leases: dict[int, _Lease] = {}
         self._renewal: asyncio.Task[None] | None = None
         self._closed = False
+        inner.on_lost(self._lose_leases)
+
+    def report_losses_to(self, callback: Callable[[Gone], None]) -> None:
+        """Have `callback` told which messages have lost their lease below."""
+        self._report_lost = callback
 
     async def pull(self, maximum: int, wait: float) -> Sequence[Received]:
         """Fetch messages, and hold them until they are settled."""
@@ -134,14 +139,18 @@ class HoldingSource:
         try:
             self.inner.extend(lease.id, seconds)
         except OMSRuntimeException:
-            self._leases.pop(lease.id, None)
-            self.lose(lambda message: message.receipt.lease is lease)
+            self._lose_leases(frozenset({lease.id}))
         else:
             lease.until = self._loop.time() + seconds
 
+    def _lose_leases(self, lease_ids: frozenset[int]) -> None:
+        lost = {self._leases.pop(lease_id) for lease_id in lease_ids if lease_id in self._leases}
+        if lost:
+            self.lose(lambda message: message.receipt.lease in lost)
+
     def lose(self, gone: Callable[[Received], bool]) -> None:
         """Forget messages whose lease below is over."""
-        self.on_lost(gone)
+        self._report_lost(gone)
 
     def settlements(self, messages: Sequence[Received]) -> list[Settlement]:
         """Return the settlements below that stand for messages."""
@@ -165,7 +174,8 @@ class HoldingSource:
         failures = []
         for each in self.settlements(messages):
             try:
-                how(each.lease_id, each.offsets)
+                with suppress(DeliveryLost):  # The flush below says whether an acknowledgement came too late.
+                    how(each.lease_id, each.offsets)
             except OMSRuntimeException as failure:
                 failures.append(failure)
         if failures:
@@ -207,13 +217,18 @@ class HoldingSource:
         await self.inner.close()
 
 
+class _Leases(ForeignSubscription):
+    """The leases over a `HoldingSource`. The system below may take back a single partition."""
+
+    _leases_by_partition = True
+
+
 class HoldingSubscription(LayerSubscription):
     """The subscription over a `HoldingSource`. Its messages and dead letters are those of `spec`."""
 
     def __init__(self, layer: Layer, source: HoldingSource, spec: SubscriptionSpec) -> None:
         self._source = source
-        self._leases = ForeignSubscription(source, spec, partial(store_copies, layer.inner), redelivers=False)
-        source.on_lost = self._leases.lose
+        self._leases = _Leases(source, spec, partial(store_copies, layer.inner), redelivers=False)
         super().__init__(layer, self._leases)
         self.probe = source.inner.probe
 

@@ -107,10 +107,23 @@ class Lane:
 
         self.subscription.on_revoke(revoked)
 
+    def on_lost(self, callback: Callable[[frozenset[int]], None]) -> None:
+        """Pass lost leases on, with the ids that they have in their queue."""
+
+        def lost(lease_ids: frozenset[int]) -> None:
+            self.found = [each for each in self.found if each.lease_id not in lease_ids]
+            callback(frozenset(map(self._lease_id_of, lease_ids)))
+
+        self.subscription.on_lost(lost)
+
+    def _lease_id_of(self, own_id: int) -> int:
+        if self.priority == DEFAULT_PRIORITY:
+            return own_id
+        return _LANE_LEASES + (self.priority << _LANE_BITS) + own_id
+
     def _renumbered(self, delivery: Delivery) -> Delivery:
         partition = partition_of(self.priority, delivery.partition, self._partitions)
-        lease_id = _LANE_LEASES + (self.priority << _LANE_BITS) + delivery.lease_id
-        return replace(delivery, partition=partition, lease_id=lease_id)
+        return replace(delivery, partition=partition, lease_id=self._lease_id_of(delivery.lease_id))
 
     def _release(self) -> None:
         found, self.found = self.found, []
@@ -151,6 +164,7 @@ class PrioritySubscription(LayerSubscription):
         self._wanted: set[int] = set()
         self._unjoined: str | None = None
         self._on_revoke: Callable[[frozenset[int]], None] | None = None
+        self._on_lost: Callable[[frozenset[int]], None] | None = None
         self._rota = Rota()
         self._loop = asyncio.get_running_loop()
         self._closed = False
@@ -160,12 +174,20 @@ class PrioritySubscription(LayerSubscription):
         self.lanes[lane.priority] = lane
         if self._on_revoke is not None:
             lane.on_revoke(self._on_revoke)
+        if self._on_lost is not None:
+            lane.on_lost(self._on_lost)
 
     def on_revoke(self, callback: Callable[[frozenset[int]], None]) -> None:
         """Register the callback that releases the messages of revoked partitions."""
         self._on_revoke = callback
         for lane in self.lanes.values():
             lane.on_revoke(callback)
+
+    def on_lost(self, callback: Callable[[frozenset[int]], None]) -> None:
+        """Register the callback that is told of lost leases."""
+        self._on_lost = callback
+        for lane in self.lanes.values():
+            lane.on_lost(callback)
 
     def ready_below(self) -> float:
         """Return the time since which every lane can receive."""

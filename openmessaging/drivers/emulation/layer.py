@@ -172,6 +172,10 @@ class LayerSubscription(SubscriptionDefaults):
         """Register the callback that releases the messages of revoked partitions."""
         self.inner.on_revoke(callback)
 
+    def on_lost(self, callback: Callable[[frozenset[int]], None]) -> None:
+        """Register the callback that is told of lost leases."""
+        self.inner.on_lost(callback)
+
     def obstacle(self) -> str | None:
         """Return the reason why some messages are blocked until an operator acts, if any."""
         return self.inner.obstacle()

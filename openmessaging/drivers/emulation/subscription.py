@@ -398,6 +398,16 @@ class EmulatingSubscription(LayerSubscription):
 
         self.inner.on_revoke(revoked)
 
+    def on_lost(self, callback: Callable[[frozenset[int]], None]) -> None:
+        """Register the callback that is told of lost leases, by the ids under which their messages were delivered."""
+
+        def lost(inner_ids: frozenset[int]) -> None:
+            self._release_held(lambda held: held.delivery.lease_id in inner_ids)
+            own_ids = {number for number, lease in self._leases.items() if lease.inner in inner_ids}
+            callback(inner_ids | own_ids)
+
+        self.inner.on_lost(lost)
+
     def _release_held(self, chosen: Callable[[_Held], bool]) -> None:
         offsets: dict[int, list[int]] = {}
         for each in filter(chosen, self._held):

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 
 import msgspec
 
-from openmessaging.drivers.consuming import Prefetched, Received
+from openmessaging.drivers.consuming import Gone, Prefetched, Received
 from openmessaging.drivers.mapping import is_expired
 from openmessaging.drivers.nats.codec import to_record
 from openmessaging.drivers.nats.connection import PAUSE, RETRY_TIMEOUT, Connection
@@ -60,6 +60,11 @@ class NatsSource:
         self._renewal: asyncio.Task[None] | None = None
         self._idle_timer: asyncio.TimerHandle | None = None
         self._idling: asyncio.Task[None] | None = None
+        self._report_lost: Callable[[Gone], None] = lambda _: None
+
+    def report_losses_to(self, callback: Callable[[Gone], None]) -> None:
+        """Have `callback` told of the deliveries that the server has forgotten."""
+        self._report_lost = callback
 
     async def pull(self, maximum: int, wait: float) -> Sequence[Received]:
         """Return messages as soon as one is available. Expired ones are acked and dropped."""
@@ -127,7 +132,9 @@ class NatsSource:
         forgotten = await self._send_acks([each.receipt for each in messages], _ACK)
         self._trimmer.consider(self._stream)
         if forgotten:
-            reason = f"NATS has forgotten the delivery of {forgotten} acknowledged message(s) of {self._stream.queue}"
+            reason = (
+                f"NATS has forgotten the delivery of {len(forgotten)} acknowledged message(s) of {self._stream.queue}"
+            )
             step = "They will be redelivered: the server was killed, or the group was moved"
             raise bad_argument(reason, next_step=step, field="receipt")
 
@@ -142,7 +149,9 @@ class NatsSource:
     async def extend(self, messages: Sequence[Received], seconds: float) -> None:
         """Restart the `ack_wait` timer, repeatedly if `seconds` is longer than it."""
         receipts = [each.receipt for each in messages]
-        await self._send_acks(receipts, _PROGRESS)
+        forgotten = await self._send_acks(receipts, _PROGRESS)
+        if forgotten:
+            self._report_lost(lambda message: message.receipt in forgotten)
         if seconds > self._ack_wait:
             self._keep(receipts, seconds)
 
@@ -150,8 +159,8 @@ class NatsSource:
         self._extended |= dict.fromkeys(receipts, self._loop.time() + seconds)
         self._schedule_renewal()
 
-    async def _send_acks(self, receipts: list[str], what: bytes) -> int:
-        """Send acks of one type until they are confirmed, and return how many the server has forgotten.
+    async def _send_acks(self, receipts: list[str], what: bytes) -> set[str]:
+        """Send acks of one type until they are confirmed, and return those that the server has forgotten.
 
         Raises `Code.FORBIDDEN`, and `Code.SERVICE_NOT_AVAILABLE` on a timeout.
         """
@@ -160,7 +169,7 @@ class NatsSource:
                 self._extended.pop(receipt, None)
         # All settlements that wait for one outage share its timeout.
         deadline = (self._connection.down_since or self._loop.time()) + RETRY_TIMEOUT
-        count, timeout = len(receipts), _ACK_TIMEOUT
+        asked, timeout = receipts, _ACK_TIMEOUT
         attempts = Attempts(deadline - self._loop.time(), longest=PAUSE)
         while receipts:
             await self._connection.ready(deadline)
@@ -170,14 +179,14 @@ class NatsSource:
             except (NoResponders, ConnectionLost) as cause:
                 last = await self._puller.last_delivered()
                 if last == GONE:
-                    return 0  # a deleted consumer needs no acks
+                    return set()  # a deleted consumer needs no acks
                 if last is not None:
                     receipts = [each for each in receipts if int(fields_of(each)[3]) <= last]
                 if receipts and not await attempts.pause():
                     raise unreachable(f"the group of {self._stream.queue} does not answer") from cause
                 if isinstance(cause, ConnectionLost):
                     timeout = min(2 * timeout, 4 * _ACK_TIMEOUT)
-        return count - len(receipts)
+        return set() if receipts is asked else set(asked).difference(receipts)
 
     def _schedule_renewal(self) -> None:
         if self._extended and (self._renewal is None or self._renewal.done()):

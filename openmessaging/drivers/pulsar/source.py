@@ -29,7 +29,7 @@ from typing import Any
 
 import pulsar
 
-from openmessaging.drivers.consuming import RELEASE_AFTER, DeadLetter, ForeignSubscription, KeyOrder, Received
+from openmessaging.drivers.consuming import RELEASE_AFTER, DeadLetter, ForeignSubscription, Gone, KeyOrder, Received
 from openmessaging.drivers.pulsar.codec import from_message, undecrypted
 from openmessaging.drivers.pulsar.connection import REPLY_TIMEOUT, Connection
 from openmessaging.drivers.pulsar.failures import translate_error
@@ -66,6 +66,8 @@ _PARTITION = attrgetter("partition")
 
 class PulsarSubscription(ForeignSubscription):
     """A subscription whose `flush` also waits for the client's background acks."""
+
+    _leases_by_partition = True
 
     def __init__(
         self, source: PulsarSource, spec: SubscriptionSpec, dead_letter: DeadLetter, dead_letter_queue: str
@@ -135,6 +137,11 @@ class PulsarSource:
         self._checking: asyncio.Task[None] | None = None
         self._warned = False
         self._closed = False
+        self._report_lost: Callable[[Gone], None] = lambda _: None
+
+    def report_losses_to(self, callback: Callable[[Gone], None]) -> None:
+        """Have `callback` told of the messages whose partition has no connection when they are extended."""
+        self._report_lost = callback
 
     async def open(self, topics: Topics, topic: Topic) -> None:
         """Join all partitions, also those that are added later. Raises OMSRuntimeException."""
@@ -404,8 +411,12 @@ class PulsarSource:
                 step = "Check that the brokers run and can be reached"
                 raise error(Code.SERVICE_NOT_AVAILABLE, reason, next_step=step)
 
-    async def extend(self, messages: Sequence[Received], seconds: float) -> None:
-        """Do nothing: unacked messages stay with their consumer while it is connected."""
+    async def extend(self, messages: Sequence[Received], seconds: float) -> None:  # noqa: ARG002 - no time limit
+        """Report the messages that the brokers have taken back. The others stay with a consumer that is connected."""
+        partitions = {self._partitions[number] for number in map(_PARTITION, messages)}
+        away = {partition.number for partition in partitions if not partition.is_connected()}
+        if lost := {each for each in messages if each.partition in away}:
+            self._report_lost(lost.__contains__)
 
     async def close(self) -> None:
         """Close the consumers; the brokers redeliver their unacked messages."""

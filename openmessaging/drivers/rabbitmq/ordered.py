@@ -15,7 +15,7 @@ from typing import Any
 
 from openmessaging.drivers.consuming import KeyOrder, Received
 from openmessaging.drivers.rabbitmq.locks import Lock, Locks
-from openmessaging.drivers.rabbitmq.source import RabbitmqSource, Receipt
+from openmessaging.drivers.rabbitmq.source import RabbitmqSource, Receipt, _Consumer
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.system.supervisor import supervise
 
@@ -140,6 +140,10 @@ class OrderedSource(RabbitmqSource):
         super()._forget_deliveries()
         self._order.clear()
         self._out.clear()
+
+    def _forget_consumer(self, consumer: _Consumer) -> None:
+        self._order.drop(lambda message: message.receipt.consumer is consumer)
+        super()._forget_consumer(consumer)
 
     async def nack(self, messages: Sequence[Received], delay: float, counted: bool) -> None:
         """Redeliver messages locally after the delay, so that they keep their order."""

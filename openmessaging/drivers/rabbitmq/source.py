@@ -12,6 +12,7 @@ Messages that were pushed but not pulled stay here for the next pull, unless ano
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
 from functools import partial
@@ -59,6 +60,8 @@ class _Consumer:
         self.queue = queue
         self.prefetch = prefetch
         self.held = 0
+        self.was_ended = False
+        """Whether RabbitMQ has cancelled it, and has taken its messages back or deleted them."""
 
     @property
     def is_full(self) -> bool:
@@ -317,11 +320,30 @@ class RabbitmqSource(PushedSource):
         self._postponed.clear()
         self._unsettled.clear()
         self._ready.clear()
+        self._report_lost(lambda _: True)
 
     def _on_cancelled(self, frame: Any) -> None:
         """Let the next pull consume again. It fails if the queue was deleted, rather than moved or timed out."""
-        self._consumers = {queue: each for queue, each in self._consumers.items() if each.tag != frame.consumer_tag}
+        for consumer in [each for each in self._consumers.values() if each.tag == frame.consumer_tag]:
+            del self._consumers[consumer.queue]
+            consumer.was_ended = True
+            self._forget_consumer(consumer)
         self._wake.set()
+
+    def _forget_consumer(self, consumer: _Consumer) -> None:
+        """Drop the deliveries of a consumer that RabbitMQ has cancelled."""
+        messages = [each for each in self._unsettled.values() if each.receipt.consumer is consumer]
+        receipts = self._take(messages)
+        for receipt in receipts:
+            if (timer := self._postponed.pop(receipt.tag, None)) is not None:
+                timer.cancel()
+
+        # The channel still counts them as unacknowledged, and would be closed for that at its timeout.
+        if receipts and self._channel is not None and self._channel.is_writable:
+            self._channel.write_methods(Basic.Nack(receipt.tag, requeue=True) for receipt in receipts)
+
+        self._ready = deque(filter(self._holds, self._ready))
+        self._report_lost(lambda message: message.receipt.consumer is consumer)
 
     async def _consume(self, partition: int, queue: str, prefetch: int) -> None:
         channel = self._channel
@@ -473,6 +495,7 @@ class RabbitmqSource(PushedSource):
         return receipts
 
     async def _settle(self, messages: Sequence[Received], rejected: bool = False) -> None:
+        messages = [each for each in messages if not each.receipt.consumer.was_ended]
         done = 0
 
         async def send(channel: Channel) -> None:

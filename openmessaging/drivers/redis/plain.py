@@ -237,7 +237,7 @@ class PlainSource(RedisSource):
         waits = config.backoff.maximum * (1 + config.backoff.jitter) if consumer == names.WAITING.encode() else 0.0
         return max(int((waits + config.invisible_time) * 1000), 1)
 
-    async def _transfer(self, messages: Sequence[Received], owner: str, delay_ms: int, back: int) -> None:
+    async def _transfer(self, messages: Sequence[Received], owner: str, delay_ms: int, back: int) -> dict[int, int]:
         aged = 0
         if delay_ms >= 0:
             lease = 1 << delay_ms.bit_length()  # a power of two, so that there are few such consumers
@@ -247,13 +247,16 @@ class PlainSource(RedisSource):
             *[("XPENDING", self._streams[p.partition], self._group, p.entry, p.entry, 1, p.owner) for p in pending]
         )
         claims: list[Command] = []
+        moved = {each.partition: 0 for each in pending}
         for each, found in zip(pending, rows, strict=True):
+            moved[each.partition] += len(found)
             for entry, _, idle, attempt in found:  # with `idle`, an entry that another consumer takes now stays there
                 options = ("IDLE", aged, "RETRYCOUNT", max(attempt - back, 0), "JUSTID")
                 claims.append(("XCLAIM", self._streams[each.partition], self._group, owner, idle, entry, *options))
         if claims:
             await self._settles.execute(*claims)
         self._sweep_at = 0.0
+        return moved
 
     async def close(self) -> None:
         """Close the connection, and remove this consumer's names from the group unless they hold entries."""

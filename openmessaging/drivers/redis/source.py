@@ -19,7 +19,7 @@ from typing import Any
 
 import msgspec
 
-from openmessaging.drivers.consuming import Received
+from openmessaging.drivers.consuming import Gone, Received
 from openmessaging.drivers.redis import names, scripts
 from openmessaging.drivers.redis.catalog import Queue
 from openmessaging.drivers.redis.codec import from_entry
@@ -103,6 +103,11 @@ class RedisSource:
         self._lost = False
         self._closed = False
         self._pulling = asyncio.Lock()
+        self._report_lost: Callable[[Gone], None] = lambda _: None
+
+    def report_losses_to(self, callback: Callable[[Gone], None]) -> None:
+        """Have `callback` told of the messages that an extension finds to be no longer this consumer's."""
+        self._report_lost = callback
 
     async def pull(self, maximum: int, wait: float) -> Sequence[Received]:
         """Return due retries, entries with expired leases, or new entries."""
@@ -332,19 +337,25 @@ class RedisSource:
     async def extend(self, messages: Sequence[Received], seconds: float) -> None:
         """Transfer messages to a consumer name with the new lease duration."""
         owner = names.consumer(self._token, seconds)
-        await self._transfer(messages, owner, -1, 0)
+        moved = await self._transfer(messages, owner, -1, 0)
+
+        # A transfer to another name also moves nothing if it was repeated after a lost connection.
+        lost = {each for each in messages if not moved[each.receipt.partition] and each.receipt.owner == owner}
+        if lost:
+            self._report_lost(lost.__contains__)
+
         for message in messages:
             message.receipt.owner = owner
             message.receipt.until = self._loop.time() + seconds
 
-    async def _transfer(self, messages: Sequence[Received], owner: str, delay_ms: int, back: int) -> None:
+    async def _transfer(self, messages: Sequence[Received], owner: str, delay_ms: int, back: int) -> dict[int, int]:
         """Transfer messages to another consumer name, lowering their delivery count by `back`. They are due for a retry
-        after `delay_ms`, unless that is -1."""
+        after `delay_ms`, unless that is -1. Returns how many were transferred in each partition."""
         entries: dict[int, list[str | bytes]] = defaultdict(list)
         for message in messages:
             pending = message.receipt
             entries[pending.partition] += (pending.owner, pending.entry)
-        await self._settles.execute(
+        counts = await self._settles.execute(
             *[
                 script(
                     scripts.TRANSFER, [self._streams[at], self._retries[at]], self._group, owner, delay_ms, back, *pairs
@@ -352,6 +363,7 @@ class RedisSource:
                 for at, pairs in entries.items()
             ]
         )
+        return dict(zip(entries, counts, strict=True))
 
     def _untrack(self, messages: Sequence[Received]) -> None:
         self._held.difference_update([message.receipt for message in messages])

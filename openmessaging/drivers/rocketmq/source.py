@@ -14,14 +14,14 @@ import logging
 import secrets
 import time
 from collections import deque
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from openmessaging.drivers.consuming import KeyOrder, Received
+from openmessaging.drivers.consuming import Gone, KeyOrder, Received
 from openmessaging.drivers.partial import unexpected
 from openmessaging.drivers.rocketmq.client import Client
 from openmessaging.drivers.rocketmq.codec import from_native
@@ -78,6 +78,8 @@ class Handle(msgspec.Struct, eq=False):
     queue_id: int
     renewing: asyncio.Task[None] | None = None
     """Its renewal, during which `text` is about to become invalid."""
+    is_lost: bool = False
+    """Whether it has expired, because it could not be renewed in time."""
 
     def replace(self, text: str, until: float) -> None:
         """Take the handle from a change of the invisible time, and correct what a proxy in local mode gets wrong.
@@ -123,6 +125,11 @@ class RocketmqSource:
             supervise("rocketmq-route-watcher", self._follow),
         ]
         self._closed = False
+        self._report_lost: Callable[[Gone], None] = lambda _: None
+
+    def report_losses_to(self, callback: Callable[[Gone], None]) -> None:
+        """Have `callback` told of the messages whose handles have expired."""
+        self._report_lost = callback
 
     async def pull(self, maximum: int, wait: float) -> Sequence[Received]:
         """Return messages as soon as one is available."""
@@ -379,10 +386,20 @@ class RocketmqSource:
     async def _renew(self) -> None:
         while True:
             await asyncio.sleep(self._lease / 5)
+            self._report_expired()
             soon = self._loop.time() + self._lease / 2
             for each in self._held:
                 if each.receipt.until < soon and each.receipt.renewing is None:
                     each.receipt.renewing = detach("rocketmq-lease-change", self._renew_one(each.receipt))
+
+    def _report_expired(self) -> None:
+        """Report the held messages that the brokers have made visible again, each of them once."""
+        now = self._loop.time()
+        expired = {each for each in self._held if each.receipt.until <= now and not each.receipt.is_lost}
+        for each in expired:
+            each.receipt.is_lost = True
+        if expired:
+            self._report_lost(expired.__contains__)
 
     async def _renew_one(self, handle: Handle) -> None:
         try:

@@ -27,7 +27,7 @@ from openmessaging.app.run.pool.protocol import (
     Settle,
     read_reply,
 )
-from openmessaging.app.run.pool.status import STOP, STOPPING, TIMED_OUT, Status
+from openmessaging.app.run.pool.status import LEASE_LOST, STOP, STOPPING, TIMED_OUT, Status
 from openmessaging.app.run.results import is_to_send
 from openmessaging.model.headers import FIELDS
 from openmessaging.model.message import Message, Record
@@ -213,6 +213,11 @@ class ChildContext(ListenerContext):
     def timed_out(self) -> bool:
         """See `ListenerContext.timed_out`."""
         return self._flags[STOP] == TIMED_OUT
+
+    @property
+    def lease_lost(self) -> bool:
+        """See `ListenerContext.lease_lost`."""
+        return bool(self._flags[LEASE_LOST])
 
     def cancel(self) -> None:
         """See `ListenerContext.cancel`."""

@@ -27,7 +27,7 @@ from openmessaging.app.run.pool.protocol import (
     Setup,
     read_from_child,
 )
-from openmessaging.app.run.pool.status import BEGUN, CANCELLED, STOPPING, TIMED_OUT, Status
+from openmessaging.app.run.pool.status import BEGUN, CANCELLED, LEASE_LOST, STOPPING, TIMED_OUT, Status
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.runtime.calls import Call
 from openmessaging.runtime.failures import raised_in_child, text_of
@@ -150,7 +150,10 @@ class Child(asyncio.Protocol):
         self.jobs += 1
         if isinstance(call, Execution):
             self._status.flags[STOPPING] = call.is_shutting_down
-            call.on_stopping = partial(self._announce_stop, self.jobs)
+            call.on_stopping = partial(self._set_flag, STOPPING, self.jobs)
+        else:
+            call.on_lease_lost = partial(self._set_flag, LEASE_LOST, self.jobs)
+            self._status.flags[LEASE_LOST] = call.lease_lost
 
         self._transport.write(request)
         try:
@@ -164,9 +167,9 @@ class Child(asyncio.Protocol):
             raise self._located(ChildProcessError(f"the job's process {self.how}"))
         return answer
 
-    def _announce_stop(self, job_number: int) -> None:
+    def _set_flag(self, flag: int, job_number: int) -> None:
         if job_number == self.jobs and not self._gone.done():
-            self._status.flags[STOPPING] = True
+            self._status.flags[flag] = True
 
     async def _interrupt(self, call: Call) -> None:
         self.is_leaving = self._is_interrupted = True

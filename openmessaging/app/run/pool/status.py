@@ -9,8 +9,9 @@ import tempfile
 from traceback import FrameSummary, format_list
 from typing import IO
 
-BEGUN, STOP, STOPPING, _FLAGS = range(4)
-"""The places of its flags: whether the child has read the call, why it is to end it, and `JobContext.stopping`."""
+BEGUN, STOP, STOPPING, LEASE_LOST, _FLAGS = range(5)
+"""The places of its flags: whether the child has read the call, why it is to end it, `JobContext.stopping`, and
+`ListenerContext.lease_lost`."""
 CANCELLED, TIMED_OUT = 1, 2
 _FRAME = re.compile(r'^  File "(.*)", line (\d+) in (.*)$', re.MULTILINE)
 _OURS = __file__.rpartition(os.path.join("app", "run"))[0]

@@ -16,12 +16,14 @@ import sys
 import threading
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Container, Iterable, Sequence
+from contextlib import suppress
 from functools import partial
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Self, cast
 
 from openmessaging.model.arguments.conversion import Limit, converting, shown
 from openmessaging.model.destination import is_pattern
+from openmessaging.model.driver.losses import DeliveryLost
 from openmessaging.model.errors import Code, OMSRuntimeException, bad_argument, bad_receipt
 from openmessaging.model.message import Message
 from openmessaging.model.spi import Delivery
@@ -221,7 +223,8 @@ class PullConsumer(Consumer):
             what.lease.ack_one(what.leased_offset)
         elif isinstance(what, (MessageReceipt, str)):
             receipt = as_receipt(what)
-            self._settler(receipt).ack(receipt.lease_id, [receipt.offset])
+            with suppress(DeliveryLost):
+                self._settler(receipt).ack(receipt.lease_id, [receipt.offset])
         elif what is None:
             step = "A `receive` with a timeout returns None when no message came"
             raise bad_argument("expected a received message, but got None", next_step=step, field="message")
@@ -261,7 +264,8 @@ class PullConsumer(Consumer):
         else:
             receipt = as_receipt(what)
             after = None if delay is None else length(delay, "delay")
-            self._settler(receipt).nack(receipt.lease_id, [receipt.offset], after, storable(reason))
+            with suppress(DeliveryLost):
+                self._settler(receipt).nack(receipt.lease_id, [receipt.offset], after, storable(reason))
 
     async def reject(self, what: Settled, reason: str = "") -> None:
         """Move a message to the dead-letter queue at once, without further deliveries.
@@ -279,7 +283,8 @@ class PullConsumer(Consumer):
             await what.reject(reason)
         else:
             receipt = as_receipt(what)
-            self._settler(receipt).reject(receipt.lease_id, [receipt.offset], storable(reason))
+            with suppress(DeliveryLost):
+                self._settler(receipt).reject(receipt.lease_id, [receipt.offset], storable(reason))
 
     async def extend(self, what: Settled, seconds: Seconds) -> None:
         """Extend the lease of a message that needs more time. This also covers other messages of the same fetch.
@@ -297,7 +302,8 @@ class PullConsumer(Consumer):
             await what.extend(seconds)
         else:
             receipt = as_receipt(what)
-            self._settler(receipt).extend(receipt.lease_id, length(seconds, "seconds"))
+            with suppress(DeliveryLost):
+                self._settler(receipt).extend(receipt.lease_id, length(seconds, "seconds"))
 
     async def flush(self) -> None:
         """Wait until all acknowledgements so far are durable.
@@ -502,6 +508,7 @@ class PrefetchBuffer:
     def bind(self, queue: str, subscription: Subscription) -> None:
         """Add a subscription, and restart a running fetch to include it."""
         subscription.on_revoke(partial(self._release, subscription))
+        subscription.on_lost(partial(self._drop_lost, subscription))
         if self._paced:
             self._sizes[subscription] = FetchSize(self._prefetch)
         self._subscriptions[queue] = subscription
@@ -527,9 +534,15 @@ class PrefetchBuffer:
 
     def _release(self, subscription: Subscription, partitions: Container[int] | None = None) -> None:
         """Release the prefetched messages of a subscription, or of some of its partitions."""
+        self._release_if(subscription, lambda delivery: partitions is None or delivery.partition in partitions)
 
+    def _drop_lost(self, subscription: Subscription, lease_ids: Container[int]) -> None:
+        """Drop the prefetched messages whose leases are lost, since another consumer may have them."""
+        self._release_if(subscription, lambda delivery: delivery.lease_id in lease_ids)
+
+    def _release_if(self, subscription: Subscription, is_chosen: Callable[[Delivery], bool]) -> None:
         def is_released(lease: Lease, delivery: Delivery) -> bool:
-            return lease.settler is subscription and (partitions is None or delivery.partition in partitions)
+            return lease.settler is subscription and is_chosen(delivery)
 
         with self.mutex:
             messages = [message for message in self.ready if is_released(message.lease, message.arrival.delivery)]
@@ -661,7 +674,7 @@ class PrefetchBuffer:
                             self.ready = [message]
                             return
 
-            arrived = leased(subscription, deliveries)
+            arrived = leased(subscription, deliveries, forgives_loss=True)
             if reports_each:
                 for lease, _ in arrived:
                     lease.per_message = True

@@ -203,6 +203,7 @@ class Dispatcher:
         self._share = None if consumer._slots is None else Share(consumer._slots, self._wake, self._fetch.interrupt)
         self._keeper = Heartbeat(consumer.invisible_time / 3, self._renew, self._renew_from_thread)
         subscription.on_revoke(self._release_partitions)
+        subscription.on_lost(self._on_lost)
         with self._mutex:  # workers read `_main`, so they must not start before it is set
             self._main = SupervisedTask("listener-fetcher", self._run)
 
@@ -298,7 +299,7 @@ class Dispatcher:
         fetched: list[Unit] = []
         if self._share is not None and deliveries:
             self._share.has_fetched()
-        for lease, delivery in leased(self._subscription, deliveries):
+        for lease, delivery in leased(self._subscription, deliveries, forgives_loss=True):
             try:
                 messages = lease.decode(delivery, ReceivedMessage, before)
             except Exception as failure:  # only this batch is affected
@@ -713,15 +714,37 @@ class Dispatcher:
 
     def _release_partitions(self, partitions: Container[int]) -> None:
         """Release the waiting messages of partitions that go to another consumer."""
+        self._release_if(lambda message: message.arrival.delivery.partition in partitions)
+
+    def _on_lost(self, lease_ids: Container[int]) -> None:
+        """Drop the waiting messages whose leases are lost, and tell the calls that are running with such messages."""
+
+        def is_lost(message: ReceivedMessage) -> bool:
+            return message.lease.id in lease_ids and message.leased_offset in message.lease.pending
+
+        self._release_if(is_lost)
+
+        with self._mutex:
+            running = [(worker.call, worker.part) for worker in self._workers]
+        for call, part in running:
+            lost = next(filter(is_lost, part), None)
+            if call is not None and lost is not None and not call.lease_lost:
+                call.lose_lease()
+                text = "the call with %s of %s (group %s) has lost its lease, so the message may be handled twice"
+                logger.warning(text, lost.message_id, lost.destination, self._consumer.group)
+
+    def _release_if(self, is_chosen: Callable[[ReceivedMessage], bool]) -> None:
+        """Release some of the waiting messages."""
         leaving: Unit = []
         with self._mutex:
             for backlog in self._worker_queues.values():
                 units, backlog.units = backlog.units, deque()
-                for unit, since in units:  # the messages of a unit are of one partition
-                    if unit[0].arrival.delivery.partition in partitions:
-                        leaving += unit
-                    else:
-                        backlog.units.append((unit, since))
+                for unit, since in units:
+                    staying: Unit = []
+                    for message in unit:
+                        (leaving if is_chosen(message) else staying).append(message)
+                    if staying:
+                        backlog.units.append((staying, since))
             self._held -= len(leaving)
         release(leaving)
         self._room.set()
