@@ -18,7 +18,7 @@ from connector_tables import connector_sections
 from docstrings import attribute_docs
 from limits import LIMITS
 from markdown_tables import row
-from systems import systems_table, works_on
+from systems import incidents_table, systems_table, works_on
 from task_features import tasks_table
 
 from openmessaging import cli
@@ -252,6 +252,7 @@ TABLES: dict[str, Callable[[], Iterator[str]]] = {
     **{f"{kind}s": partial(connector_sections, kind) for kind in plugins.KINDS},
     "systems": systems_table,
     "tasks": tasks_table,
+    "incidents": incidents_table,
     "clusters": clusters_table,
     **{f"http_{page}": partial(http_page, page) for page in http_tables.PAGES},
 }

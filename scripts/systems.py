@@ -50,6 +50,24 @@ FEATURES = {
     "routing": "[Routes](../how-to/route-messages.md)",
 }
 
+INCIDENTS = {
+    "jobs.connection-cut": "Connection cut",
+    "jobs.server-restart": "Broker restarted",
+    "jobs.worker-added": "Worker added",
+    "jobs.worker-removed": "Worker removed",
+    "jobs.long-job": "Job outlasts the broker's time limit",
+    "jobs.deploy-in-back-off": "Deploy during a back-off",
+}
+_INCIDENT_MARKS = {
+    Status.PASS: YES,
+    Status.EMULATED: EMULATED,
+    Status.UNDECLARED: NO,
+    Status.UNSUPPORTED: NO,
+    Status.FAIL: "**fails**",
+    Status.SKIPPED: "not tried",
+}
+"""A case that passes without the capability that it needs is no promise."""
+
 
 @cache
 def reports() -> dict[str, Report]:
@@ -72,6 +90,16 @@ def systems_table() -> Iterator[str]:
     yield f"|---|{':-:|' * len(reports())}"
     for feature, title in FEATURES.items():
         yield f"| {title} | {' | '.join(_mark(report, feature) for report in reports().values())} |"
+
+
+def incidents_table() -> Iterator[str]:
+    """A row per system, with the outcome of each case in which jobs go through an incident."""
+    yield f"| | {' | '.join(INCIDENTS.values())} |"
+    yield f"|---|{':-:|' * len(INCIDENTS)}"
+    for title, report in reports().items():
+        marks = {each.case: _INCIDENT_MARKS[each.status] for each in report.outcomes}
+        system = f"{title} with a `state_url`" if report.has_state_url else title
+        yield f"| {system} | {' | '.join(marks.get(case, 'not run') for case in INCIDENTS)} |"
 
 
 def works_on(features: list[str]) -> str:

@@ -97,6 +97,10 @@ class Case(msgspec.Struct, frozen=True):
     seconds: float
     """Time limit."""
     run: Function
+    waits: bool = False
+    """Whether it spends most of its time waiting. It then runs in the background of the others, until a restart."""
+    restarts: bool = False
+    """Whether it restarts the server. It then runs alone, after all cases that do not."""
 
 
 class Outcome(msgspec.Struct):
@@ -115,7 +119,13 @@ _cases: dict[str, Case] = {}
 
 
 def case(
-    name: str, rule: str, *needs: str, alone: bool = False, seconds: float = 30.0
+    name: str,
+    rule: str,
+    *needs: str,
+    alone: bool = False,
+    waits: bool = False,
+    restarts: bool = False,
+    seconds: float = 30.0,
 ) -> Callable[[Function], Function]:
     """Make a case of a coroutine function; its docstring is the title."""
 
@@ -125,7 +135,10 @@ def case(
         assert section in SECTIONS, f"{name}: no such section"
         assert name not in _cases, f"{name}: there already"
         assert title, f"{name} says nothing"
-        _cases[name] = Case(name, section, rule, title, frozenset(map(str, needs)), alone, seconds, function)
+        capabilities = frozenset(map(str, needs))
+        _cases[name] = Case(
+            name, section, rule, title, capabilities, alone or restarts, seconds, function, waits, restarts
+        )
         return function
 
     return register

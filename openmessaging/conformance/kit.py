@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import base64
 import re
+import tempfile
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
 from typing import Any
@@ -20,7 +21,7 @@ from openmessaging.conformance.protocol import Gone, Implementation, Refusal, ca
 from openmessaging.conformance.systems import PREFIX, System
 from openmessaging.model.errors import Code
 from openmessaging.model.formats.json_form import from_value
-from openmessaging.runtime.drivers import resolve
+from openmessaging.runtime.drivers import STATE_URL, resolve
 
 SOON = 10.0
 """Seconds to wait for an expected event."""
@@ -281,6 +282,7 @@ class Kit:
         self._prefix = prefix
         self._handles: list[str] = []
         self._proxies: list[Proxy] = []
+        self._state: tempfile.TemporaryDirectory[str] | None = None
         self._created: set[str] = set()
         self._consumers: dict[str, dict[str, Any]] = {}
         """The arguments of each consumer of a group, by its handle."""
@@ -398,6 +400,27 @@ class Kit:
         """Another access point, of the system under test unless `url` says another."""
         return await self.handle("connect", **arguments)
 
+    def attributes_for_jobs(self) -> dict[str, Any]:
+        """Return the attributes that jobs need. If the system cannot keep their records, that is a state URL.
+
+        It names a temporary directory, which belongs to this case.
+        """
+        if not self.facts.get("needsStateUrl"):
+            return {}
+
+        self._state = self._state or tempfile.TemporaryDirectory(prefix="oms-conformance-")
+        return {STATE_URL: self._state.name}
+
+    async def connect_for_jobs(self, url: str | None = None, attributes: dict[str, Any] | None = None) -> str:
+        """Return an access point on which jobs keep their records. Raises Skip in guest mode."""
+        if self.system.is_guest:
+            raise Skip("the queues for the states of jobs need more than the least rights")
+
+        all_attributes = {**(attributes or {}), **self.attributes_for_jobs()}
+        if url is None and not all_attributes:
+            return self.point
+        return await self.connect(url=url, attributes=all_attributes)
+
     async def create(self, queue: str, partitions: int = 1, **config: Any) -> str:
         """A queue that is created by the resource manager."""
         await self.do("createQueue", queue=queue, partitions=partitions, config=config)
@@ -493,17 +516,22 @@ class Kit:
         return point, proxy
 
     async def close(self) -> None:
-        """Release the case's handles, then close its connections."""
-        for proxy in self._proxies:
+        """Release the case's handles, then close its connections. A second call does nothing."""
+        handles, self._handles = self._handles, []
+        proxies, self._proxies = self._proxies, []
+
+        for proxy in proxies:
             proxy.accept()
             proxy.flow()
         try:
-            for handle in reversed(self._handles):
+            for handle in reversed(handles):
                 with suppress(Refusal, Gone):
                     await self.implementation.perform("release", {"handle": handle})
         finally:  # the next case may need the same port
-            for proxy in self._proxies:
+            for proxy in proxies:
                 await proxy.close()
+            if self._state is not None:
+                self._state.cleanup()
 
 
 async def round_trip(kit: Kit, **parts: Any) -> Got:

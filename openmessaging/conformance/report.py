@@ -22,6 +22,8 @@ class Report(msgspec.Struct):
     capabilities: list[str]
     emulated: list[str]
     outcomes: list[Outcome]
+    has_state_url: bool = False
+    """Whether the kit gave the cases on jobs a state URL, because the system cannot keep their records."""
 
     @property
     def failed(self) -> list[Outcome]:

@@ -2,6 +2,9 @@
 
 Cases that disrupt others or measure a time run alone. A case that fails concurrently may have timed out on a busy
 machine, so it is rerun alone and that result counts; its outcome is marked `retried`.
+
+Cases that mostly wait run in the background of all others, so that they add little to the time of a run. Only the
+restarts of the server and the reruns wait for them.
 """
 
 from __future__ import annotations
@@ -25,6 +28,7 @@ from openmessaging.conformance.cases import (
     filters,
     groups,
     interceptors,
+    job_incidents,
     lifecycle,
     limits,
     model,
@@ -53,9 +57,9 @@ from openmessaging.model.errors import Code
 MODULES = (
     *(model, access_point, lifecycle, produce, batch, one_way, pull, push, streaming, settlement, order, groups),
     *(broadcast, delay, expiry, priority, transactions, filters, routing, resources, interceptors, errors, limits),
-    *(request_reply, job_cases, security, shutdown, client, faults),
+    *(request_reply, job_cases, job_incidents, security, shutdown, client, faults),
 )
-"""The modules of cases, one per section."""
+"""The modules of cases: one per section, and a second for `jobs`."""
 
 
 def all_cases() -> list[Case]:
@@ -77,14 +81,7 @@ async def run(system: System, cases: Sequence[Case], progress: Progress | None =
     try:
         facts = await implementation.perform("connect", {})
         one = _Run(system, implementation, facts, progress)
-        gate = asyncio.Semaphore(jobs)
-        numbered = list(enumerate(cases))
-        await asyncio.gather(*(one.take(number, case, gate) for number, case in numbered if not case.alone))
-        for number, case in numbered:
-            if case.alone:
-                await one.take(number, case, gate)
-            elif case.id not in one.outcomes:
-                await one.take(number + len(cases), case, gate, again=True)
+        await one.take_all(cases, jobs)
     finally:
         await implementation.close()
     outcomes = [one.outcomes[case.id] for case in cases]
@@ -96,6 +93,7 @@ async def run(system: System, cases: Sequence[Case], progress: Progress | None =
         capabilities=sorted(facts["capabilities"]),
         emulated=sorted(facts.get("emulated", ())),
         outcomes=outcomes,
+        has_state_url=bool(facts.get("needsStateUrl")),
     )
 
 
@@ -111,6 +109,30 @@ class _Run:
         self._token = secrets.token_hex(3)
         self._failures: dict[str, str] = {}
         """Reasons for failures in the concurrent run, by case id."""
+
+    async def take_all(self, cases: Sequence[Case], jobs: int) -> None:
+        """Run all cases. Apart from those in the background, at most `jobs` run at once."""
+        gate = asyncio.Semaphore(jobs)
+        background_gate = asyncio.Semaphore(jobs)
+        numbered = list(enumerate(cases))
+
+        async with asyncio.TaskGroup() as background:
+            for number, case in numbered:
+                if case.waits:
+                    background.create_task(self.take(number, case, background_gate))
+
+            concurrent = [(number, case) for number, case in numbered if not (case.alone or case.waits)]
+            await asyncio.gather(*(self.take(number, case, gate) for number, case in concurrent))
+            for number, case in numbered:
+                if case.alone and not case.restarts:
+                    await self.take(number, case, gate)
+
+        for number, case in numbered:
+            if case.id in self._failures:
+                await self.take(number + len(cases), case, gate, again=True)
+        for number, case in numbered:
+            if case.restarts:
+                await self.take(number, case, gate)
 
     async def take(self, number: int, case: Case, gate: asyncio.Semaphore, *, again: bool = False) -> None:
         """Run a case and record its outcome, unless it must be rerun alone."""

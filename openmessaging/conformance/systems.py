@@ -9,7 +9,8 @@ import secrets
 import subprocess
 import sys
 import tempfile
-from collections.abc import Collection, Sequence
+from collections.abc import AsyncIterator, Collection, Sequence
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
@@ -24,7 +25,7 @@ from openmessaging.model.arguments.url_options import with_options
 from openmessaging.model.dead_letter import queue_of
 from openmessaging.model.errors import bad_argument
 from openmessaging.runtime.drivers import parse_by_driver, resolve, split_password
-from openmessaging.testing.servers import SETUPS, Cluster, Server
+from openmessaging.testing.servers import SETUPS, Cluster, Rabbitmq, Server
 from openmessaging.testing.servers.cluster import LocalCluster
 from openmessaging.testing.servers.oms import OmsServer, child_environment
 
@@ -37,6 +38,17 @@ class Secured(msgspec.Struct, frozen=True):
     account_key: str
     queue: str
     """Where the account may send and receive."""
+
+
+_IMPATIENT_KAFKA = {"max.poll.interval.ms": 10_000, "session.timeout.ms": 10_000}
+"""The client refuses an interval that is shorter than the session."""
+
+
+class _ImpatientRabbitmq(Rabbitmq):
+    """A node that takes a delivery back after 8 seconds instead of 30 minutes, and checks for that twice a second."""
+
+    configuration = Rabbitmq.configuration + "consumer_timeout = 8000\n"
+    tuning = Rabbitmq.tuning + " -rabbit channel_tick_interval 500"
 
 
 class System:
@@ -95,6 +107,21 @@ class System:
     async def secured(self) -> Secured | None:
         """A node of this system with authentication; None if the kit cannot start one."""
         return None
+
+    @asynccontextmanager
+    async def impatient(self) -> AsyncIterator[dict[str, Any] | None]:
+        """Yield the arguments of `connect` with which no limit on the time of a delivery is longer than a job's lease.
+
+        Yields None if the system has a longer limit, and the kit cannot shorten it.
+        """
+        driver = resolve(self.url, self._attributes).driver
+        if driver == "rabbitmq":
+            yield None
+        elif driver == "kafka":
+            settings = {**self._attributes.get("KAFKA_SETTINGS", {}), **_IMPATIENT_KAFKA}
+            yield {"attributes": {"KAFKA_SETTINGS": settings}}
+        else:
+            yield {}
 
     async def implementation(self) -> Implementation:
         """The implementation under test."""
@@ -185,6 +212,20 @@ class Real(System):
     async def restart(self) -> None:
         """Kill it, or one node of a cluster, and start it on the same data."""
         await asyncio.to_thread(self._server.restart)
+
+
+class RealRabbitmq(Real):
+    """One node of RabbitMQ, whose limit on the time of a delivery is a setting of the whole node."""
+
+    @asynccontextmanager
+    async def impatient(self) -> AsyncIterator[dict[str, Any] | None]:
+        """Run a second node with a short `consumer_timeout`, which would disturb the other cases."""
+        node = _ImpatientRabbitmq()
+        try:
+            await asyncio.to_thread(node.start)
+            yield {"url": node.url, "attributes": node.attributes}
+        finally:
+            await asyncio.to_thread(node.__exit__)
 
 
 class Clustered(Real):
@@ -387,4 +428,6 @@ def find(
         step = f"Give a URL, or one of {', '.join(names())}"
         raise bad_argument(f"unknown system {name!r}", next_step=step, field="name")
     server, given = SETUPS[name](), {**ATTRIBUTES.get(name.partition("-")[0], {}), **(attributes or {})}
+    if isinstance(server, Rabbitmq):
+        return RealRabbitmq(server, given)
     return Clustered(server, given) if isinstance(server, Cluster) else Real(server, given)

@@ -17,8 +17,8 @@ from tests.drivers import plain_queue
 
 RESULTS = Path(__file__).parents[2] / "build/conformance"
 SKIPPED = {
-    "memory": {"security", "faults", "client"},
-    "embedded": {"security", "faults", "client"},
+    "memory": {"jobs", "security", "faults", "client"},
+    "embedded": {"jobs", "security", "faults", "client"},
     "oms": {"errors"},
     "http": {"errors"},
 }
@@ -47,7 +47,7 @@ def test_the_kit_covers_every_section() -> None:
     assert {case.section for case in cases} == set(SECTIONS)
     assert len({case.title for case in cases}) == len(cases), "two cases say the same"
     assert all(case.title.endswith(".") and case.rule for case in cases)
-    assert len(MODULES) == len(SECTIONS)
+    assert {case.run.__module__ for case in cases} == {module.__name__ for module in MODULES}
 
 
 def test_cases_have_stable_names() -> None:
@@ -62,7 +62,7 @@ def test_ours_passes_everything_and_declares_everything(name: str) -> None:
     others = [each for each in report.outcomes if each.status is not Status.PASS]
     assert {each.status for each in others} <= {Status.SKIPPED}
     assert {each.case.partition(".")[0] for each in others} <= SKIPPED[name]
-    assert len(others) <= (17 if name == "memory" else 16)  # memory: six need users, eleven a connection or process
+    assert len(others) <= (19 if name == "memory" else 16)  # memory: six need users, 13 a connection or process
 
 
 @pytest.mark.timeout(1200)

@@ -100,6 +100,31 @@ def test_a_case_that_hangs_fails() -> None:
     assert "0.05 s" in report.outcomes[0].text
 
 
+async def test_a_case_that_waits_runs_beside_all_but_a_restart() -> None:
+    events = []
+    others_have_run = asyncio.Event()
+
+    async def restart(kit: Kit) -> None:
+        events.append("restart")
+
+    async def wait(kit: Kit) -> None:
+        await others_have_run.wait()
+        await asyncio.sleep(0.05)  # A restart that did not wait would come first.
+        events.append("wait")
+
+    async def alone(kit: Kit) -> None:
+        events.append("alone")
+        others_have_run.set()
+
+    cases = [
+        Case("order.x", "order", "rule", "Title.", frozenset(), True, 60, restart, restarts=True),
+        Case("order.y", "order", "rule", "Title.", frozenset(), False, 60, wait, waits=True),
+        Case("order.z", "order", "rule", "Title.", frozenset(), True, 60, alone),
+    ]
+    await run(Stubbed(Stub([], [])), cases, jobs=1)
+    assert events == ["alone", "wait", "restart"]
+
+
 def test_adapters_get_a_short_url_in_the_form_of_the_standard() -> None:
     system = find("redis://cache")
     assert (system.name, system.url) == ("redis://cache", "oms:redis://cache/local")

@@ -8,7 +8,7 @@ import logging
 import re
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -16,6 +16,7 @@ from openmessaging.conformance.case import CLIENT_RULES, TRAITS
 from openmessaging.conformance.protocol import camel
 from openmessaging.model.errors import Code, OMSRuntimeException, bad_argument, unsupported
 from openmessaging.runtime.aio.access_point import connect
+from openmessaging.tasks.store.queues import obstacle_to_tasks
 
 API_FEATURES = (
     *("access-points", "lifecycle", "message-factory", "one-way", "async", "compression", "cancel"),
@@ -62,6 +63,14 @@ class _Log(logging.Filter):
             logging.getLogger(name).removeFilter(self)
 
 
+class Target(NamedTuple):
+    """The arguments with which an access point was opened."""
+
+    url: str
+    attributes: dict[str, Any]
+    emulate: Any
+
+
 class Core:
     """The table of handles, and dispatch of operations."""
 
@@ -69,6 +78,7 @@ class Core:
         self._url = url
         self._attributes = attributes or {}
         self._handles: dict[str, Any] = {}
+        self._targets: dict[str, Target] = {}
         self._count = 0
         self._log = _Log()
 
@@ -93,6 +103,11 @@ class Core:
             raise bad_argument(f"there is no {handle}", field="handle")
         return found
 
+    def target_of(self, point: str) -> Target:
+        """Return how to open another connection like that of an access point. Raises like `get`."""
+        self.get(point)
+        return self._targets[point]
+
     async def close(self) -> None:
         """Release all handles, newest first."""
         self._log.close()
@@ -107,9 +122,15 @@ class Core:
         the emulations that are allowed."""
         named = {} if namespace is None else {"namespace": namespace}
         given = {**self._attributes, **(attributes or {})}
-        point = connect(url or self._url, given, emulate=given.pop("emulate", ()), **named)
+        emulate = given.pop("emulate", ())
+        target = Target(url or self._url, given, emulate)
+
+        point = connect(target.url, given, emulate=emulate, **named)
         await point.startup()
-        return {"point": self.keep("point", point), **await self._facts(point)}
+
+        handle = self.keep("point", point)
+        self._targets[handle] = target
+        return {"point": handle, **await self._facts(point)}
 
     async def _facts(self, point: Any) -> dict[str, Any]:
         emulated = sorted(str(each) for each in getattr(point, "emulated", ()))
@@ -129,6 +150,7 @@ class Core:
             "capabilities": sorted(found),
             "emulated": emulated,
             "lacks": [name for name, trait in TRAITS.items() if not getattr(point.traits, trait)],
+            "needsStateUrl": obstacle_to_tasks(point) is not None,
             "maxBodyBytes": point.max_body_bytes,
             "version": point.version,
             "specVersion": point.spec_version,
@@ -154,6 +176,7 @@ class Core:
     async def do_release(self, handle: str) -> None:
         """Stop a handle's object if it can be stopped, and drop the handle. Idempotent."""
         thing = self._handles.pop(handle, None)
+        self._targets.pop(handle, None)
         if hasattr(thing, "close"):
             await thing.close()
         elif handle.startswith("future"):

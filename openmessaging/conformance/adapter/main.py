@@ -12,10 +12,11 @@ from openmessaging.conformance.adapter.jobs import Working
 from openmessaging.conformance.adapter.producers import Producing
 from openmessaging.conformance.adapter.resources import Resources
 from openmessaging.conformance.adapter.rpc import Calling
+from openmessaging.conformance.adapter.workers import Deploying
 from openmessaging.conformance.protocol import from_error, to_error
 
 
-class Adapter(Producing, Consuming, Resources, Calling, Working):
+class Adapter(Producing, Consuming, Resources, Calling, Working, Deploying):
     """All operations over one URL."""
 
 

@@ -63,13 +63,13 @@ async def connection_hangs(kit: Kit) -> None:
     await history.run(producer, [consumer], trouble, ordered=False)
 
 
-@case("faults.server-restart", LOSS, alone=True, seconds=150)
+@case("faults.server-restart", LOSS, restarts=True, seconds=150)
 async def server_restart(kit: Kit) -> None:
     """When the server is killed and restarted, no confirmed send is lost and clients continue."""
     await _over_a_restart(kit, settled=False)
 
 
-@case("faults.restart-settled", LOSS, "durable-ack", alone=True, seconds=150)
+@case("faults.restart-settled", LOSS, "durable-ack", restarts=True, seconds=150)
 async def restart_settled(kit: Kit) -> None:
     """When the server is killed and restarted, settled messages are not redelivered."""
     await _over_a_restart(kit, settled=True)
@@ -90,7 +90,7 @@ async def _over_a_restart(kit: Kit, *, settled: bool) -> None:
     await history.run(producer, [consumer], trouble, ordered=False, settled=settled)
 
 
-@case("faults.restart-keeps", LOSS, "keep", alone=True, seconds=150)
+@case("faults.restart-keeps", LOSS, "keep", restarts=True, seconds=150)
 async def restart_keeps(kit: Kit) -> None:
     """Unsettled messages sent before the server was killed are delivered after the restart."""
     if not kit.system.restarts:

@@ -1,4 +1,7 @@
-"""The job store, which is no part of the standard. These cases are skipped where there is none."""
+"""The job store, which is no part of the standard. These cases are skipped for an implementation without one.
+
+A system that cannot keep the records of jobs gets a state URL. `job_incidents.py` has the rest of this section.
+"""
 
 from __future__ import annotations
 
@@ -60,11 +63,9 @@ class Jobs:
 
 async def open_jobs(kit: Kit, *, keep: float = 600.0, native: bool = False) -> Jobs:
     """Open the queue of a case. Raises Skip without a job store, and with `native` also for an emulated one."""
-    if kit.system.is_guest:
-        raise Skip("the queues for the states of jobs need more than the least rights")
-
+    point = await kit.connect_for_jobs()
     try:
-        handle = await kit.handle("openJobs", point=kit.point, queue=kit.queue(), group=kit.group(), keep=keep)
+        handle = await kit.handle("openJobs", point=point, queue=kit.queue(), group=kit.group(), keep=keep)
     except Refusal as refusal:
         if refusal.unsupported:
             raise Skip(f"there is no job store: {refusal.reason}") from None
