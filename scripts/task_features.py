@@ -42,9 +42,10 @@ class System:
         self._options.update(self._driver.enabled_by)
 
         declared = {each for each in Capability if each in report.capabilities and each not in self._driver.enabled_by}
-        if self._driver.clients_send_schedules:
+        traits = self._driver.traits
+        if self._driver.clients_send_schedules or Capability.SCHEDULE in self._options:  # An app emulates them unasked.
             declared.add(Capability.SCHEDULE)
-        self._plain = task_capabilities(frozenset(declared), has_job_table=self._declares("job_table"))
+        self._plain = task_capabilities(frozenset(declared), traits, has_job_table=self._declares("job_table"))
 
     def _declares(self, member: str) -> bool:
         if self.name in OWN:
@@ -59,6 +60,11 @@ class System:
         if any(each not in self._options for each in missing):
             return NO
         return f"`{'&'.join(self._options[each] for each in missing)}`"
+
+    def delays(self) -> str:
+        """Return the cell of delays, which names the system's limit if it has one."""
+        cell, limit = self.needing(Capability.DELAY), self._driver.traits.max_delay
+        return f"up to {limit / 60:g} min" if cell == YES and limit is not None else cell
 
     def results(self) -> str:
         """Return the cell of the features that need the state of jobs."""
@@ -84,7 +90,7 @@ FEATURES: dict[str, Callable[[System], str]] = {
     "Results, progress, cancelling": System.results,
     "Unique jobs": System.results,
     "Steps": System.results,
-    "Delays": lambda system: system.needing(Capability.DELAY),
+    "Delays": System.delays,
     "Priorities": lambda system: system.needing(Capability.PRIORITY),
     "Cron": System.cron,
     "Rate limit": lambda system: system.needing(Capability.RATE_LIMIT),

@@ -37,6 +37,7 @@ from openmessaging.runtime.aio.access_point import AccessPoint, connect
 from openmessaging.runtime.aio.producing.producer import Producer
 from openmessaging.runtime.drivers import STATE_URL, resolve
 from openmessaging.runtime.listener import function_of
+from openmessaging.runtime.requirements import allow_schedules
 from openmessaging.runtime.state import ServiceState, not_started
 from openmessaging.tasks.definition import EnqueueHook, TaskRegistry
 from openmessaging.tasks.options import Options, TaskOptions, checked
@@ -358,7 +359,7 @@ class App(Declared, Declarations):
 
         attributes = {**(self.attributes or {}), UPGRADE_AT: UpgradeTime.FIRST_WRITE}
         access_point = connect(url, attributes, namespace=self.namespace, emulate=self.emulate)
-        async with allow_ordered_runs(self, access_point):
+        async with allow_ordered_runs(self, allow_schedules(access_point)):
             missing = await checking.missing_features(self, chosen, access_point, is_asked=True)
             asked = await checking.asked_of_system(self, chosen, access_point, is_asked=True)
             return missing + list(dict.fromkeys(asked + await checking.of_patterns(chosen, access_point)))
@@ -590,9 +591,10 @@ class App(Declared, Declarations):
         await create_queues(self, access_point)
 
     def _connect(self) -> AccessPoint:
-        return connect(
+        access_point = connect(
             self.url, self.attributes, namespace=self.namespace, requires=self.requires, emulate=self.emulate
         )
+        return allow_schedules(access_point)
 
     def _declare(self, declaration: Callable[[Declared], object]) -> None:
         declaration(self)

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Sequence
 
 from openmessaging.app.declare.declared import Declared
 from openmessaging.model import dead_letter
-from openmessaging.model.destination import split_name
+from openmessaging.model.destination import is_pattern, split_name
 from openmessaging.model.jobs.call import DEFAULT_QUEUE
 from openmessaging.model.jobs.records import CANCELLATIONS, NOTES, STATES
 from openmessaging.runtime.aio.consuming.consumer import matches
@@ -38,6 +38,11 @@ class AppScope:
         tasks = self._app.tasks
         named = [queue for queue in tasks.defaults.queue if queue != DEFAULT_QUEUE]
         return list(dict.fromkeys(map(self._full, [*tasks.queues, *named])))
+
+    def job_queues(self) -> list[JobQueue]:
+        """Return each queue that the app reads by its name, with the group."""
+        subscriptions = dict.fromkeys(self._subscriptions())
+        return [JobQueue(queue, group) for queue, group in subscriptions if not is_pattern(queue)]
 
     def has_group(self, queue: str, group: str | None) -> bool:
         """Return whether the app reads a queue in a group. None stands for any group."""

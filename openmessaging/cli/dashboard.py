@@ -12,6 +12,7 @@ from openmessaging.cli.output import print_json
 from openmessaging.drivers.embedded.factory import IF_OWNER
 from openmessaging.model.errors import bad_argument
 from openmessaging.runtime.aio.access_point import connect
+from openmessaging.runtime.requirements import allow_schedules
 from openmessaging.system.signals import StopSignals
 
 
@@ -45,7 +46,7 @@ async def _serve(listen: tuple[str, int], read_only: bool, url: str | None, as_j
     attributes.pop(IF_OWNER, None)  # it also sends, as a server does
     with StopSignals() as signals:
         async with (
-            connect(where, attributes, emulate=emulate) as access_point,
+            allow_schedules(connect(where, attributes, emulate=emulate)) as access_point,
             dashboard(access_point, *listen, os.environ.get(TOKEN), read_only=read_only) as http,
         ):
             if as_json:

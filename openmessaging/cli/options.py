@@ -22,6 +22,7 @@ from openmessaging.model.errors import Code, error
 from openmessaging.runtime.drivers import resolve
 from openmessaging.runtime.environment import attributes_in, emulated_in
 from openmessaging.runtime.positions import no_position
+from openmessaging.runtime.requirements import allow_schedules
 from openmessaging.system.clock import timestamp_of
 
 if TYPE_CHECKING:
@@ -68,13 +69,14 @@ def user_data() -> Path:
 
 
 @contextmanager
-def connected(url: str | None, *, create: bool = False) -> Iterator[oms.AccessPoint]:
+def connected(url: str | None, *, create: bool = False, schedules: bool = False) -> Iterator[oms.AccessPoint]:
     """Open an access point.
 
     Args:
         url: a directory or URL; None for this user's default store.
         create: whether to create the store, and queues on first use. If another process has the store open, its options
             decide about queues. Without it, PostgreSQL's schema stays as it is until the first write.
+        schedules: whether to see the schedules that apps keep without `emulate=`.
 
     Credentials come from the environment (OMS_ACCOUNT_KEY, OMS_TLS and so on; see
     `openmessaging.transport.credentials`). OMS_ATTRIBUTES holds any attributes as a JSON object, and OMS_EMULATE the
@@ -84,7 +86,8 @@ def connected(url: str | None, *, create: bool = False) -> Iterator[oms.AccessPo
     `connect`.
     """
     where, attributes, emulate = connection(url, create)
-    with oms.connect(where, attributes, emulate=emulate) as opened:
+    access_point = oms.connect(where, attributes, emulate=emulate)
+    with allow_schedules(access_point) if schedules else access_point as opened:
         yield opened
 
 

@@ -17,7 +17,8 @@ def command() -> None:
 
     Messages are sent while a program has the store open. Messages that came due while the store was closed are sent
     when it is opened again. On PostgreSQL and Redis, messages are sent by a running worker that has tasks, schedules or
-    emulate=schedule.
+    emulate=schedule. On RabbitMQ, Kafka, NATS and Pulsar, these commands manage the schedules of apps, and only
+    `create` needs emulate=schedule.
     """
 
 
@@ -66,7 +67,7 @@ def create(name: str, queue: str, body: str, key: str | None, url: str | None, a
 @store_options
 def list_schedules(url: str | None, as_json: bool) -> None:
     """List all schedules."""
-    with connected(url) as access_point:
+    with connected(url, schedules=True) as access_point:
         found = access_point.resource_manager().list_schedules()
     if as_json:
         print_json(found)
@@ -83,7 +84,7 @@ def list_schedules(url: str | None, as_json: bool) -> None:
 @store_options
 def show(name: str, url: str | None, as_json: bool) -> None:
     """Show when the schedule NAME sends next, and what it has sent."""
-    with connected(url) as access_point:
+    with connected(url, schedules=True) as access_point:
         info = access_point.resource_manager().describe_schedule(name)
     if as_json:
         print_json(info)
@@ -107,7 +108,7 @@ def show(name: str, url: str | None, as_json: bool) -> None:
 @store_options
 def pause(name: str, url: str | None, as_json: bool) -> None:
     """Pause the schedule NAME until it is resumed."""
-    with connected(url) as access_point:
+    with connected(url, schedules=True) as access_point:
         info = access_point.resource_manager().pause_schedule(name)
     print_result(info, f"paused {info.name}", as_json)
 
@@ -117,7 +118,7 @@ def pause(name: str, url: str | None, as_json: bool) -> None:
 @store_options
 def resume(name: str, url: str | None, as_json: bool) -> None:
     """Resume the schedule NAME. Messages that were due during the pause are not sent."""
-    with connected(url) as access_point:
+    with connected(url, schedules=True) as access_point:
         info = access_point.resource_manager().resume_schedule(name)
     print_result(info, f"{info.name} goes on, {_state(info)}", as_json)
 
@@ -128,7 +129,7 @@ def resume(name: str, url: str | None, as_json: bool) -> None:
 @store_options
 def delete(name: str, yes: bool, url: str | None, as_json: bool) -> None:
     """Delete the schedule NAME; messages that it sent stay."""
-    with connected(url) as access_point:
+    with connected(url, schedules=True) as access_point:
         manager = access_point.resource_manager()
         info = manager.describe_schedule(name)
         confirm(f"Delete the schedule {info.name} ({_rule(info)}, {counted(info.sent, 'message')} sent)?", yes)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any
+from typing import Any, Protocol, TypeVar
 
 import msgspec
 
@@ -32,6 +32,8 @@ class Requirements(msgspec.Struct, frozen=True):
     """Those of `emulate` that were named, and not only meant by `all`: opening fails if one is unsafe."""
     for_cron: frozenset[Capability] = frozenset()
     """Those that an app's cron functions need. They are emulated unasked where clients send schedules unasked."""
+    with_schedules: bool = False
+    """Whether schedules are emulated unasked where that is safe, as for an app and the tools that manage its own."""
 
     def also_emulating(self, names: Iterable[str]) -> Requirements:
         """Return these requirements with more emulations allowed. Raises as `requirements_of`."""
@@ -60,6 +62,19 @@ class Requirements(msgspec.Struct, frozen=True):
 
 
 NOTHING = Requirements()
+
+
+class _HasRequirements(Protocol):
+    _requirements: Requirements
+
+
+Point = TypeVar("Point", bound=_HasRequirements)
+
+
+def allow_schedules(access_point: Point) -> Point:
+    """Let an asyncio or blocking access point that is not open yet have schedules without `emulate=`, and return it."""
+    access_point._requirements = msgspec.structs.replace(access_point._requirements, with_schedules=True)
+    return access_point
 
 
 def requirements_of(requires: Iterable[str], emulate: Iterable[str]) -> Requirements:
@@ -92,6 +107,11 @@ class CheckedFactory:
                 from openmessaging.runtime.state_url import with_external_state
 
                 driver = await with_external_state(driver, attributes)
+
+            if self._requirements.with_schedules and Capability.SCHEDULE not in driver.capabilities:
+                from openmessaging.drivers.emulation.app_schedules import with_schedules
+
+                driver = with_schedules(driver)
 
             allowed = self._requirements.to_emulate(driver)
             if allowed or driver.state_driver is not None:

@@ -11,9 +11,17 @@ import msgspec
 from msgspec.structs import replace
 
 from openmessaging.model.destination import check_name
-from openmessaging.model.errors import Code, OMSDestinationException, OMSSecurityException, bad_argument, error
+from openmessaging.model.errors import (
+    Code,
+    OMSDestinationException,
+    OMSSecurityException,
+    OMSUnsupportException,
+    bad_argument,
+    error,
+)
 from openmessaging.model.formats.codec import JsonCodec
 from openmessaging.model.jobs.call import DEFAULT_QUEUE, TaskCall
+from openmessaging.model.jobs.records import STATES
 from openmessaging.model.jobs.types import (
     ENDED,
     IntervalCount,
@@ -33,6 +41,7 @@ from openmessaging.tasks.job import PROGRESS, Job, decode_job, decode_value
 from openmessaging.tasks.options import KEEP_RESULTS, Options
 from openmessaging.tasks.request import request_by_name
 from openmessaging.tasks.store.interface import JobFilter, JobQueue
+from openmessaging.tasks.store.queues import outline, require_support, stem_of
 
 T = TypeVar("T")
 
@@ -47,6 +56,7 @@ class Scope(Protocol):
     group: str
 
     def task_queues(self) -> list[str]: ...  # noqa: D102
+    def job_queues(self) -> list[JobQueue]: ...  # noqa: D102
     def has_group(self, queue: str, group: str | None) -> bool: ...  # noqa: D102
     def own_queues(self, queues: Sequence[JobQueue]) -> list[JobQueue]: ...  # noqa: D102
     def skips_in_bulk(self, queue: JobQueue, task: str | None) -> bool: ...  # noqa: D102
@@ -286,7 +296,10 @@ class Catalog:
             raise error(Code.DESTINATION_NOT_FOUND, f"the queue {name} does not belong to this app", next_step=step)
 
         store = await self.store()
-        found = await store.queues(name, job_id)
+        try:
+            found = await store.queues(name, job_id)
+        except OMSUnsupportException:  # RabbitMQ lists no queues without its management API.
+            return await self._declared_queues(scope, name)
 
         # Unless it is asked for by name, a store may overlook a queue in which no worker has run.
         if name is None:
@@ -303,6 +316,20 @@ class Catalog:
         # Where only the workers of another group have run, all of the app's jobs are still waiting.
         unserved = {each.name for each in found} - {each.name for each in own}
         return own + [JobQueue(queue, None) for queue in scope.task_queues() if queue in unserved]
+
+    async def _declared_queues(self, scope: Scope, name: str | None) -> list[JobQueue]:
+        """Return those of the queues that an app declares in which jobs have a state."""
+        state_point = self.access_point._for_state()
+        require_support(state_point)
+        driver = await state_point.get_driver()
+
+        found = []
+        for queue in scope.job_queues():
+            if name in (None, queue.name):
+                with suppress(OMSDestinationException):
+                    await outline(driver, stem_of(queue) + STATES)
+                    found.append(queue)
+        return found
 
 
 def decode_any_job(record: JobRecord, queue: JobQueue | None) -> Job[Any]:

@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from openmessaging.model.errors import bad_argument
 from openmessaging.model.headers import DEFAULT_PRIORITY
-from openmessaging.model.jobs.call import GroupStep, Steps, TaskStep
+from openmessaging.model.jobs.call import TaskStep
 from openmessaging.model.jobs.operations import JobConditions
 from openmessaging.model.jobs.records import MARK
 from openmessaging.model.jobs.types import ENDED, JobRecord, JobState
@@ -32,7 +32,7 @@ from openmessaging.runtime.requirements import require
 from openmessaging.runtime.timing import check_backoff, check_max_delay
 from openmessaging.tasks.context import current
 from openmessaging.tasks.definition import TaskRegistry
-from openmessaging.tasks.request import EnqueueRequest, with_lock
+from openmessaging.tasks.request import EnqueueRequest, delay_of, task_steps, with_lock
 from openmessaging.tasks.store.base import StateConnection, as_intercepted
 from openmessaging.tasks.store.broker import open_store
 from openmessaging.tasks.store.changes import Changes, GroupEntry, StepOutcome
@@ -45,6 +45,7 @@ if TYPE_CHECKING:
     from openmessaging.drivers.postgresql.joined import Declaration, JoinedDatabase
     from openmessaging.runtime.aio.access_point import AccessPoint
     from openmessaging.runtime.aio.producing.producer import Producer
+    from openmessaging.tasks.delays import SideQueueDelays
 
 
 class JobClient:
@@ -60,6 +61,8 @@ class JobClient:
         self._producer = producer
         self._driver: Driver | None = None
         self._is_emulated = False
+        self._delays: SideQueueDelays | None = None
+        """Set if jobs have delays here although messages have none."""
         self._store: JobStore | None = None
 
     async def store(self) -> JobStore:
@@ -68,8 +71,13 @@ class JobClient:
             driver = await self.access_point.get_driver()
             self._driver = driver
             self.traits = driver.traits
-            self.capabilities = task_capabilities(driver.capabilities, has_job_table=driver.job_table is not None)
-            self._is_emulated = driver.job_table is None and not has_job_store(self.access_point, driver)
+            has_job_table = driver.job_table is not None
+            self.capabilities = task_capabilities(driver.capabilities, driver.traits, has_job_table=has_job_table)
+            self._is_emulated = not has_job_table and not has_job_store(self.access_point, driver)
+            if self._is_emulated and Capability.DELAY in self.capabilities - driver.capabilities:
+                from openmessaging.tasks.delays import SideQueueDelays  # Our own broker needs none of it.
+
+                self._delays = SideQueueDelays(self.access_point, driver)
 
             store = await self._open_store(driver)
             self._store = self._store or store  # Another call may have opened it in the meantime.
@@ -112,7 +120,7 @@ class JobClient:
         `ErrorKind.ALREADY_EXISTS` if a chosen id is in use, and the errors of `Producer.send`.
         """
         store = await self.store()
-        queue, changes = self._checked_changes_of(tasks, request)
+        queue, changes = await self._prepared_changes_of(tasks, request)
         return await store.enqueue(queue, changes, self._conditions(tasks, request, changes))
 
     def enqueue_directly(self, tasks: TaskRegistry, request: EnqueueRequest) -> bool:
@@ -120,7 +128,8 @@ class JobClient:
         if self._store is None or request.unique or request.chosen_ids:
             return False
 
-        queue, changes = self._checked_changes_of(tasks, request)
+        self._require_features(request)
+        queue, changes = self._changes_of(tasks, request)
         return self._store.enqueue_directly(queue, changes)
 
     def enqueue_joined(
@@ -170,10 +179,13 @@ class JobClient:
     async def messages(self, tasks: TaskRegistry, request: EnqueueRequest) -> list[Message] | None:
         """Validate a request without storing it, and return what `JobStore.messages` returns. Raises like `enqueue`."""
         store = await self.store()
-        queue, changes = self._checked_changes_of(tasks, request)
+        queue, changes = await self._prepared_changes_of(tasks, request)
         if request.chosen_ids:
             await store.enqueue(queue, Changes(), self._conditions(tasks, replace(request, unique=""), changes))
-        return await store.messages(queue, changes)
+
+        messages = await store.messages(queue, changes)
+        needs_own_producer = self._delays is not None and any(job.delay_ms for job in changes.jobs)
+        return None if needs_own_producer else messages
 
     async def enqueue_once(
         self, tasks: TaskRegistry, request: EnqueueRequest, token: str
@@ -184,7 +196,7 @@ class JobClient:
         the call can no longer be repeated.
         """
         store = await self.store()
-        queue, changes = self._checked_changes_of(tasks, request)
+        queue, changes = await self._prepared_changes_of(tasks, request)
         *_, last_job = jobs_in(request.steps)
         mark = f"group:once-{token}{MARK}"  # The entry of a group without a plan stays until it is deleted.
 
@@ -197,12 +209,11 @@ class JobClient:
 
         return partial(store.enqueue, queue, Changes(freed=[(queue.name, mark)]), JobConditions())
 
-    def _checked_changes_of(self, tasks: TaskRegistry, request: EnqueueRequest) -> tuple[JobQueue, Changes]:
-        """Return the result of `_changes_of`, after checking that the system supports the request."""
-        if request.is_debounced and self._is_emulated:
-            raise needs_job_store("debounce")
-
-        self._require_features(request.steps)
+    async def _prepared_changes_of(self, tasks: TaskRegistry, request: EnqueueRequest) -> tuple[JobQueue, Changes]:
+        """Return the result of `_changes_of`, after checking the request and creating what its delays need."""
+        self._require_features(request)
+        if self._delays is not None:
+            request = await self._delays.prepare(request)
         return self._changes_of(tasks, request)
 
     def _changes_of(self, tasks: TaskRegistry, request: EnqueueRequest) -> tuple[JobQueue, Changes]:
@@ -215,23 +226,19 @@ class JobClient:
         workflow.begin([first, *later])
         return self.queue(tasks, first.queue), workflow.changes
 
-    def _require_features(self, steps: Steps) -> None:
+    def _require_features(self, request: EnqueueRequest) -> None:
         """Raise OMSUnsupportException now for any step that the system would refuse later, when that step starts."""
-        for step in steps:
-            if isinstance(step, GroupStep):
-                for member in step.members:
-                    self._require_features(member)
-            elif isinstance(step, TaskStep):
-                is_delayed = step.delay or (step.call.due_ms and step.call.due_ms > now_ms())
-                if is_delayed:
-                    self._require(Capability.DELAY)
-                    delay = step.delay or ((step.call.due_ms or 0) - now_ms()) / 1000
-                    check_max_delay(delay, self.traits.max_delay)
+        if request.is_debounced and self._is_emulated:
+            raise needs_job_store("debounce")
 
-                if step.call.retry is not None:
-                    check_backoff(step.call.retry, self.traits.max_lease)
-                if step.priority not in (None, DEFAULT_PRIORITY):
-                    self._require(Capability.PRIORITY)
+        for step in task_steps(request.steps):
+            if delay := delay_of(step):
+                self._require(Capability.DELAY)
+                check_max_delay(delay, self.traits.max_delay)
+            if step.call.retry is not None:
+                check_backoff(step.call.retry, self.traits.max_lease)
+            if step.priority not in (None, DEFAULT_PRIORITY):
+                self._require(Capability.PRIORITY)
 
     def _require(self, capability: Capability) -> None:
         with advising(self._driver):

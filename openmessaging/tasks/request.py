@@ -8,14 +8,15 @@ from __future__ import annotations
 
 import hashlib
 import os
-from collections.abc import Container, Mapping
+from collections.abc import Container, Iterator, Mapping
 from typing import Any
 
 import msgspec
 from msgspec.structs import replace
 
-from openmessaging.model.jobs.call import NEWEST_VERSION, Burst, Steps, TaskCall, TaskStep, id_prefix
+from openmessaging.model.jobs.call import NEWEST_VERSION, Burst, GroupStep, Steps, TaskCall, TaskStep, id_prefix
 from openmessaging.model.jobs.records import unique_lock_key
+from openmessaging.runtime import clock
 from openmessaging.tasks.arguments.parameters import Parameters
 from openmessaging.tasks.definition import TaskDefinition, TaskRegistry, task_name
 from openmessaging.tasks.limits import Debounce, key_of, times_of
@@ -58,6 +59,23 @@ def task_step(task: str, arguments: TaskCall, options: Options, chosen: Containe
 
     queue = options.queue[0]
     return TaskStep(task, options.job_id or new_id(queue), queue, call, options.delay or 0.0, options.priority)
+
+
+def task_steps(steps: Steps) -> Iterator[TaskStep]:
+    """Yield all steps that run a task, including failure handlers and the members of groups."""
+    for step in steps:
+        if isinstance(step, GroupStep):
+            for member in step.members:
+                yield from task_steps(member)
+        elif isinstance(step, TaskStep):
+            yield step
+
+
+def delay_of(step: TaskStep) -> float:
+    """Return the seconds for which a step's job would wait if it were enqueued now."""
+    if step.delay or not step.call.due_ms:
+        return step.delay
+    return max(step.call.due_ms - clock.now_ms(), 0) / 1000
 
 
 def unique_digest(task: str, parameters: Parameters, unique: bool | str, call: TaskCall) -> str:

@@ -57,7 +57,7 @@ async def missing_features(
     driver = await access_point.get_driver()
     tasks = _tasks(app, chosen)
     has_job_table = driver.job_table is not None
-    task_capabilities = job_queues.task_capabilities(driver.capabilities, has_job_table=has_job_table)
+    task_capabilities = job_queues.task_capabilities(driver.capabilities, driver.traits, has_job_table=has_job_table)
 
     found = list(_unmet_needs(_needs(app, chosen, driver.traits), driver.capabilities, driver))
     found += _unmet_needs(_needs_of_tasks(tasks), task_capabilities, driver)

@@ -44,7 +44,8 @@ async def uses_of_state(app: Declared, chosen: Selection, access_point: AccessPo
 async def _uses_of_scheduler(app: Declared, access_point: AccessPoint) -> list[Use]:
     """List the queue in which the driver keeps the app's schedules, if it does."""
     driver = await access_point.get_driver()
-    if not app.schedules or not driver.clients_send_schedules:
+    is_emulated = Capability.SCHEDULE in driver.emulated  # `of_shared_state` checks that queue then.
+    if not app.schedules or not driver.clients_send_schedules or is_emulated:
         return []
 
     from openmessaging.drivers.emulation.state import STATE_QUEUE  # Only apps with schedules need it.
@@ -125,9 +126,8 @@ async def of_shared_state(app: Declared, chosen: Selection, access_point: Access
     # Only apps with emulations need this module.
     from openmessaging.drivers.emulation.state import COMMITS_QUEUE, STATE_QUEUE, shared_state
 
-    keeps_schedules_here = not driver.clients_send_schedules and driver.state_driver is None
     needs = [
-        (app.schedules and keeps_schedules_here, Capability.SCHEDULE, STATE_QUEUE),
+        (app.schedules, Capability.SCHEDULE, STATE_QUEUE),
         (app.routes, Capability.ROUTING, STATE_QUEUE),
         (chosen.relays, Capability.UNIQUE, COMMITS_QUEUE),
         (chosen.relays, Capability.TRANSACTIONS, COMMITS_QUEUE),

@@ -22,7 +22,11 @@ from openmessaging.model.errors import (
     unless_exists,
 )
 from openmessaging.model.formats.stored import SCHEDULE_OWNERS
+from openmessaging.model.message import Message
 from openmessaging.model.spi import Capability
+from openmessaging.runtime.aio.admin.replay import between
+from openmessaging.runtime.aio.consuming.reader import Reader
+from openmessaging.tasks.store.queues import lasting_settings, outline
 
 if TYPE_CHECKING:
     from openmessaging.app.declare.declared import Declared
@@ -85,6 +89,12 @@ async def store_schedule(name: str, schedule: ScheduleDefinition, access_point: 
     manager = access_point.resource_manager()
     info = await manager.create_schedule(name, schedule.queue, schedule.body, replace=True, **schedule.settings)
 
+    driver = await access_point.get_driver()
+    if driver.clients_send_schedules:
+        from openmessaging.app.run.scheduler import tell_workers  # Our own broker needs none of it.
+
+        await tell_workers(driver, info.queue)
+
     with suppress(OMSSecurityException, OMSUnsupportException):
         owners = await schedule_owners(access_point)
         if owners.get(name):  # An earlier version of the app has declared it.
@@ -114,11 +124,17 @@ async def _provide_schedules(app: Declared, access_point: AccessPoint) -> None:
 
 async def schedule_owners(access_point: AccessPoint) -> dict[str, str]:
     """Return the title of the app that has declared each schedule. Deleting a schedule leaves its entry."""
-    manager = access_point._for_state().resource_manager()
+    driver = await access_point._for_state().get_driver()
     try:
-        newest = {each.key or "": each async for each in manager.browse(OWNERS)}
+        info = await outline(driver, access_point.full(OWNERS))
     except OMSDestinationException:
         return {}
+
+    # Browsing would need `streams=true` on RabbitMQ, although this queue has a stream without that.
+    newest: dict[str, Message] = {}
+    for partition, (start, end) in enumerate(info.offsets):
+        async for messages in between(Reader(driver, info.name, partition), start, end):
+            newest.update((each.key or "", each) for each in messages)
 
     for message in newest.values():
         SCHEDULE_OWNERS.check_message(message.record, OWNERS)
@@ -130,8 +146,9 @@ async def _compare(title: str, declared: list[str], access_point: AccessPoint) -
     manager = access_point.resource_manager()
     owners = await schedule_owners(access_point)
     if declared and not owners:
+        driver = await access_point._for_state().get_driver()
         with unless_exists():
-            await access_point._for_state().resource_manager().create_queue(OWNERS, compact=True)
+            await driver.create_queue(access_point.full(OWNERS), 1, lasting_settings(driver))
     for name in declared:
         if owners.get(name) != title:
             await access_point._for_state().send(OWNERS, title, key=name)

@@ -219,7 +219,9 @@ class AppResources(Connection):
         if driver.clients_send_schedules:
             from openmessaging.app.run.scheduler import sending_schedules  # Our own broker needs none of it.
 
-            await self._stack.enter_async_context(sending_schedules(driver, self.access_point.intervals.first_schedule))
+            queues = set(map(self.access_point.full, self._app.tasks.queues))
+            interval = self.access_point.intervals.first_schedule
+            await self._stack.enter_async_context(sending_schedules(driver, queues, interval))
 
     async def _start_cron(self, listener: Listener) -> None:
         """Start a cron function's consumer. A failed attempt leaves nothing behind, so it can be repeated."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 
 from openmessaging.drivers.emulation.stack import LAYERS
-from openmessaging.drivers.emulation.state import state_obstacle
+from openmessaging.drivers.emulation.state import offers_browsing, state_obstacle
 from openmessaging.model.spi import EMULATIONS, Capability, Driver
 
 _ADVISED = re.compile(r"""emulate=\[?['"]?([a-z-]+)""")
@@ -32,9 +32,7 @@ def checked_advice(driver: Driver, next_step: str) -> str:
         cure = f"Keep {_AT_STATE_URL}" if name == Capability.SCHEDULE else "Do without it"
         return f"{cure}, or {_ELSEWHERE}. It cannot be emulated here, as {obstacle}"
 
-    # A driver that does not even offer browsing has its reasons: on Amazon MQ, streams lose data.
-    offers_browsing = Capability.BROWSE in driver.capabilities or Capability.BROWSE in driver.enabled_by
-    if name == Capability.SCHEDULE and driver.traits.browses_kept_queues and not offers_browsing:
+    if name == Capability.SCHEDULE and driver.traits.browses_kept_queues and not offers_browsing(driver):
         return f"Keep {_AT_STATE_URL}"
 
     if name == Capability.ROUTING and Capability.TRANSACTIONS not in driver.capabilities:

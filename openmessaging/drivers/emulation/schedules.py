@@ -277,7 +277,7 @@ def start_scheduler(driver: Any) -> None:
     """Have a driver with `clients_send_schedules` send them, through its emulations if it has any."""
     if isinstance(driver, ScheduleLayer):
         driver.start()
-    elif hasattr(type(driver), "scheduler"):  # It is a `SchedulingDriver`.
+    elif hasattr(type(driver), "scheduler"):  # It is a `SchedulingDriver`, or `AppSchedules`.
         driver.scheduler().start()
     else:  # It is another layer, or the wrapper that applies the timeout.
         start_scheduler(driver.inner)

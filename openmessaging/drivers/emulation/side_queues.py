@@ -18,7 +18,7 @@ import msgspec
 
 from openmessaging.drivers.emulation.diverting import DivertingLayer
 from openmessaging.drivers.emulation.holding import create_missing
-from openmessaging.drivers.emulation.layer import outline
+from openmessaging.drivers.emulation.layer import native_of, outline
 from openmessaging.drivers.interface import refuse
 from openmessaging.model.batch import encode, encode_shared
 from openmessaging.model.errors import (
@@ -35,12 +35,14 @@ from openmessaging.system.supervisor import supervise
 logger = logging.getLogger("openmessaging.emulation")
 
 INDEX = ".oms-index"
+SCHEDULED = ".oms-scheduled"
+"""The side queue that stays empty, and tells the workers of a queue that it has a schedule."""
 _LOOK_RARELY = 60.0
 """Seconds between checks of an index that the account may not read, and for side queues whose creator died before
 indexing them."""
 _PROVIDED_FOR = 5.0
 """Seconds for which a producer caches that a side queue exists."""
-_SIDE_QUEUE = re.compile(r"\.oms-(index|priority-\d+|wait(-[\d.]+s)?)$")
+_SIDE_QUEUE = re.compile(r"\.oms-(index|scheduled|priority-\d+|wait(-[\d.]+s)?)$")
 
 Watcher = Callable[[frozenset[str]], None]
 """A callback that gets the suffixes of a queue's side queues after each check."""
@@ -76,8 +78,8 @@ class SideQueues:
     """The side queues of all queues, for all layers of one driver."""
 
     def __init__(self, driver: Driver) -> None:
-        self.suffixes: set[str] = set()
-        """The suffixes that the layers have registered."""
+        self.suffixes = {SCHEDULED}
+        """The suffixes to look for. The layers register theirs."""
         self.look_every = _LOOK_RARELY
         """The polling interval in seconds: the shortest that any layer requests."""
         self._driver = driver
@@ -181,12 +183,19 @@ class SideQueues:
             self._looking.popitem()[1].cancel()
 
 
+def side_queues_of(driver: Driver) -> SideQueues:
+    """Return a driver's one `SideQueues`. Does no I/O."""
+    native = native_of(driver)
+    sides: SideQueues = vars(native).setdefault("_side_queues", SideQueues(native))
+    return sides
+
+
 class SideQueueLayer(DivertingLayer):
     """A layer that sends some batches to side queues. It hides those from lists, and deletes them with their queue."""
 
     def __init__(self, inner: Driver, adds: frozenset[Capability], suffixes: Iterable[str], look_every: float) -> None:
         super().__init__(inner, adds)
-        self.sides: SideQueues = vars(self.native).setdefault("_side_queues", SideQueues(self.native))
+        self.sides = side_queues_of(inner)
         self._suffixes = frozenset(suffixes)
         self.sides.register(self._suffixes, look_every)
 

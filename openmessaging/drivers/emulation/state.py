@@ -29,7 +29,7 @@ from openmessaging.model.driver.replay import Delivery, contents
 from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, OMSSecurityException, bad_argument, error
 from openmessaging.model.formats.stored import SHARED_STATE
 from openmessaging.model.message import Record
-from openmessaging.model.spi import Capability, Driver, OutgoingBatch, Placement, QueueInfo
+from openmessaging.model.spi import Capability, Driver, OutgoingBatch, Placement, QueueInfo, Traits
 from openmessaging.system.attempts import Attempts
 from openmessaging.system.clock import SystemClock
 from openmessaging.system.supervisor import supervise
@@ -85,6 +85,11 @@ def state_obstacle(driver: Driver) -> str | None:
     if (browses or driver.traits.browses_kept_queues) and keeps_for_ever(driver):
         return None
     return "it has no queue that all clients can read in one order and that keeps its messages without a time limit"
+
+
+def offers_browsing(driver: Driver) -> bool:
+    """Return whether a driver browses, or can with an option. One that cannot has reasons: Amazon MQ loses streams."""
+    return Capability.BROWSE in driver.capabilities or Capability.BROWSE in driver.enabled_by
 
 
 def shared_state(driver: Driver, queue: str = STATE_QUEUE) -> SharedState:
@@ -348,7 +353,8 @@ class SharedState:
 
     def _settings(self) -> dict[str, Any]:
         limit = {} if hasattr(self._logs, "trim_before") else {"retention_bytes": RETENTION_BYTES}
-        return {"retention": "keep", **limit}
+        traits = getattr(self._logs, "traits", Traits())
+        return {"retention": "keep", **(traits.log_settings or {}), **limit}
 
     async def _create(self) -> Replica:
         async with self._lock:

@@ -141,7 +141,7 @@ class WaitingLayer(SideQueueLayer):
         """Return the next step for an account that may not use the side queues of a queue."""
         return (
             f"Delays of {self.shortest_delay:g} s or more wait in queues whose names begin with "
-            f"{split_name(queue)[1]}.oms-. Grant senders and workers the rights to create, write and read these queues, "
+            f"{split_name(queue)[1]}.oms-. Grant senders and workers the rights to create, write and read them, "
             "and workers the right to join groups of the same names"
         )
 

@@ -38,6 +38,8 @@ _ABILITIES = {
     Capability.KEEP: "keep messages for later consumers",
 }
 NEEDED = frozenset(_ABILITIES)
+_FOR_SIDE_QUEUES = frozenset((Capability.ADMIN, Capability.KEEP, Capability.EXTEND_LEASE))
+"""The capabilities with which `driver_for_jobs` emulates delays in side queues."""
 
 
 def stem_of(queue: JobQueue) -> str:
@@ -84,10 +86,16 @@ def require_support(access_point: AccessPoint) -> None:
         raise OMSUnsupportException(Code.BAD_REQUEST, text, next_step=step, field="keep_results")
 
 
-def task_capabilities(capabilities: frozenset[Capability], *, has_job_table: bool) -> frozenset[Capability]:
+def task_capabilities(
+    capabilities: frozenset[Capability], traits: Traits, *, has_job_table: bool
+) -> frozenset[Capability]:
     """Return what a system can do with the jobs of tasks, given what it can do with messages."""
     if has_job_table:
         return capabilities | {Capability.DELAY, Capability.PRIORITY}
+
+    has_lasting_side_queues = capabilities >= _FOR_SIDE_QUEUES and traits.retention != "limited"
+    if has_lasting_side_queues:
+        return capabilities | {Capability.DELAY}
     return capabilities
 
 
@@ -140,7 +148,7 @@ def needed_queues(access_point: AccessPoint, driver: Driver, queue: JobQueue) ->
 
     needed = {stem + CANCELLATIONS: (1, cancellations), stem + STATES: (partitions, _kept_for(queue.retention))}
     if queue.has_tasks:
-        needed[stem + NOTES] = partitions, _settings_of_notes(access_point, driver)
+        needed[stem + NOTES] = partitions, lasting_settings(driver)  # A job may wait for any time.
     return needed
 
 
@@ -148,11 +156,11 @@ def _kept_for(seconds: float) -> dict[str, Any]:
     return {"retention": "keep", "retention_age": seconds}
 
 
-def _settings_of_notes(access_point: AccessPoint, driver: Driver) -> dict[str, Any]:
-    """Notes have no age limit, since a job may wait for any time."""
+def lasting_settings(driver: Driver) -> dict[str, Any]:
+    """Return the settings of a queue that keeps at least the newest message of each key, without an age limit."""
     if driver.traits.log_settings is not None:
         return dict(driver.traits.log_settings)
-    if Capability.TABLE in access_point.capabilities or driver.compacts:
+    if Capability.TABLE in driver.capabilities or driver.compacts:
         return {"compact": True}
     return {"retention": "keep"}
 

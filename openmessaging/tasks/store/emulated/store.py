@@ -87,18 +87,21 @@ class EmulatedJobStore(QueueJobStore):
 
     async def subscribe(self, queue: JobQueue, spec: SubscriptionSpec) -> JobSubscription:
         """See `JobStore.subscribe`."""
-        # A worker sends later steps with the delays and priorities that their sender chose.
-        if self._is_adapted and self._adapted_producer is None:
-            producer = self._access_point.create_producer()
-            producer._layered_driver = self._driver
-            await producer.start()
-            self._adapted_producer = producer
+        await self._adapt_producer()  # A worker sends later steps with the delays and priorities of their sender.
 
         writer = await self._writer(queue)
         subscription = cast("QueueSubscription", await super().subscribe(queue, spec))
         if queue.retention:
             subscription.runs = writer.runs
         return subscription
+
+    async def _adapt_producer(self) -> None:
+        """Send jobs through the emulations from now on."""
+        if self._is_adapted and self._adapted_producer is None:
+            producer = self._access_point.create_producer()
+            producer._layered_driver = self._driver
+            await producer.start()
+            self._adapted_producer = producer
 
     def _job_producer(self) -> Producer:
         if self._adapted_producer is None:
@@ -128,6 +131,9 @@ class EmulatedJobStore(QueueJobStore):
         ends_burst = conditions.unique_key and not changes.jobs
         if conditions.newest_call or ends_burst:
             raise needs_job_store("debounce")
+
+        if Capability.DELAY not in self._access_point.capabilities and any(job.delay_ms for job in changes.jobs):
+            await self._adapt_producer()
 
         async with AsyncExitStack() as stack:
             if conditions.ids and changes:
