@@ -176,12 +176,12 @@ class Draft:
         elif queue.compact:
             check_keys(outgoing.batch, queue.name)
 
-    def send(self, outgoing: OutgoingBatch) -> None:
-        """Put a batch into its queue. Raises as `admit` and `place`."""
+    def send(self, outgoing: OutgoingBatch, only_for: int | None = None) -> None:
+        """Put a batch into its queue. `only_for` does not hold for a delayed one. Raises as `admit` and `place`."""
         self.admit(outgoing)
         timing = outgoing.timing
         if timing is None or timing.dues is None:
-            self.place(outgoing.destination, outgoing.partition, outgoing.batch, outgoing.priority)
+            self.place(outgoing.destination, outgoing.partition, outgoing.batch, outgoing.priority, only_for)
         else:
             dues = unpack_times(timing.dues, outgoing.batch.count)
             self.place_delayed(outgoing.destination, outgoing.partition, outgoing.batch, dues)

@@ -12,9 +12,11 @@ PREFIX = "dead-letter."
 REDRIVES = f"{PREFIX}redrives"
 """Property that counts how often a message was sent back."""
 ONLY_FOR = f"{PREFIX}redriven-for"
-"""Property that names the one group which gets a redriven message, on a system that cannot address a group."""
+"""Property that names the one group which gets a message: a redriven one, or a job that its own worker has sent."""
 ONLY_IN = f"{PREFIX}redriven-to"
 """Property that names the queue in which `ONLY_FOR` holds. Other programs copy properties to other queues."""
+_LATER_FOR = f"{PREFIX}later-for"
+"""Property that stands for `ONLY_FOR` while a delayed message waits in a side queue."""
 REASON_CHARACTERS = 1_000
 """Maximum length of the reason."""
 TRACEBACK = f"{PREFIX}traceback"
@@ -112,8 +114,26 @@ def sent_back(properties: Mapping[str, Any]) -> dict[str, Any]:
     return {**kept, REDRIVES: _redrives(properties) + 1}
 
 
+def only_for(queue: str, group: str) -> dict[str, PropertyValue]:
+    """The properties with which the other groups of a queue skip a message; `queue` is a full name."""
+    return {ONLY_FOR: group, ONLY_IN: queue}
+
+
+def hide_group(properties: dict[str, Any], queue: str) -> None:
+    """Hide that a message of a queue is for one group. The group that moves delayed messages would skip it."""
+    if ONLY_FOR in properties and properties.get(ONLY_IN) == queue:
+        properties[_LATER_FOR] = properties.pop(ONLY_FOR)
+        del properties[ONLY_IN]
+
+
+def restore_group(properties: dict[str, Any], queue: str) -> None:
+    """Undo `hide_group`."""
+    if _LATER_FOR in properties:
+        properties |= only_for(queue, properties.pop(_LATER_FOR))
+
+
 def is_for_another(properties: Mapping[str, Any], queue: str, group: str) -> bool:
-    """Whether a message of a queue, or of a side queue of it, was sent back for another group."""
+    """Whether a message of a queue, or of a side queue of it, is only for another group."""
     if properties.get(ONLY_FOR, group) == group:
         return False
     return queue == properties.get(ONLY_IN) or queue.startswith(f"{properties.get(ONLY_IN)}.oms-")

@@ -89,6 +89,7 @@ class Workflow:
         if group.plan is not None:
             outcome = _outcome_of(group, group.plan, error)
             self.follow(group.plan.then, outcome)
+            self.changes.is_for_all = not group.plan.has_peers
             self._end(queue, group.id, GROUP, outcome)
 
         self.free(queue, group.keys)

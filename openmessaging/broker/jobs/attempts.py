@@ -27,13 +27,15 @@ from openmessaging.broker.queue import Partition
 from openmessaging.broker.receiving.dead_letter import add_dead_letters
 from openmessaging.broker.runner import Runner
 from openmessaging.broker.stored import UNREADABLE_MS
+from openmessaging.model import dead_letter
 from openmessaging.model.errors import ErrorKind, OMSRuntimeException, bad_argument
+from openmessaging.model.jobs.call import REQUEUES
 from openmessaging.model.jobs.operations import FinishedJob
 from openmessaging.model.jobs.records import heartbeat_record, outcome_record
 from openmessaging.model.jobs.types import ENDED, ClaimStatus, JobClaim, JobHeartbeat, JobOutcome, JobState
 from openmessaging.model.limits import MAX_BODY_BYTES
 from openmessaging.model.message import body_too_large
-from openmessaging.model.spi import GroupConfig
+from openmessaging.model.spi import GroupConfig, OutgoingBatch
 from openmessaging.model.timing import check_nack_delay
 
 
@@ -190,7 +192,7 @@ class Attempts:
     def _add_consequences(self, draft: Draft, queues: JobQueues, job: FinishedJob) -> None:
         """Add the messages that a finished attempt sends, and clean up its checkpoint and its cancellation."""
         for batch in job.batches:
-            draft.send(batch)
+            draft.send(batch, _sole_group(draft, queues, batch))
         if self.checkpoints.in_use:
             self.checkpoints.end_attempt(draft, queues, job)
 
@@ -259,6 +261,25 @@ class _CancelledIds:
             else:
                 self.ids.discard(message.key)
         self.position = position
+
+
+def _sole_group(draft: Draft, queues: JobQueues, outgoing: OutgoingBatch) -> int | None:
+    """Return the id of a worker's group, if the other groups of a queue must skip a batch that the worker sends there.
+
+    Their own workers would skip it too, but only after it has counted against their limits.
+    """
+    groups = draft.groups(outgoing.destination)
+    if len(groups) < 2 or queues.group_name not in groups:
+        return None
+
+    mark = dead_letter.only_for(outgoing.destination, queues.group_name)
+    for record in outgoing.batch.decoded()[2]:
+        properties = record.properties or {}
+        # A worker of 0.5.0 does not mark the copy of a job.
+        is_copy = REQUEUES in properties and outgoing.destination == queues.queue_name
+        if not is_copy and not mark.items() <= properties.items():
+            return None
+    return groups[queues.group_name].id
 
 
 def _check_outcome(job: FinishedJob) -> None:

@@ -11,7 +11,7 @@ from openmessaging.broker.jobs.queues import JobQueues
 from openmessaging.broker.jobs.states import IndexedJob, Pointer, still_unsettled
 from openmessaging.broker.queue import Partition
 from openmessaging.broker.receiving import reserved
-from openmessaging.model import timing
+from openmessaging.model import dead_letter, timing
 from openmessaging.model.jobs.call import JOIN, TaskCall, job_id_of, read_call, redrives_of, task_name_of
 from openmessaging.model.jobs.records import apply_report, report_of, subject_of, waiting_key
 from openmessaging.model.jobs.types import ENDED
@@ -62,6 +62,10 @@ class _Calls(Source):
     def job_id(self, offset: int, message: Message) -> str | None:
         only_for = self._partition.reserved
         if only_for and any(reserved.for_others(only_for, self._queues.group_name, offset, offset + 1)):
+            return None
+
+        properties = message.record.properties
+        if properties and dead_letter.is_for_another(properties, self._queues.queue_name, self._queues.group_name):
             return None
         return _id_of(message) if self._queues.unsettled(self._partition.id, offset) else None
 

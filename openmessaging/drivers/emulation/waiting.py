@@ -24,6 +24,7 @@ from openmessaging.drivers.emulation.lookup import partitions_of
 from openmessaging.drivers.emulation.parked import Parked
 from openmessaging.drivers.emulation.side_queues import INDEX, SideQueueLayer, described
 from openmessaging.drivers.mapping import unpacked
+from openmessaging.model import dead_letter
 from openmessaging.model.batch import encode_own
 from openmessaging.model.destination import split_name
 from openmessaging.model.driver.checking import Use
@@ -172,9 +173,9 @@ class WaitingLayer(SideQueueLayer):
                 near.setdefault((partition, headers.get("priority")), []).append(record)
             else:
                 note = f"{now_ms + round(period * 1000)} {partition}"
-                far.setdefault(period, []).append(
-                    replace(record, properties={**(record.properties or {}), _NOTE: note})
-                )
+                properties = {**(record.properties or {}), _NOTE: note}
+                dead_letter.hide_group(properties, queue)
+                far.setdefault(period, []).append(replace(record, properties=properties))
         batches = []
         for (partition, priority), records in near.items():
             expires = any(expires_ms(each.headers["bornTimestamp"], each.headers) for each in records if each.headers)
@@ -258,6 +259,7 @@ class WaitingLayer(SideQueueLayer):
         for delivery in deliveries:
             for offset, record in records_of(delivery):
                 until_ms, partition = _without_note(record)
+                dead_letter.restore_group(record.properties or {}, queue)
                 headers = record.headers or {}
                 left = (due_ms(headers["bornTimestamp"], headers) - now_ms) / 1000
                 if not self._retries:

@@ -26,7 +26,7 @@ from openmessaging.drivers.rabbitmq.sender import Publication
 from openmessaging.drivers.rabbitmq.settings import plan_of
 from openmessaging.drivers.rabbitmq.source import ENDLESS, RabbitmqSource
 from openmessaging.drivers.rabbitmq.topology import DIRECT_REPLY, Layout, no_queue
-from openmessaging.model.dead_letter import ONLY_FOR
+from openmessaging.model.dead_letter import ONLY_FOR, REDRIVES
 from openmessaging.model.driver.rpc import REPLY_TO, RpcMessage, ServiceInfo, no_responders
 from openmessaging.model.errors import Code, OMSDestinationException, OMSRuntimeException, OMSSecurityException, error
 from openmessaging.model.message import Record
@@ -150,8 +150,10 @@ class RabbitmqDriver(RabbitmqChecks):
         groups: dict[str, list[str] | None] = {}
         for record in unpacked(batch):
             queues = None
-            if record.properties and isinstance(group := record.properties.get(ONLY_FOR), str):
+            properties = record.properties or {}
+            if REDRIVES in properties and isinstance(group := properties.get(ONLY_FOR), str):
                 # A redriven dead letter must bypass the exchange, or other groups and clients would get it again.
+                # What a worker sends to its own group does not, since it must reach the stream and need no more rights.
                 queues = groups[group] = groups.get(group) or await self._groups.find(layout, group)
             if record.properties and isinstance(mailbox := record.properties.get(REPLY_TO), str):
                 record.properties[REPLY_TO] = self._mailboxes.queue_of(mailbox)

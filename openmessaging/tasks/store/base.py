@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from openmessaging.model.dead_letter import TRACEBACK_MARK, end_of
+from openmessaging.model.dead_letter import TRACEBACK_MARK, end_of, only_for
 from openmessaging.model.errors import ErrorKind, OMSDestinationException, OMSRuntimeException
 from openmessaging.model.jobs.call import (
     JOB_ID,
@@ -246,6 +246,8 @@ def job_message(job: NewJob) -> Message:
         properties[JOB_ID] = job.id
     if job.call.key:
         properties[KEY] = job.call.key
+    if job.only_for is not None:
+        properties |= only_for(job.queue, job.only_for)
 
     message = Message(Record(_encode(job.call), None, properties), job.queue)
     if job.delay_ms is not None:

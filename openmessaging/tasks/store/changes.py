@@ -20,11 +20,13 @@ class StepOutcome(msgspec.Struct, frozen=True, omit_defaults=True):
     """Where the result has secrets."""
 
 
-class GroupPlan(msgspec.Struct, frozen=True):
+class GroupPlan(msgspec.Struct, frozen=True, omit_defaults=True):
     """A group of steps that has begun: the number of its members, and the steps that follow it."""
 
     members: int
     then: Steps
+    has_peers: bool = False
+    """Whether the other consumer groups of its queue have begun it too, and so take the following steps themselves."""
 
 
 class NewJob(msgspec.Struct, frozen=True):
@@ -37,6 +39,8 @@ class NewJob(msgspec.Struct, frozen=True):
     call: TaskCall
     priority: int | None = None
     delay_ms: int | None = None
+    only_for: str | None = None
+    """The consumer group that alone runs it. By default, every group of its queue does."""
 
 
 class PendingJob(msgspec.Struct, frozen=True):
@@ -78,6 +82,8 @@ class Changes(msgspec.Struct):
     """The queues and keys of the unique locks that jobs take back, after a redrive or a move."""
     freed: list[tuple[str, str]] = []
     """The queues and keys of the unique locks, pending jobs and group entries to remove."""
+    is_for_all: bool = False
+    """Whether every consumer group depends on these jobs, because only one group knows of the steps that they begin."""
 
     def __bool__(self) -> bool:
         return any(msgspec.structs.astuple(self))

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 import msgspec
 from msgspec.structs import replace
 
+from openmessaging.model.dead_letter import only_for
 from openmessaging.model.jobs.call import (
     JOB_ID,
     KEY,
@@ -30,9 +31,12 @@ def requeued_copy(producer: Producer, queue: JobQueue, message: Message, job_id:
 
     A job that its worker cannot run waits as a marked copy, whose age tells for how long it has done so. The worker
     that can run it replaces that with a fresh one, because most systems count every delivery.
+
+    The copy is a job only for this group. The other groups of the queue have had the message that it replaces.
     """
     requeues = requeues_of(message) + (2 if parks == is_parked(message) else 1)
     properties = {**message.properties, JOB_ID: job_id, REQUEUES: requeues}
+    properties |= only_for(queue.name, queue.group_name)
 
     body = message.data
     with suppress(ValueError):  # A call of a later format is left as it is.

@@ -9,6 +9,7 @@ from functools import partial
 from typing import TYPE_CHECKING, cast
 
 from openmessaging.drivers.interface import complete_subscription
+from openmessaging.model.dead_letter import is_for_another
 from openmessaging.model.errors import Code, OMSRuntimeException, OMSSecurityException, OMSUnsupportException
 from openmessaging.model.jobs.operations import JobOperations
 from openmessaging.model.jobs.records import CANCELLATIONS
@@ -50,6 +51,8 @@ class QueueSubscription:
         self._intervals = access_point.intervals
         self._fetcher = Fetcher(self._decode)
         self._claimed: list[ReceivedMessage] = []
+        self._has_skipped = False
+        """Whether the last fetch has brought a job of another group."""
         self._reception = Reception(self._subscription, queue.name, queue.group_name, self._intervals)
         self._cancellations = stem_of(queue) + CANCELLATIONS
         self._has_announced_reports = False
@@ -100,10 +103,12 @@ class QueueSubscription:
         now = asyncio.get_running_loop().time
         deadline = now() + _ANSWER_WITHIN
         claimed = await self._claim(limit, 0.0)
-        return claimed if claimed or now() < deadline else None
+        may_have_more = self._has_skipped or now() >= deadline
+        return None if may_have_more and not claimed else claimed
 
     async def _claim(self, limit: int, wait: float) -> list[ReceivedMessage] | None:
         """Return the jobs of one fetch, or None if it fails."""
+        self._has_skipped = False
         fetch = partial(self._subscription.fetch, limit, _MAX_BYTES)
         try:
             await self._fetcher.run([(None, fetch)], wait)
@@ -124,11 +129,23 @@ class QueueSubscription:
                 lease.announce_reports()
 
             try:
-                self._claimed += lease.decode(delivery, ReceivedMessage)
+                messages = lease.decode(delivery, ReceivedMessage)
             except Exception as failure:  # It may have been damaged in transit.
                 logger.error("jobs of %s cannot be read, and are tried again later: %s", delivery.destination, failure)
                 with suppress(OMSRuntimeException):  # The lease expires instead.
                     lease.nack(offsets_of(delivery), None, text_of(failure))
+            else:
+                self._claimed += [message for message in messages if not self._skip_if_foreign(message)]
+
+    def _skip_if_foreign(self, message: ReceivedMessage) -> bool:
+        """Acknowledge a job that another group has sent to itself. Our own broker does not withhold all of those."""
+        if not is_for_another(message.record.properties or {}, self._queue.name, self._queue.group_name):
+            return False
+
+        self._has_skipped = True
+        with suppress(OMSRuntimeException):  # It is delivered and skipped again.
+            message.lease.ack_one(message.leased_offset)
+        return True
 
     async def wait_for_cancellation(self, timeout: float) -> bool:
         """See `JobSubscription.wait_for_cancellation`."""

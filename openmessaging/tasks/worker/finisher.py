@@ -117,6 +117,7 @@ class Finisher:
 
         if changes is None:
             changes = self._next_steps(job, outcome)
+        changes = await self._services.peers.address(changes)
         if not self.has_called_task:
             outcome = replace(outcome, skipped=True)
 

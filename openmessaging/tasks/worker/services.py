@@ -17,6 +17,7 @@ from openmessaging.tasks.worker.held import HeldDeliveries
 from openmessaging.tasks.worker.log import JobLog
 from openmessaging.tasks.worker.metrics import JobMetrics
 from openmessaging.tasks.worker.outages import Outages
+from openmessaging.tasks.worker.peers import Peers
 from openmessaging.tasks.worker.slots import AttemptSlots
 from openmessaging.tasks.worker.successors import Successors
 from openmessaging.tasks.workflow import Workflow
@@ -43,6 +44,7 @@ class WorkerServices:
     runs: Runs | None
     held: HeldDeliveries
     slots: AttemptSlots
+    peers: Peers
     successors: Successors
     log: JobLog
     metrics: JobMetrics

@@ -41,6 +41,7 @@ from openmessaging.tasks.worker.held import HeldDeliveries
 from openmessaging.tasks.worker.log import JobLog
 from openmessaging.tasks.worker.metrics import JobMetrics, TaskStats
 from openmessaging.tasks.worker.outages import Outages
+from openmessaging.tasks.worker.peers import Peers
 from openmessaging.tasks.worker.services import WorkerServices
 from openmessaging.tasks.worker.slots import AttemptSlots
 from openmessaging.tasks.worker.successors import Successors
@@ -330,6 +331,7 @@ class Worker(Consumer):
             runs=self._subscription.runs,
             held=HeldDeliveries(),
             slots=AttemptSlots(self._share, self._gathering, self._wake),
+            peers=Peers(self._access_point, store, self._queue),
             successors=Successors(),
             log=JobLog(self._queue, intervals.log_summary),
             metrics=self._metrics,

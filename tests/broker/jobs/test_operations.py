@@ -6,8 +6,9 @@ import pytest
 from msgspec.structs import replace
 
 from openmessaging.broker.maintenance.counters import GroupCounters
+from openmessaging.model.dead_letter import only_for
 from openmessaging.model.errors import OMSRuntimeException
-from openmessaging.model.jobs.call import JOIN, job_id_of
+from openmessaging.model.jobs.call import JOIN, REQUEUES, job_id_of
 from openmessaging.model.jobs.operations import FinishedJob, JobConditions
 from openmessaging.model.jobs.records import LOCK_SECONDS, outcome_record, waiting_key
 from openmessaging.model.jobs.types import EXPIRED, LOST, EncodedValue, JobHeartbeat, JobOutcome, JobState
@@ -26,6 +27,7 @@ from tests.broker.jobs.client import (
     NOTES,
     QUEUE,
     RETRYING,
+    Jobs,
     call,
 )
 from tests.broker.stores import CountingDisk, simulated
@@ -332,3 +334,17 @@ async def test_results_leave_the_room_that_a_purge_needs(open_jobs):
     for _ in range(3):
         jobs.maintain()
     await jobs.send("again", body=bytes(20_000))
+
+
+@pytest.mark.parametrize("mark", [only_for(QUEUE, GROUP), {REQUEUES: 1}], ids=["marked", "copy-of-0.5.0"])
+async def test_what_a_worker_sends_to_its_own_group_is_never_delivered_to_another(jobs, mark):
+    other = await Jobs(jobs.driver, jobs.clock).create("other")
+    await jobs.send("first")
+
+    own = call("own")
+    own.properties |= mark
+    await jobs.finish(await jobs.start(), DONE, jobs.batch(own), jobs.batch(call("for-all")))
+
+    assert await jobs.counts("other") == {"waiting": 2}
+    assert [claim.job_id for claim in await other.claim(9)] == ["first", "for-all"]
+    assert [claim.job_id for claim in await jobs.claim(9)] == ["own", "for-all"]

@@ -111,11 +111,12 @@ class Mover:
         due = due_ms(headers.get("bornTimestamp", 0), headers) if headers.get("delayTime") else 0
         if feed.queue.endswith(WAITING_SIDE):  # Its retries only count down the delay.
             partition = str(properties.pop(_WAITING_NOTE, "")).rpartition(" ")[2]
+            dead_letter.restore_group(properties, self._queue)
             options = {"due_ms": due, "partition": int(partition) if partition.isdecimal() else 0}
         else:
             options = {"due_ms": max(due, retry_ms), "partition": feed.partition, "attempts": attempts}
             if has_other_groups and dead_letter.ONLY_FOR not in properties:  # They read the side queue themselves.
-                properties |= {dead_letter.ONLY_FOR: self._group, dead_letter.ONLY_IN: self._queue}
+                properties |= dead_letter.only_for(self._queue, self._group)
 
         given = {name: value for name, value in options.items() if value}
         return Write("message", prefix, to_entry(record)[1:], self._queue, options=given)

@@ -160,7 +160,7 @@ class Scan:
         if is_final or self._state in (JobState.DONE, JobState.RUNNING, JobState.RETRYING):
             notes = queue = None
         self._notes = Tail(jobs.state_driver, notes, _note)
-        self._backlog = Tail(driver, queue, self._unexpired, 0, self._floors)
+        self._backlog = Tail(driver, queue, self._queued_copy, 0, self._floors)
         self._letters = Tail(driver, letters, _copy, since_ms)
         self._states = Tail(jobs.state_driver, states, _record, since_ms)
         if states is not None:
@@ -322,7 +322,10 @@ class Scan:
         state = JobState.CANCELLED if job_id in self._jobs.cancellations.ids else JobState.WAITING
         return replace(JobRow(job_id, state, task, since_ms), due_ms=due_ms or None)
 
-    def _unexpired(self, message: Message) -> _Copy | None:
+    def _queued_copy(self, message: Message) -> _Copy | None:
+        if dead_letter.is_for_another(message.record.properties or {}, self._jobs.queue, self._jobs.group):
+            return None
+
         expires_ms = message.get_header("expireTime")
         return None if expires_ms and stored_ms(message) <= expires_ms <= self._now_ms else _copy(message)
 

@@ -272,7 +272,7 @@ class JobLookup:
             letter = (await letters.entries(partition, start, end, self._since_ms())).get(job_id)
             if letter is None or (entry is not None and letter.redrives < entry.redrives):
                 continue
-            # A copy in the queue may also be one that was sent back for another group.
+            # A copy in the queue may also be one that our own broker has sent back for another group.
             if info and REDRIVING in info.groups and (redriven := await self._waiting(job_id, letter.redrives + 1)):
                 return redriven
             if keep and letter.stored_ms + keep * 1000 <= now_ms():
@@ -390,6 +390,9 @@ class JobLookup:
         return now_ms() - int(retention * 1000) if retention else 0
 
     def _take_message(self, entries: dict[str, RecordedState], message: Message) -> None:
+        if dead_letter.is_for_another(message.record.properties or {}, self.queue, self.group):
+            return
+
         at_ms = stored_ms(message)
         expires_ms = message.get_header("expireTime") or 0
         until_ms = expires_ms if expires_ms >= at_ms else 0
