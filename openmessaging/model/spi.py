@@ -393,13 +393,6 @@ class SubscriptionDefaults(Protocol):
         """Keep the next `flush` from raising for settlements that have failed already, and were logged."""
         return
 
-    async def has_earlier_members(self) -> bool:
-        """Whether the group may have a consumer of release 0.5.0 or earlier. It is cheap enough for every message.
-
-        A driver that looks at the group's members returns True while it cannot tell. The default does not look.
-        """
-        return False
-
 
 class CoreDriver(DriverDefaults, Protocol):
     """The methods that every driver needs: sending, subscribing and closing."""

@@ -90,7 +90,6 @@ class KafkaDriver(PartialDriver):
 
     traits = Traits(
         group_offsets="assigned",
-        forgets_nack_delays=True,
         max_first_offset=0,
         store_times="indexed",  # Producers set them.
         counts_uncommitted=True,

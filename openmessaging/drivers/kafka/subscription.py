@@ -42,10 +42,6 @@ class KafkaSubscription(ForeignSubscription):
         """Have `callback` release the waiting messages of partitions that go to another consumer."""
         self._on_revoke = callback
 
-    async def has_earlier_members(self) -> bool:
-        """Whether the group may have a member of release 0.5.0 or earlier, or of another client."""
-        return await self.member.has_earlier_members()
-
     def _give_up(self, partitions: frozenset[int]) -> None:
         self._on_revoke(partitions)
         if leaving := [each for each in self._ready if each.receipt.leaving]:

@@ -18,7 +18,7 @@ from openmessaging.drivers.partial import Outcome, PartialDriver, check_spec, cl
 from openmessaging.model.batch import encode_own
 from openmessaging.model.errors import Code, OMSRuntimeException, error, unsupported
 from openmessaging.model.message import Record
-from openmessaging.model.spi import Capability, OutgoingBatch, SubscriptionSpec, Traits
+from openmessaging.model.spi import Capability, OutgoingBatch, SubscriptionSpec
 
 SENDER_EXPIRY_S = 300
 """The session expiry of the publishing connection."""
@@ -34,7 +34,6 @@ PACKET_OVERHEAD = 1_000
 class MqttDriver(PartialDriver):
     """A driver with one connection for publishing and one per subscription. `timeout`: the send timeout in seconds."""
 
-    traits = Traits(forgets_nack_delays=True)
     capabilities = frozenset(
         {
             Capability.LEASE,

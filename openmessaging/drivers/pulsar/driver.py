@@ -50,7 +50,6 @@ class PulsarDriver(PartialDriver):
 
     traits = Traits(
         counts_retries_in_flight=True,
-        forgets_nack_delays=True,
         offsets="sparse",
         max_first_offset=None,
         retention="groups",
