@@ -31,9 +31,18 @@ async def take_unique_lock(lookup: JobLookup, lock: str) -> str | None:
         return holder
 
     locks = list(await lookup.notes.put(lock))
-    if holder := await _first_holder(lookup, locks[: locks.index(lock)]):
+    place = locks.index(lock)
+    moved_behind = [later for later in locks[place + 1 :] if await _was_written_again(lookup, later)]
+
+    if holder := await _first_holder(lookup, locks[:place] + moved_behind):
         await lookup.notes.delete(lock)
     return holder
+
+
+async def _was_written_again(lookup: JobLookup, lock: str) -> bool:
+    """Whether a sender has won with this lock, and then added the id of its delayed message to it."""
+    note = await lookup.notes.get(lock)
+    return note is not None and "message_id" in msgspec.json.decode(note.data)
 
 
 async def _first_holder(lookup: JobLookup, locks: list[str]) -> str | None:

@@ -63,8 +63,6 @@ class Records:
         self._recent.move_to_end(job_id)
         if len(self._recent) > _RECENT_JOBS:
             self._recent.popitem(last=False)
-
-        self._note_settings(await self._keyed.describe())
         return self._unless_expired(history.job)
 
     async def last_read(self, job_id: str) -> RecordedJob | None:
@@ -103,7 +101,11 @@ class Records:
                 history = _NO_HISTORY
                 messages = await self._keyed.messages(job_id)
 
-        return None if messages is None else history.followed_by(messages)
+        if messages is None:
+            return None
+
+        self._note_settings(await self._keyed.describe())
+        return history.followed_by(messages, self.retention)
 
     async def _read(self, wanted: list[tuple[str, int]]) -> list[RecordedJob | None]:
         info = await outline(self._driver, self.queue)
@@ -132,13 +134,15 @@ class _History(NamedTuple):
         """Whether this is its last record."""
         return (message.offset, message.message_id) == (self.offset, self.message_id)
 
-    def followed_by(self, messages: list[Message]) -> _History:
-        """Return the history after some more records."""
+    def followed_by(self, messages: list[Message], retention: float) -> _History:
+        """Return the history after some more records. One that comes after the job has expired begins a new job."""
         if not messages:
             return self
 
         job = self.job
         for message in messages:
+            if job is not None and 0 < retention * 1000 < stored_ms(message) - job.stored_ms:
+                job = None
             job = with_record(job, message) or job
         return _History(job, messages[-1].offset or 0, messages[-1].message_id)
 
