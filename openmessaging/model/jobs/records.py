@@ -250,6 +250,16 @@ def counted_attempts(record: Report | RecordedState) -> int:
     return max(record.attempt - 1, 0) if record.state is JobState.WAITING else record.attempt
 
 
+def attempts_before_death(record: Report | RecordedState | None, redrives: int, deliveries: int) -> int:
+    """Return how many attempts a job with a dead letter has used. `redrives` and `deliveries` are those of the letter.
+
+    The broker also counts deliveries that were only held, so the record of the failure is preferred.
+    """
+    if record is None or record.state is not JobState.FAILED or record.redrives != redrives:
+        return deliveries
+    return record.attempt or deliveries
+
+
 def current_state(old: RecordedState | None, new: RecordedState) -> RecordedState:
     """Choose between a job's state and that of its next record.
 

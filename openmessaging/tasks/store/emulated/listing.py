@@ -26,6 +26,7 @@ from openmessaging.model.jobs.records import (
     RecordedState,
     Report,
     apply_report,
+    attempts_before_death,
     counted_attempts,
     current_state,
     report_of,
@@ -292,7 +293,8 @@ class Scan:
         if last and last.report.state is JobState.FAILED and last.report.redrives == letter.redrives:
             since_ms = min(since_ms, last.entry.stored_ms)
 
-        job = JobRow(letter.id, JobState.FAILED, task, since_ms, letter.attempt)
+        attempts = attempts_before_death(last.report if last else None, letter.redrives, letter.attempt)
+        job = JobRow(letter.id, JobState.FAILED, task, since_ms, attempts)
         return replace(job, worker=began.report.worker if began else None, error=letter.error)
 
     def _queued(self, message: _Copy) -> JobRow | None:

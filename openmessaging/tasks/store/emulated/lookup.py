@@ -27,6 +27,7 @@ from openmessaging.model.jobs.records import (
     Report,
     add_history,
     add_message,
+    attempts_before_death,
     counted_attempts,
     new_record,
     report_of,
@@ -279,7 +280,8 @@ class JobLookup:
                 return JobRecord(job_id, JobState.UNKNOWN)
             if message := await letters.message(partition, letter.offset, job_id):
                 reason = str(message.properties.get(f"{dead_letter.PREFIX}reason", ""))
-                return JobRecord(job_id, JobState.FAILED, letter.attempt, error=reason)
+                attempts = attempts_before_death(entry, letter.redrives, letter.attempt)
+                return JobRecord(job_id, JobState.FAILED, attempts, error=reason)
         return None
 
     async def _dead_letters(self) -> Index[RecordedState]:
