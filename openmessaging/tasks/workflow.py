@@ -135,6 +135,8 @@ class Workflow:
         """Add the job of a step. It carries `then`, the steps that follow it."""
         queue = self._full_name(step.queue)
         call = replace(step.call, then=then) if then else step.call
+        if step.on_failure:
+            call = replace(call, is_handler=True)
         if step.takes_result:
             call = _with_outcome(call, previous)
         if step.delay:

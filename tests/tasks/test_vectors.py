@@ -11,11 +11,13 @@ from pathlib import Path
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
+import msgspec
 import pytest
 
 import openmessaging as oms
 from openmessaging.jobs import current_job, group
 from openmessaging.model.jobs.call import GroupStep, JoinStep, TaskCall, TaskStep
+from openmessaging.model.jobs.ownership import apply_record
 from openmessaging.model.jobs.records import RecordedState, Report, current_state, report_of
 from openmessaging.model.message import partition_of_key
 from openmessaging.tasks.arguments import values
@@ -192,6 +194,17 @@ def test_the_newer_vectors_only_add_a_field(older, newer, part, field):
     for vector in vectors:
         vector[part].pop(field, None)
     assert vectors == VECTORS[older]
+
+
+@each_of("owners")
+def test_owners(vector):
+    job = None
+    for offset, event in enumerate(vector["records"]):
+        after = apply_record(job, msgspec.convert(event["record"], Report), offset, event["at_ms"])
+        assert (after is not None) == event["counts"], event
+        job = after or job
+
+    assert job.owner.run == vector["owner"]
 
 
 @each_of("histories")

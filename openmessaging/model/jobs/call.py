@@ -100,6 +100,8 @@ class TaskCall(msgspec.Struct, frozen=True, omit_defaults=True):
     """Set if the job is debounced."""
     part_of: str = ""
     """The id of the job's chain or group. `Task.handle` uses it to find the chains that a task is part of."""
+    is_handler: bool = False
+    """Whether the job is a failure handler. Like any step, it is sent again after a crash, so its start is checked."""
 
 
 class TaskStep(msgspec.Struct, frozen=True, omit_defaults=True, tag="run", tag_field="step"):

@@ -62,7 +62,8 @@ class Admission:
         has_come_before = job.attempt > 1 or job.redrives > 0 or self._runs.has(job.id)
         if not has_come_before:
             # If it is a duplicate after all, its first record does not count, and it comes back as a later delivery.
-            self._begin_run(job, is_suspect=bool(job.call.then or job.call.notes))
+            is_step_or_unique = bool(job.call.then or job.call.notes or job.call.is_handler)
+            self._begin_run(job, is_suspect=is_step_or_unique)
             return True
 
         verdict, owner = await self._await_verdict(job)
