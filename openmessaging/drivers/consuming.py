@@ -17,8 +17,7 @@ import secrets
 import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
-from enum import Enum
+from contextlib import contextmanager
 from functools import partial
 from itertools import accumulate, groupby, islice
 from operator import attrgetter
@@ -26,10 +25,14 @@ from typing import Any, Protocol
 
 import msgspec
 
-from openmessaging.drivers.connecting import RECONNECT_TIMEOUT
 from openmessaging.drivers.dead_letters import UnstoredLetters
-from openmessaging.drivers.mapping import is_expired, packed
+from openmessaging.drivers.key_order import KeyOrder as KeyOrder
+from openmessaging.drivers.mapping import packed
 from openmessaging.drivers.partial import unexpected
+from openmessaging.drivers.pushed import PAUSE_AFTER as PAUSE_AFTER
+from openmessaging.drivers.pushed import RELEASE_AFTER as RELEASE_AFTER
+from openmessaging.drivers.pushed import PushedSource as PushedSource
+from openmessaging.drivers.settling import Action, Lease, Settlement, SettlementQueue
 from openmessaging.model import dead_letter
 from openmessaging.model.driver.losses import delivery_lost
 from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, error, unsupported
@@ -50,14 +53,6 @@ emulation of priorities uses the higher bits."""
 
 _PREFETCH_MIN, _PREFETCH_AFTER = 100, 3
 """Prefetching starts after `_PREFETCH_AFTER` consecutive full pulls of at least `_PREFETCH_MIN` messages each."""
-_CONFIRM_WITHIN = 1.0
-"""Seconds by which the system's confirmation of an extension may come after the end of the lease."""
-_REQUEST_AGAIN_AFTER = 1.0
-"""Seconds until a pull tries again to reach a broker that pushes messages."""
-PAUSE_AFTER = 0.02
-"""Seconds without a pull after which a `PushedSource` stops the broker from pushing."""
-RELEASE_AFTER = 1.0
-"""Seconds without a pull after which it releases its buffered messages."""
 
 
 class Received(msgspec.Struct, eq=False):
@@ -95,6 +90,9 @@ class Source(Protocol):
     If it can learn that the system has taken messages back, it has a method `report_losses_to(callback)`. It then calls
     `callback` with a function that returns True for each such message. It may still be asked to acknowledge or release
     those, which must do no harm.
+
+    Its settlements are made one at a time, in order. If a nack or a dead letter may have to wait for a publication, it
+    sets `publishes_to_settle = True`. Acknowledgements and extensions then run beside those, and overtake them.
     """
 
     async def pull(self, maximum: int, wait: float) -> Sequence[Received]:
@@ -131,45 +129,6 @@ DeadLetter = Callable[[str, list[Record]], Awaitable[None]]
 """Stores dead letters durably in a queue (full name), creating the queue if needed."""
 Bury = DeadLetter
 """The name of `DeadLetter` up to 0.2, for drivers that import it."""
-
-
-class _Lease(msgspec.Struct, eq=False):
-    id: int
-    left: dict[int, Received]
-    """The messages that are still held, by their numbers."""
-    deadline: float
-    hidden_until: float
-    """When the system redelivers the messages, by the last extension that it has confirmed; infinite for never."""
-    siblings: Sequence[int] = ()
-    """The ids of all leases of its fetch, if that has several. They are extended together."""
-    lost: dict[int, Received] = {}
-    """The messages that the system has taken back, and that the consumer has not tried to settle."""
-    revoked: set[int] | None = None
-    """Numbers of the messages that the system reassigned to another consumer."""
-    commits: int = 0
-    """The commits under way that have taken messages out of `left`. The lease can be extended until they end."""
-
-    @property
-    def next_check(self) -> float:
-        """The time at which it expires, or at which its messages count as lost."""
-        return min(self.deadline, self.hidden_until + _CONFIRM_WITHIN)
-
-
-class _Action(Enum):
-    ACK = 0
-    NACK = 1
-    RELEASE = 2
-    REJECT = 3
-    EXTEND = 4
-
-
-class _Settlement(msgspec.Struct, eq=False):
-    action: _Action
-    messages: list[Received]
-    delay: float = 0.0
-    reason: str = ""
-    leases: Sequence[_Lease] = ()
-    """The leases that an extension is for."""
 
 
 class ForeignSubscription(SubscriptionDefaults):
@@ -224,11 +183,12 @@ class ForeignSubscription(SubscriptionDefaults):
         """The number of consecutive full pulls."""
         self._ready: deque[Received] = deque()
         """Messages pulled but not yet leased."""
-        self._leases: dict[int, _Lease] = {}
+        self._leases: dict[int, Lease] = {}
         self._next_lease = 1 + secrets.randbits(_FIRST_LEASE_BITS)
         self._next_number = _FIRST_NUMBER
-        self._settlements: list[_Settlement] = []
-        self._settling: asyncio.Task[None] | None = None
+        self._settlements = self._publishing = SettlementQueue(self._try_to_settle)
+        if getattr(source, "publishes_to_settle", False):
+            self._publishing = SettlementQueue(self._try_to_settle)
         self._failure: OMSRuntimeException | None = None
         self._expiry: asyncio.Task[None] | None = None
         self._closed = False
@@ -244,7 +204,7 @@ class ForeignSubscription(SubscriptionDefaults):
         self._unstored: UnstoredLetters[Received] = UnstoredLetters(
             self.dead_letter_queue,
             self._store_dead_letters,
-            partial(self._enqueue, _Action.ACK),
+            partial(self._enqueue, Action.ACK),
             lambda messages: source.extend(messages, lease),
             lease,
         )
@@ -281,7 +241,7 @@ class ForeignSubscription(SubscriptionDefaults):
         if self._prefetching or not self._closed:
             self._buffer(pulled)
         elif not self._is_source_closed:  # `close` is waiting for settlements, and so waits for this one too.
-            self._enqueue(_Action.RELEASE, list(pulled))
+            self._enqueue(Action.RELEASE, list(pulled))
 
     def _buffer(self, pulled: Sequence[Received]) -> None:
         """Buffer pulled messages. Dead-letter those that used up their deliveries unsettled, typically by crashing
@@ -303,8 +263,8 @@ class ForeignSubscription(SubscriptionDefaults):
                 del properties[dead_letter.ONLY_FOR]
                 properties.pop(dead_letter.ONLY_IN, None)
             self._ready.append(message)
-        self._enqueue(_Action.REJECT, exhausted, reason=f"its lease ended {last} times")
-        self._enqueue(_Action.ACK, skipped)
+        self._enqueue(Action.REJECT, exhausted, reason=f"its lease ended {last} times")
+        self._enqueue(Action.ACK, skipped)
         self._schedule_expiry()
 
     def _deliver(self, max_messages: int, max_bytes: int) -> list[Delivery]:
@@ -345,7 +305,7 @@ class ForeignSubscription(SubscriptionDefaults):
         lease_id, self._next_lease = self._next_lease, self._next_lease + 1
         number, self._next_number = self._next_number, self._next_number + len(taken)
         hidden_until = deadline if self._redelivers else math.inf
-        self._leases[lease_id] = _Lease(lease_id, dict(enumerate(taken, number)), deadline, hidden_until, siblings)
+        self._leases[lease_id] = Lease(lease_id, dict(enumerate(taken, number)), deadline, hidden_until, siblings)
         self._schedule_expiry()
         now_ms = time.time_ns() // 1_000_000
         deadline_ms = now_ms + int((deadline - self._loop.time()) * 1000)
@@ -360,9 +320,9 @@ class ForeignSubscription(SubscriptionDefaults):
     def ack(self, lease_id: int, offsets: Sequence[int] | None) -> None:
         """Acknowledge the given offsets of a lease, or all of them for None. `flush` waits for the system."""
         lease = self._active_lease(lease_id)
-        self._enqueue(_Action.ACK, self._remove(lease, offsets))
+        self._enqueue(Action.ACK, self._remove(lease, offsets))
         if lease.lost:
-            self._refuse_lost(lease, offsets, _Action.ACK)
+            self._refuse_lost(lease, offsets, Action.ACK)
 
     def nack(self, lease_id: int, offsets: Sequence[int] | None, delay: float | None, reason: str) -> None:
         """Have messages delivered again after `delay` seconds, or after the group's back-off for None.
@@ -378,22 +338,22 @@ class ForeignSubscription(SubscriptionDefaults):
             groups.setdefault(message.attempt, []).append(message)
         for attempt, messages in groups.items():
             if attempt >= backoff.max_delivery:
-                self._enqueue(_Action.REJECT, messages, reason=reason)
+                self._enqueue(Action.REJECT, messages, reason=reason)
             else:
                 jitter = random.random()  # noqa: S311 - jitter
-                self._enqueue(_Action.NACK, messages, backoff.delay(attempt, jitter) if delay is None else delay)
-        self._refuse_lost(lease, offsets, _Action.RELEASE)
+                self._enqueue(Action.NACK, messages, backoff.delay(attempt, jitter) if delay is None else delay)
+        self._refuse_lost(lease, offsets, Action.RELEASE)
 
     def reject(self, lease_id: int, offsets: Sequence[int] | None, reason: str) -> None:
         """Dead-letter messages now."""
         lease = self._active_lease(lease_id)
-        self._enqueue(_Action.REJECT, self._remove(lease, offsets), reason=reason)
-        self._refuse_lost(lease, offsets, _Action.RELEASE)
+        self._enqueue(Action.REJECT, self._remove(lease, offsets), reason=reason)
+        self._refuse_lost(lease, offsets, Action.RELEASE)
 
     def release(self, lease_id: int, offsets: Sequence[int] | None) -> None:
         """Release unprocessed messages without counting the attempt."""
         lease = self._active_lease(lease_id)
-        self._enqueue(_Action.RELEASE, self._remove(lease, offsets))
+        self._enqueue(Action.RELEASE, self._remove(lease, offsets))
         self._let_go(self._remove_lost(lease, offsets))
 
     def extend(self, lease_id: int, invisible_time: float) -> int:
@@ -406,7 +366,7 @@ class ForeignSubscription(SubscriptionDefaults):
             lease.deadline = now + invisible_time
 
         messages = [message for lease in leases for message in lease.left.values()]
-        self._enqueue(_Action.EXTEND, messages, invisible_time, leases=leases)
+        self._enqueue(Action.EXTEND, messages, invisible_time, leases=leases)
         self._schedule_expiry()
 
         # A lost lease is extended too, so that its late settlement is not mistaken for one after its deadline.
@@ -454,7 +414,7 @@ class ForeignSubscription(SubscriptionDefaults):
             lease.commits -= 1
             self._drop_if_empty(lease)
 
-    def _drop_if_empty(self, lease: _Lease) -> None:
+    def _drop_if_empty(self, lease: Lease) -> None:
         if not lease.left and not lease.lost and not lease.commits:
             self._leases.pop(lease.id, None)
 
@@ -462,7 +422,7 @@ class ForeignSubscription(SubscriptionDefaults):
         """Raise `OMSUnsupportException`. On these systems, a redrive sends a dead letter and then acknowledges it."""
         raise unsupported("redrive", next_step="Use a system that has the capability `redrive`")
 
-    def _active_lease(self, lease_id: int) -> _Lease:
+    def _active_lease(self, lease_id: int) -> Lease:
         lease = self._leases.get(lease_id)
         if lease is None or lease.deadline <= self._loop.time():
             reason = f"lease {lease_id} of group {self._spec.group} is over"
@@ -509,7 +469,7 @@ class ForeignSubscription(SubscriptionDefaults):
             self._ready = deque(message for message in self._ready if not gone(message))
         return dropped + self._unstored.drop(gone)
 
-    def _take_from_leases(self, gone: Gone) -> list[tuple[_Lease, dict[int, Received]]]:
+    def _take_from_leases(self, gone: Gone) -> list[tuple[Lease, dict[int, Received]]]:
         """Take lost messages out of their leases, and report the leases that hold no others."""
         found = []
         for lease in self._leases.values():
@@ -521,19 +481,19 @@ class ForeignSubscription(SubscriptionDefaults):
         self._report_lost([lease.id for lease, _ in found if not lease.left])
         return found
 
-    def _refuse_lost(self, lease: _Lease, offsets: Sequence[int] | None, action: _Action) -> None:
+    def _refuse_lost(self, lease: Lease, offsets: Sequence[int] | None, action: Action) -> None:
         """Raise `DeliveryLost` if a settlement names lost messages."""
         lost = self._remove_lost(lease, offsets)
         if not lost:
             return
 
-        if action is _Action.ACK:  # Some systems still accept it. On the others, `flush` says that it came too late.
-            self._enqueue(_Action.ACK, lost)
+        if action is Action.ACK:  # Some systems still accept it. On the others, `flush` says that it came too late.
+            self._enqueue(Action.ACK, lost)
         else:
             self._let_go(lost)
         raise delivery_lost(lease.id, self._spec.group)
 
-    def _remove_lost(self, lease: _Lease, offsets: Sequence[int] | None) -> list[Received]:
+    def _remove_lost(self, lease: Lease, offsets: Sequence[int] | None) -> list[Received]:
         numbers = list(lease.lost) if offsets is None else offsets
         lost = [lease.lost.pop(number) for number in numbers if number in lease.lost]
         self._drop_if_empty(lease)
@@ -542,9 +502,9 @@ class ForeignSubscription(SubscriptionDefaults):
     def _let_go(self, lost: list[Received]) -> None:
         """Have the source forget lost messages, if it keeps each message until that is settled."""
         if not self._redelivers:
-            self._enqueue(_Action.RELEASE, lost)
+            self._enqueue(Action.RELEASE, lost)
 
-    def _remove(self, lease: _Lease, offsets: Sequence[int] | None) -> list[Received]:
+    def _remove(self, lease: Lease, offsets: Sequence[int] | None) -> list[Received]:
         """Remove messages from a lease, skipping offsets that are already settled or lost."""
         if lease.revoked and (offsets is None or not lease.revoked.isdisjoint(offsets)):
             reason = f"messages of lease {lease.id} went to another consumer of group {self._spec.group}"
@@ -568,52 +528,41 @@ class ForeignSubscription(SubscriptionDefaults):
 
     def _enqueue(
         self,
-        action: _Action,
+        action: Action,
         messages: list[Received],
         delay: float = 0.0,
         reason: str = "",
-        leases: Sequence[_Lease] = (),
+        leases: Sequence[Lease] = (),
     ) -> None:
-        if not messages:
-            return
-        last = self._settlements[-1] if self._settlements else None
-        if last is not None and last.action is action is _Action.ACK:
-            last.messages += messages
-            return
-        self._settlements.append(_Settlement(action, messages, delay, reason, leases))
-        if self._settling is None:
-            self._settling = self._loop.create_task(self._settle_all())
+        if messages:
+            queue = self._settlements if action is Action.ACK or action is Action.EXTEND else self._publishing
+            queue.add(Settlement(action, messages, delay, reason, leases))
 
-    async def _settle_all(self) -> None:
+    async def _try_to_settle(self, step: Settlement) -> None:
+        """Make a settlement, and keep its error for `flush`."""
         try:
-            while self._settlements:
-                steps, self._settlements = self._settlements, []
-                for step in steps:
-                    try:
-                        await self._settle(step)
-                    except Exception as cause:
-                        failure = unexpected(cause)
-                        if self._failure is None:
-                            text = "messages of %s will be redelivered to the group %s: %s"
-                            logger.warning(text, self._spec.destination, self._spec.group, failure)
-                            self._failure = failure
-        finally:
-            self._settling = None
+            await self._settle(step)
+        except Exception as cause:
+            failure = unexpected(cause)
+            if self._failure is None:
+                text = "messages of %s will be redelivered to the group %s: %s"
+                logger.warning(text, self._spec.destination, self._spec.group, failure)
+                self._failure = failure
 
-    async def _settle(self, step: _Settlement) -> None:
+    async def _settle(self, step: Settlement) -> None:
         source, messages = self._source, step.messages
         match step.action:
-            case _Action.ACK:
+            case Action.ACK:
                 await source.acknowledge(messages)
-            case _Action.NACK:
+            case Action.NACK:
                 await self._nack(messages, step.delay, True)
-            case _Action.RELEASE:
+            case Action.RELEASE:
                 await self._nack(messages, 0.0, False)
-            case _Action.EXTEND:
+            case Action.EXTEND:
                 await self._extend(step)
-            case _Action.REJECT if self._reject is not None:
+            case Action.REJECT if self._reject is not None:
                 await self._reject(messages)
-            case _Action.REJECT:
+            case Action.REJECT:
                 records = [self._to_dead_letter(each, step.reason) for each in messages]
                 try:
                     await self._store_dead_letters(messages, records)
@@ -622,7 +571,7 @@ class ForeignSubscription(SubscriptionDefaults):
                 else:
                     await self._acknowledge_dead_letters(messages)
 
-    async def _extend(self, step: _Settlement) -> None:
+    async def _extend(self, step: Settlement) -> None:
         hidden_until = self._loop.time() + step.delay
         await self._source.extend(step.messages, step.delay)
         if self._redelivers:
@@ -708,16 +657,16 @@ class ForeignSubscription(SubscriptionDefaults):
         while self._ready and self._ready[0].until <= now:
             stale.append(self._ready.popleft())
         if not self._redelivers:  # their fetch was abandoned, so let another consumer have them
-            self._enqueue(_Action.RELEASE, stale)
+            self._enqueue(Action.RELEASE, stale)
 
-    def _end_lease(self, lease: _Lease) -> None:
+    def _end_lease(self, lease: Lease) -> None:
         """Have the messages of an expired lease delivered again, or dead-lettered after their last attempt."""
         del self._leases[lease.id]
         messages, lease.left = list(lease.left.values()), {}  # a commit that fails brings back only its own
         last = [each for each in messages if each.attempt >= self._spec.config.backoff.max_delivery]
-        self._enqueue(_Action.REJECT, last, reason="the lease expired")
+        self._enqueue(Action.REJECT, last, reason="the lease expired")
         if not self._redelivers:
-            self._enqueue(_Action.NACK, [each for each in messages if each not in last])
+            self._enqueue(Action.NACK, [each for each in messages if each not in last])
         self._let_go(self._remove_lost(lease, None))
 
     async def flush(self) -> None:
@@ -727,6 +676,10 @@ class ForeignSubscription(SubscriptionDefaults):
             OMSRuntimeException: The first error of a settlement since the last call.
         """
         await self._settled()
+        if self._unstored.is_system_busy:  # That may be over by now.
+            await asyncio.shield(detach("dead-letter-flush", self._unstored.try_again()))
+            await self._settled()
+
         failure, self._failure = self._failure or self._unstored.failure, None
         if failure is not None:
             raise failure
@@ -765,171 +718,13 @@ class ForeignSubscription(SubscriptionDefaults):
         if not self._redelivers:
             held += [message for lease in self._leases.values() for message in lease.left.values()]
             self._leases.clear()
-        self._enqueue(_Action.RELEASE, held)
+        self._enqueue(Action.RELEASE, held)
         await self._settled()
         unstored = self._unstored.stop()
         if not self._redelivers:  # counted, so that the next consumer dead-letters them without calling its listener
-            self._enqueue(_Action.NACK, unstored)
+            self._enqueue(Action.NACK, unstored)
             await self._settled()
 
     async def _settled(self) -> None:
-        while self._settling is not None:
-            await asyncio.wait([self._settling])
-
-
-class PushedSource:
-    """The pull loop of a `Source` whose broker pushes messages and holds them for the connection until settled.
-
-    A subclass passes incoming messages to `_deliver`, and defines `acknowledge`, `nack` and the methods that raise
-    NotImplementedError. `on_close` deletes the queues of a broadcast consumer.
-    """
-
-    def __init__(self, on_close: Callable[[], Awaitable[object]] | None) -> None:
-        self._on_close = on_close
-        self._loop = asyncio.get_running_loop()
-        self._ready: deque[Received] = deque()
-        self._wake = asyncio.Event()
-        self._pulling = asyncio.Event()
-        self._flow_lock = asyncio.Lock()
-        self._idle_task: asyncio.Task[None] | None = None
-        self._down_since: float | None = None
-        self._closed = False
-        self._report_lost: Callable[[Gone], None] = lambda _: None
-
-    def report_losses_to(self, callback: Callable[[Gone], None]) -> None:
-        """Have `callback` told which messages the broker has taken back. A subclass calls it as `_report_lost`."""
-        self._report_lost = callback
-
-    async def pull(self, maximum: int, wait: float) -> Sequence[Received]:
-        """Return messages as soon as one is available. Expired messages are dropped.
-
-        Raises:
-            OMSDestinationException: The queue was deleted (`ErrorKind.NOT_FOUND`).
-            OMSRuntimeException: The broker stays unreachable (`ErrorKind.UNAVAILABLE`).
-        """
-        deadline = self._loop.time() + wait
-        self._pulling.set()
-        if self._idle_task is not None:
-            self._idle_task.cancel()
-        try:
-            while not self._ready and not self._closed:
-                self._wake.clear()
-                await self._request(maximum, max(deadline - self._loop.time(), 0.1), no_wait=wait <= 0)
-                left = deadline - self._loop.time()
-                if self._ready or left <= 0:
-                    break
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(left if left < 1e8 else None):
-                        await self._wake.wait()
-            now_ms = time.time_ns() // 1_000_000
-            taken: list[Received] = []
-            while self._ready and len(taken) < maximum:
-                message = self._ready.popleft()
-                if "expireTime" in (message.record.headers or ()) and is_expired(message.record, now_ms):
-                    self._discard(message)
-                else:
-                    taken.append(message)
-            return taken
-        finally:
-            self._pulling.clear()
-            if not self._closed:
-                self._idle_task = supervise("idle-release", self._on_idle)
-
-    async def _request(self, maximum: int, within: float = RECONNECT_TIMEOUT, no_wait: bool = False) -> None:
-        """Call `_grant`, tolerating an unreachable broker for `RECONNECT_TIMEOUT` seconds."""
-        try:
-            if await self._grant(maximum, within, no_wait):
-                self._down_since = None
-            else:
-                self._wake.set()  # try again
-        except OMSRuntimeException as failure:
-            self._down_since = self._down_since or self._loop.time()
-            if failure.code != Code.SERVICE_NOT_AVAILABLE or self._loop.time() - self._down_since > RECONNECT_TIMEOUT:
-                raise
-            self._loop.call_later(_REQUEST_AGAIN_AFTER, self._wake.set)  # Nothing else would end a long pull's wait.
-
-    def _deliver(self, message: Received) -> None:
-        self._ready.append(message)
-        self._wake.set()
-
-    async def extend(self, messages: Sequence[Received], seconds: float) -> None:
-        """Do nothing: the broker holds the messages for this connection."""
-
-    async def close(self) -> None:
-        """End a waiting pull and detach; the broker requeues unsettled messages."""
-        self._closed = True
-        self._wake.set()
-        if self._idle_task is not None:
-            self._idle_task.cancel()
-        await self._detach()
-        if self._on_close is not None:
-            with suppress(OMSRuntimeException):
-                await self._on_close()
-
-    async def _grant(self, maximum: int, within: float, no_wait: bool) -> bool:
-        """Let the broker push `maximum` messages, reconnecting for up to `within` seconds; False if the connection
-        broke meanwhile. With `no_wait`, return only once the messages that are available now have arrived."""
-        raise NotImplementedError
-
-    def _discard(self, message: Received) -> None:
-        """Ack an expired message."""
-        raise NotImplementedError
-
-    async def _on_idle(self) -> None:
-        """Stop the flow and release buffered messages. Started after each pull, and cancelled by the next."""
-        raise NotImplementedError
-
-    async def _detach(self) -> None:
-        """Close the channel or the links."""
-        raise NotImplementedError
-
-
-class KeyOrder:
-    """Per-key ordering within one consumer: one message per key is in flight, and the rest queue behind it.
-
-    The system must route all messages of a key to the same consumer of a group.
-    """
-
-    def __init__(self) -> None:
-        self._queues: dict[str, deque[Received]] = {}
-        self.waiting = 0
-        """The number of queued messages."""
-
-    def arrive(self, message: Received) -> bool:
-        """Return True if the message can be delivered now; otherwise queue it."""
-        key = message.record.message_key
-        if key is None:
-            return True
-        queue = self._queues.get(key)
-        if queue is None:
-            self._queues[key] = deque()
-            return True
-        queue.append(message)
-        self.waiting += 1
-        return False
-
-    def done(self, message: Received) -> Received | None:
-        """Mark a message as settled and return the next one of its key, if any."""
-        key = message.record.message_key
-        queue = None if key is None else self._queues.get(key)
-        if key is None or queue is None:
-            return None
-        if not queue:
-            del self._queues[key]
-            return None
-        self.waiting -= 1
-        return queue.popleft()
-
-    def drop(self, gone: Callable[[Received], bool]) -> list[Received]:
-        """Remove and return the queued messages that match `gone`. Keys with a message in flight stay blocked."""
-        dropped: list[Received] = []
-        for key, queue in self._queues.items():
-            dropped += filter(gone, queue)
-            self._queues[key] = deque(message for message in queue if not gone(message))
-        self.waiting -= len(dropped)
-        return dropped
-
-    def clear(self) -> None:
-        """Drop all queued messages, after the broker has taken them back."""
-        self._queues.clear()
-        self.waiting = 0
+        while running := self._settlements.running or self._publishing.running:
+            await asyncio.wait([running])

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import Generic, TypeVar
 
-from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.model.errors import ErrorKind, OMSRuntimeException
 from openmessaging.model.message import Record
 from openmessaging.system.attempts import Attempts
 from openmessaging.system.supervisor import supervise
@@ -17,6 +17,8 @@ logger = logging.getLogger("openmessaging")
 M = TypeVar("M")
 MAX_WAITING = 1_000
 """The number of unstored dead letters at which their consumer stops receiving."""
+MAX_WAITING_WHILE_BUSY = 50_000
+"""The same while the system is overloaded. Receiving may be what ends that, as with an alarm of RabbitMQ."""
 MAX_PAUSE = 5.0
 """The most seconds between attempts, unless the lease is shorter."""
 
@@ -46,35 +48,42 @@ class UnstoredLetters(Generic[M]):
         self._stored = stored
         self._keep = keep
         self._pause = min(MAX_PAUSE, lease / 3)
-        self._waiting: list[tuple[M, Record]] = []
+        self._waiting: dict[M, Record] = {}
         self._retrying: asyncio.Task[None] | None = None
+        self._storing = asyncio.Lock()
         self.failure: OMSRuntimeException | None = None
         """The reason for the last refusal, while dead letters wait."""
 
     @property
     def is_full(self) -> bool:
         """Whether so many dead letters are unstored that the consumer should stop receiving."""
-        return len(self._waiting) >= MAX_WAITING
+        return len(self._waiting) >= (MAX_WAITING_WHILE_BUSY if self.is_system_busy else MAX_WAITING)
+
+    @property
+    def is_system_busy(self) -> bool:
+        """Whether the last refusal was for an overload, which ends by itself."""
+        return self.failure is not None and self.failure.kind is ErrorKind.BUSY
 
     def add(self, messages: Sequence[M], records: Sequence[Record], failure: OMSRuntimeException) -> None:
         """Keep messages whose dead letters were just refused."""
-        self._waiting += zip(messages, records, strict=True)
+        self._waiting.update(zip(messages, records, strict=True))
         self._refused(failure)
         if self._retrying is None:
             self._retrying = supervise("dead-letter-retry", self._retry)
 
     def drop(self, gone: Callable[[M], bool]) -> list[M]:
         """Forget and return the messages that went to another consumer."""
-        dropped = [message for message, _ in self._waiting if gone(message)]
-        self._waiting = [each for each in self._waiting if not gone(each[0])]
+        dropped = list(filter(gone, self._waiting))
+        for message in dropped:
+            del self._waiting[message]
         return dropped
 
     def stop(self) -> list[M]:
         """Stop retrying, and return the messages whose dead letters are still unstored."""
         if self._retrying is not None:
             self._retrying.cancel()
-        waiting, self._waiting = self._waiting, []
-        return [message for message, _ in waiting]
+        waiting, self._waiting = self._waiting, {}
+        return list(waiting)
 
     def _refused(self, failure: OMSRuntimeException) -> None:
         if self.failure is None or self.failure.code != failure.code:
@@ -85,17 +94,32 @@ class UnstoredLetters(Generic[M]):
         attempts = Attempts(first=self._pause, longest=self._pause)
         while self._waiting:
             with suppress(OMSRuntimeException):  # then the system delivers them again
-                await self._keep([message for message, _ in self._waiting])
+                await self._keep(list(self._waiting))
             await attempts.pause()
-            for letter in list(self._waiting):  # singly: one that is too large must not hold up the others
-                try:
-                    await self._store([letter[0]], [letter[1]])
-                except OMSRuntimeException as failure:
-                    self._refused(failure)
-                    self._waiting.sort(key=lambda each: each is letter)
-                    break
-                if any(each is letter for each in self._waiting):
-                    self._waiting = [each for each in self._waiting if each is not letter]
-                    self._stored([letter[0]])
+            await self.try_again()
         logger.info("no more dead letters are waiting to be stored in %s", self._queue)
         self._retrying = self.failure = None
+
+    async def try_again(self) -> None:
+        """Try to store the waiting letters now."""
+        async with self._storing:
+            await self._store_waiting()
+        if not self._waiting:
+            self.failure = None
+
+    async def _store_waiting(self) -> None:
+        """Store the letters singly until one is refused. That goes last, so that it holds up no others."""
+        for message, record in list(self._waiting.items()):
+            if message not in self._waiting:
+                continue
+
+            try:
+                await self._store([message], [record])
+            except OMSRuntimeException as failure:
+                self._refused(failure)
+                if message in self._waiting:
+                    self._waiting[message] = self._waiting.pop(message)
+                return
+
+            if self._waiting.pop(message, None) is not None:
+                self._stored([message])

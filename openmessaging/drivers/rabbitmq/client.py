@@ -172,6 +172,7 @@ class Connection(aiormq.Connection):
         self._number = 0
         self.on_blocked: Callable[[str], object] = lambda _: None
         """Called with the reason when RabbitMQ stops taking messages, such as `low on memory`."""
+        self.on_unblocked: Callable[[], object] = lambda: None
 
     async def open(self, tls: ssl.SSLContext | None) -> None:
         """Connect and log in. The socket is opened here, because aiormq would log an error for each attempt."""
@@ -204,6 +205,10 @@ class Connection(aiormq.Connection):
     async def _Connection__handle_connection_blocked(self, blocked: Any) -> None:  # noqa: N802 - aiormq's, as below
         self.on_blocked(blocked.reason)
         await super()._Connection__handle_connection_blocked(blocked)  # type: ignore[misc]
+
+    async def _Connection__handle_connection_unblocked(self, unblocked: Any) -> None:  # noqa: N802
+        self.on_unblocked()
+        await super()._Connection__handle_connection_unblocked(unblocked)  # type: ignore[misc]
 
     async def _Connection__reader(self, receiver: FrameReceiver) -> None:  # noqa: N802 - aiormq's private method
         try:

@@ -16,15 +16,18 @@ from openmessaging.drivers.mapping import unpacked
 from openmessaging.drivers.partial import Outcome, check_partition, check_spec, check_start, put_singly
 from openmessaging.drivers.rabbitmq import probes
 from openmessaging.drivers.rabbitmq.admin import Options
+from openmessaging.drivers.rabbitmq.alarms import Blocked, WaitingSends
 from openmessaging.drivers.rabbitmq.checks import RabbitmqChecks, no_groups_on_stream
 from openmessaging.drivers.rabbitmq.codec import PUBLISHED, to_native
 from openmessaging.drivers.rabbitmq.connection import Link
+from openmessaging.drivers.rabbitmq.dead_letters import LetterSender
+from openmessaging.drivers.rabbitmq.delivery_limits import COUNTS_ITSELF, outlasts_limit
 from openmessaging.drivers.rabbitmq.mailboxes import Mailboxes
 from openmessaging.drivers.rabbitmq.management import Management
 from openmessaging.drivers.rabbitmq.ordered import OrderedSource
 from openmessaging.drivers.rabbitmq.sender import Publication
 from openmessaging.drivers.rabbitmq.settings import plan_of
-from openmessaging.drivers.rabbitmq.source import ENDLESS, RabbitmqSource
+from openmessaging.drivers.rabbitmq.source import RabbitmqSource
 from openmessaging.drivers.rabbitmq.topology import DIRECT_REPLY, Layout, no_queue
 from openmessaging.model.dead_letter import ONLY_FOR, REDRIVES
 from openmessaging.model.driver.rpc import REPLY_TO, RpcMessage, ServiceInfo, no_responders
@@ -90,9 +93,16 @@ class RabbitmqDriver(RabbitmqChecks):
         if link.is_amazon_mq:  # Errors must not advise streams there.
             self.enabled_by = {Capability.PRIORITY: self.enabled_by[Capability.PRIORITY]}
         self._mailboxes = Mailboxes(link, self._sender)
+        self._letters = LetterSender(self._sender)
+        self._waiting_sends = WaitingSends(self._sender.alarm, options.timeout, super().submit)
         self._round_robin: dict[str, int] = {}
         self._synced: dict[str, tuple[Layout, bool]] = {}
         """By queue: whether it syncs before it confirms, and the layout for which that was found."""
+
+    async def close(self) -> None:
+        """Fail the sends that wait for an alarm to end, wait for the others, and disconnect."""
+        self._waiting_sends.fail_all()
+        await super().close()
 
     async def disconnect(self) -> None:
         """Disconnect."""
@@ -115,6 +125,10 @@ class RabbitmqDriver(RabbitmqChecks):
         return layout is not None and not layout.queues
 
     # ---- sending ---------------------------------------------------------------------------------------------------
+
+    def submit(self, batch: OutgoingBatch, done: Done) -> None:
+        """Queue a batch for the next `put`. During an alarm it first waits for the end of that."""
+        self._waiting_sends.submit(batch, done)
 
     async def put(self, batches: Sequence[OutgoingBatch]) -> Sequence[Outcome]:
         """Publish all messages, wait for all confirms."""
@@ -194,15 +208,12 @@ class RabbitmqDriver(RabbitmqChecks):
         else:
             joined = await self._groups.join(layout, spec.group, spec.config.start == "earliest")
             facts = await self._facts(joined.queues[0])
-        backoff = spec.config.backoff
-        if facts.delivery_limit is not None and facts.delivery_limit < backoff.max_delivery < ENDLESS:
-            backoff = replace(backoff, max_delivery=facts.delivery_limit + 1)
-            spec = replace(spec, config=replace(spec.config, backoff=backoff))
+        spec = await self._within_delivery_limit(spec, facts)
         ordered = spec.config.order == "key"
         if ordered and (problem := await self._order_problem(joined.queues[0], spec.group)):
             raise error(Code.FORBIDDEN, problem.reason, next_step=problem.next_step)
         kind = partial(OrderedSource, self._locks) if ordered else RabbitmqSource
-        source = kind(self._link, self._copier, layout, joined, facts, backoff.max_delivery, ending)
+        source = kind(self._link, self._copier, layout, joined, facts, spec.config.backoff.max_delivery, ending)
         try:
             if spec.broadcast:
                 await source.listen()
@@ -216,18 +227,35 @@ class RabbitmqDriver(RabbitmqChecks):
         reject = source.reject if self._rejects(facts) and not spec.broadcast else None
         return ForeignSubscription(source, spec, self._dead_letter, redelivers=False, reject=reject)
 
+    async def _within_delivery_limit(self, spec: SubscriptionSpec, facts: probes.Facts) -> SubscriptionSpec:
+        """Lower a group's `max_delivery`, so that a message becomes a dead letter before RabbitMQ drops it."""
+        backoff = spec.config.backoff
+        if facts.delivery_limit is None or not outlasts_limit(facts, backoff.max_delivery):
+            return spec
+
+        # A job's delivery may be held through any number of timeouts, so it is republished before the limit instead.
+        if backoff.max_delivery == COUNTS_ITSELF and await probes.may_write(self._link, ""):
+            return spec
+
+        backoff = replace(backoff, max_delivery=facts.delivery_limit + 1)
+        return replace(spec, config=replace(spec.config, backoff=backoff))
+
     async def _dead_letter(self, queue: str, records: list[Record]) -> None:
         layout = await self._layout(queue, 1)
         now_ms = time.time_ns() // 1_000_000
-        publications = []
+        letters = []
         for record in records:
             headers = {name: value for name, value in (record.headers or {}).items() if name != "expireTime"}
             kept = Record(record.data, record.message_key, dict(record.properties or {}), headers)
             address = layout.address(0, Record(b"") if layout.queues else kept)
-            publications.append(self._publication(address, kept, now_ms))
-        for failure in filter(None, await self._sender.publish(publications)):
-            self._topology.forget(queue)
-            raise failure
+            letters.append((record, self._publication(address, kept, now_ms)))
+
+        try:
+            await self._letters.store(letters)
+        except OMSRuntimeException as failure:
+            if not isinstance(failure, Blocked):
+                self._topology.forget(queue)
+            raise
 
     # ---- reading by offset -----------------------------------------------------------------------------------------
 

@@ -73,9 +73,18 @@ class Locks:
             asking.cancel()
 
     async def _rejects(self, queue: str) -> bool:
-        if not self._may_send:
+        alarm = self._sender.alarm
+        if not self._may_send or alarm.is_on:
             return False
-        (failure,) = await self._sender.publish([Publication("", queue, Properties(), b"")])
+
+        sending = asyncio.ensure_future(self._sender.publish([Publication("", queue, Properties(), b"")]))
+        try:
+            if not await alarm.wait_unless_raised(sending):
+                return False
+        finally:
+            sending.cancel()
+
+        (failure,) = sending.result()
         self._may_send = not isinstance(failure, OMSSecurityException)
         return is_rejection(failure)
 

@@ -8,14 +8,16 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any
 
 from openmessaging.drivers.consuming import KeyOrder, Received
+from openmessaging.drivers.rabbitmq.deliveries import Consumer, Deliveries, Receipt, is_held
 from openmessaging.drivers.rabbitmq.locks import Lock, Locks
-from openmessaging.drivers.rabbitmq.source import RabbitmqSource, Receipt, _Consumer
+from openmessaging.drivers.rabbitmq.source import RabbitmqSource
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.system.supervisor import supervise
 
@@ -26,6 +28,8 @@ KEY_ORDER = "__key-order"
 WINDOW = 2_000
 """The minimum prefetch count per partition; most of these messages wait behind earlier ones of their keys. It never
 changes: the messages of a consumer that was replaced would not come back in order if its node died."""
+_RENEW_AFTER = 18
+"""Just below RabbitMQ's default delivery limit of 20, because a republished message loses its position."""
 _LOOK_EVERY = 0.25
 """Seconds between checks of a queue that another consumer reads."""
 _TRY_EVERY = 5.0
@@ -38,9 +42,6 @@ or is on a dead node: a quorum queue requeues its messages then, but goes on cou
 class OrderedSource(RabbitmqSource):
     """A source for a group with `order="key"`."""
 
-    renew_after = 18
-    """Just below RabbitMQ's default delivery limit of 20, because a republished message loses its position."""
-
     def __init__(self, locks: Locks, *arguments: Any) -> None:
         self._order = KeyOrder()
         self._out: set[Received] = set()
@@ -48,6 +49,7 @@ class OrderedSource(RabbitmqSource):
         super().__init__(*arguments)
         self._steady = True
         self._counts_exactly = False
+        self._renew_after = _RENEW_AFTER if self._facts.delivery_limit is None else math.inf
         self._locks = {queue: Lock(locks, queue + KEY_ORDER) for queue in self.queues}
         self._tries: dict[str, asyncio.Task[None]] = {}
         """The running tries for locks. One lasts as long as the holder's node is frozen."""
@@ -136,26 +138,21 @@ class OrderedSource(RabbitmqSource):
                 super()._deliver(following)
         return super()._take(messages)
 
-    def _forget_deliveries(self) -> None:
-        super()._forget_deliveries()
+    def _forget_deliveries(self, deliveries: Deliveries, may_be_stranded: bool) -> None:
+        super()._forget_deliveries(deliveries, may_be_stranded)
         self._order.clear()
         self._out.clear()
 
-    def _forget_consumer(self, consumer: _Consumer) -> None:
+    def _forget_consumer(self, consumer: Consumer) -> None:
         self._order.drop(lambda message: message.receipt.consumer is consumer)
         super()._forget_consumer(consumer)
 
     async def nack(self, messages: Sequence[Received], delay: float, counted: bool) -> None:
         """Redeliver messages locally after the delay, so that they keep their order."""
         for message in reversed(messages) if delay <= 0 else messages:
-            if self._holds(message):
-                again = partial(self._again, message, counted)
+            if is_held(message):
+                again = partial(self._deliver_again, message, counted)
                 again() if delay <= 0 else self._postpone(message, delay, again)
-
-    def _again(self, message: Received, counted: bool) -> None:
-        message.attempt += counted
-        self._ready.appendleft(message)
-        self._wake.set()
 
     async def _leave(self) -> None:
         """Do nothing: the closing channel requeues all messages in their order."""

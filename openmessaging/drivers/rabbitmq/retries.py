@@ -54,17 +54,24 @@ class Copier:
     def __init__(self, link: Link, sender: Sender) -> None:
         self._link = link
         self._sender = sender
+        self.alarm = sender.alarm
 
     def is_faithful(self, message: Message) -> bool:
         """Whether a copy can keep all of a message's properties. RabbitMQ refuses one with the `user_id` of another
         account."""
         return message.properties.user_id in (None, "", self._link.user)
 
-    async def copy(self, layout: Layout, copies: Sequence[Copy], delay: float) -> list[OMSRuntimeException | None]:
+    async def copy(
+        self, layout: Layout, copies: Sequence[Copy], delay: float, *, for_consumer: bool = False
+    ) -> list[OMSRuntimeException | None]:
         """Store copies that arrive after `delay` seconds, and return the error of each, or None.
 
-        Raises `Code.FORBIDDEN` if the account may not declare the exchanges that they need.
+        Raises `Code.FORBIDDEN` if the account may not declare the exchanges that they need. For
+        `for_consumer`, see `Sender.publish`.
         """
+        if for_consumer and self.alarm.is_on:
+            return [self.alarm.blocked()] * len(copies)
+
         keys = [_routing_key(layout, copy.message) for copy in copies]
         exchange, changes = "", dict[str, Any]()
         if delay > 0 and copies:
@@ -82,7 +89,7 @@ class Copier:
                 own["message_id"] = secrets.token_hex(16)
             properties = copy_of(message, attempts, headers, **changes, **own)
             publications.append(Publication(exchange, queue if key is None else key, properties, message.body))
-        return await self._sender.publish(publications)
+        return await self._sender.publish(publications, for_consumer=for_consumer)
 
     async def _declare(self, queues: Collection[str], longest_ms: int | None) -> str:
         """Declare and return the exchange that leads to these native queues, at once or through a delay queue.

@@ -11,13 +11,14 @@ import struct
 from collections import deque
 from collections.abc import Sequence
 from itertools import takewhile
-from typing import Any
+from typing import Any, cast
 
 import msgspec
 from aiormq.exceptions import AMQPError, ChannelClosed, ChannelPreconditionFailed
 
 from openmessaging.drivers.partial import stored_in_part
-from openmessaging.drivers.rabbitmq.client import Channel
+from openmessaging.drivers.rabbitmq.alarms import Alarm
+from openmessaging.drivers.rabbitmq.client import Channel, Connection
 from openmessaging.drivers.rabbitmq.connection import Link
 from openmessaging.drivers.rabbitmq.failures import LOST, Rejected, Returned, missing_name, translate_error
 from openmessaging.drivers.rabbitmq.wire import (
@@ -68,9 +69,10 @@ class _Window:
         channel.listener = self
         channel.closing.add_done_callback(self._on_closed)
 
-    async def send(self, waiting: deque[Publication], timeout: float) -> bool:
+    async def send(self, waiting: deque[Publication], timeout: float, outlast: Alarm | None) -> bool:
         """Take and publish messages, refilling the window whenever it is half empty, and wait for their confirms.
-        Returns False if the channel closes first, or one of these waits takes `timeout` seconds."""
+        Returns False if the channel closes first, or one of these waits takes `timeout` seconds. The time of the alarm
+        `outlast` does not count."""
         loop = self.channel.loop
         while waiting or self.unconfirmed:
             if self.close_reason is not None:
@@ -82,13 +84,14 @@ class _Window:
                 self._wake_at = WINDOW // 2 if waiting else 0
             else:
                 self._wake_at = -1  # its `close_reason` is about to come
-            self._waiter = loop.create_future()
+            self._waiter, began = loop.create_future(), loop.time()
             timer = loop.call_later(timeout, self._wake)
             try:
                 await self._waiter
             finally:
                 timer.cancel()
-            if len(self.unconfirmed) > self._wake_at:
+            was_blocked = outlast is not None and (outlast.is_on or outlast.changed_at > began)
+            if len(self.unconfirmed) > self._wake_at and not was_blocked:
                 return False
         return True
 
@@ -156,23 +159,35 @@ class Sender:
     def __init__(self, link: Link, timeout: float) -> None:
         self._link = link
         self._timeout = timeout
+        self.alarm = Alarm()
         self._free: list[_Window] = []
         self._slots = asyncio.Semaphore(CHANNELS)
 
-    async def publish(self, publications: Sequence[Publication]) -> list[OMSRuntimeException | None]:
+    async def publish(
+        self, publications: Sequence[Publication], *, for_consumer: bool = False
+    ) -> list[OMSRuntimeException | None]:
         """Publish messages in order and return each one's error, or None if confirmed. After a confirm timeout, the
-        remaining messages are not sent."""
+        remaining messages are not sent.
+
+        Messages `for_consumer` fail at once with `Blocked` during an alarm. Those that are written when it begins wait
+        for its end, however long that takes, because RabbitMQ then stores them.
+        """
         waiting = deque(publications)
+        alarm = self.alarm
         async with self._slots:
             while waiting:
-                try:
-                    window = self._free.pop() if self._free else _Window(await self._link.channel(confirms=True))
-                except OMSRuntimeException as failure:
-                    for each in waiting:
-                        each.failure = _unreachable(each, failure)
+                if alarm.is_on and not for_consumer:
+                    await alarm.wait_for_end(self._timeout)
+                if alarm.is_on:
+                    self._refuse(waiting, alarm.blocked() if for_consumer else alarm.timed_out())
                     break
                 try:
-                    answered = await window.send(waiting, self._timeout)
+                    window = self._free.pop() if self._free else await self._open_window()
+                except OMSRuntimeException as failure:
+                    self._refuse(waiting, failure)
+                    break
+                try:
+                    answered = await window.send(waiting, self._timeout, alarm if for_consumer else None)
                 except BaseException:
                     self._abandon(window)
                     raise
@@ -181,6 +196,15 @@ class Sender:
                 else:
                     waiting = self._recover(window, waiting)
         return [each.failure for each in publications]
+
+    async def _open_window(self) -> _Window:
+        channel = await self._link.channel(confirms=True)
+        self.alarm.watch(cast("Connection", channel.connection))
+        return _Window(channel)
+
+    def _refuse(self, unsent: deque[Publication], failure: OMSRuntimeException) -> None:
+        for each in unsent:
+            each.failure = _unreachable(each, failure)
 
     def _abandon(self, window: _Window) -> list[Publication]:
         """Close a channel, so that no other call waits for its late confirms. Returns the unanswered messages."""

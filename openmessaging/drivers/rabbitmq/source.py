@@ -7,25 +7,30 @@ cancelled as soon as it is full. An ack would make RabbitMQ push more, so it wai
 cancellation.
 
 Messages that were pushed but not pulled stay here for the next pull, unless another consumer has nothing to do.
+
+RabbitMQ closes a channel that holds one message for longer than its `consumer_timeout`. So a channel with an old
+message is retired: it only settles what it holds, and later messages arrive on a new one.
 """
 
 from __future__ import annotations
 
 import asyncio
+import math
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any
 
-import msgspec
 from aiormq.exceptions import AMQPChannelError
-from pamqp.commands import Basic
 
 from openmessaging.drivers.consuming import PAUSE_AFTER, RELEASE_AFTER, PushedSource, Received
+from openmessaging.drivers.rabbitmq.alarms import Blocked
 from openmessaging.drivers.rabbitmq.client import Channel
 from openmessaging.drivers.rabbitmq.codec import ATTEMPTS, attempt_of, from_native, is_counted, returns_of
 from openmessaging.drivers.rabbitmq.connection import Link, while_open
+from openmessaging.drivers.rabbitmq.deliveries import Consumer, Deliveries, Receipt, by_channel, is_held
+from openmessaging.drivers.rabbitmq.delivery_limits import ENDLESS, may_drop_requeued, renew_after
 from openmessaging.drivers.rabbitmq.failures import LOST, consumer_limit_in, too_many_partitions, translate_error
 from openmessaging.drivers.rabbitmq.groups import Joined
 from openmessaging.drivers.rabbitmq.probes import Counts, Facts, counts_on
@@ -39,9 +44,8 @@ from openmessaging.system.supervisor import detach
 
 SETTLE_WAIT = 0.005
 """How long a settlement waits for the next pull, in seconds."""
-ENDLESS = 1_000_000
-"""The `max_delivery` from which attempts count as unlimited. For such groups, like those of connectors, keeping the
-order matters more than counting attempts."""
+_MAX_RETIRED = 16
+"""The most retired channels of a source. Some hosted services allow a connection only a few hundred channels."""
 _MAX_PREFETCH = 65_535
 _STEADY_WINDOW = 100
 _HOLD_AT_MOST = 300.0
@@ -52,37 +56,13 @@ _REMEMBERED = 10_000
 _GONE: tuple[type[Exception], ...] = (*LOST, AMQPChannelError)
 
 
-class _Consumer:
-    """A RabbitMQ consumer on a native queue, with its prefetch count and its number of unacked messages."""
-
-    def __init__(self, queue: str, prefetch: int) -> None:
-        self.tag = ""
-        self.queue = queue
-        self.prefetch = prefetch
-        self.held = 0
-        self.was_ended = False
-        """Whether RabbitMQ has cancelled it, and has taken its messages back or deleted them."""
-
-    @property
-    def is_full(self) -> bool:
-        """Whether the prefetch window is full, so that no message is in transit."""
-        return self.held >= self.prefetch
-
-
-class Receipt(msgspec.Struct, eq=False):
-    """The data needed to settle a message."""
-
-    channel: Channel
-    tag: int
-    message: Message
-    consumer: _Consumer
-
-
 class RabbitmqSource(PushedSource):
     """Consumers on the native queues of a group, one per partition."""
 
-    renew_after = 10
-    """A message is republished after this many deliveries, because RabbitMQ 4.0 and later drop it after 20."""
+    retire_after = 60.0
+    """The seconds for which a channel must have held a message to be retired."""
+    publishes_to_settle = True
+    """See `Source`."""
 
     def __init__(
         self,
@@ -105,16 +85,21 @@ class RabbitmqSource(PushedSource):
         """Whether consumers stay subscribed between pulls, instead of being cancelled when idle."""
         self._counts_exactly = facts.configurable
         """Whether a clean shutdown adds no attempts, so that exhausted attempts prove crashes."""
+        self._renew_after = renew_after(facts, max_delivery)
+        self._avoids_requeues = may_drop_requeued(facts, max_delivery)
         self.serves = False
         """Whether an RPC service reads this source; a message with `reply_to` is then a request."""
         self.settled = 0
         """The number of messages settled so far."""
         self._channel: Channel | None = None
-        self._consumers: dict[str, _Consumer] = {}
+        """The channel that has the consumers."""
+        self._channels: dict[Channel, Deliveries] = {}
+        """That channel and the retired ones."""
+        self._consumers: dict[str, Consumer] = {}
         """By native queue."""
-        self._unsettled: dict[int, Received] = {}
-        self._postponed: dict[int, asyncio.TimerHandle] = {}
-        """Unsettled messages that wait here for their retry."""
+        self._blocked: dict[Received, bool] = {}
+        """The postponed messages that are republished when an alarm ends, and whether their attempt counts."""
+        self._awaits_alarm_end = False
         self._requeued: dict[int, tuple[int, int]] = {}
         """For messages that were requeued in place: their true attempts, and RabbitMQ's count at the time."""
         self._stranded: list[Received] = []
@@ -139,12 +124,15 @@ class RabbitmqSource(PushedSource):
     @property
     def unsettled(self) -> int:
         """The number of messages that RabbitMQ has delivered and that are not settled."""
-        return len(self._unsettled)
+        return sum(len(each.unsettled) for each in self._channels.values())
 
     @property
     def retrying(self) -> int:
         """The number of unsettled messages that wait for a retry."""
-        return len(self._postponed)
+        return sum(len(each.postponed) for each in self._channels.values())
+
+    def _all_unsettled(self) -> list[Received]:
+        return [message for each in self._channels.values() for message in each.unsettled.values()]
 
     def _start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Start a task whose result the caller takes, unless it gives up first."""
@@ -161,11 +149,17 @@ class RabbitmqSource(PushedSource):
                     await settle()
             except Exception:
                 async with self._flow_lock:
-                    await self._drop_channel()  # RabbitMQ holds the messages for as long as it is open.
+                    await self._drop_channels()  # RabbitMQ holds the messages for as long as they are open.
                 self._wake.set()
                 raise
 
         return self._track(detach("rabbitmq-settlement", attempt()))
+
+    async def _unless_blocked(self, work: Coroutine[Any, Any, None]) -> None:
+        """Await work that publishes. If an alarm begins, return and leave it to go on by itself."""
+        task = self._start(work)
+        if await self._copier.alarm.wait_unless_raised(task):
+            task.result()
 
     def _track(self, task: asyncio.Task[None]) -> asyncio.Task[None]:
         self._tasks.add(task)
@@ -222,6 +216,8 @@ class RabbitmqSource(PushedSource):
             if self._closed:
                 return False
             try:
+                if self._should_retire():
+                    await self._retire()
                 if self._channel is None or self._channel.is_closed:
                     await self._open(within)
                 begun = False
@@ -242,7 +238,30 @@ class RabbitmqSource(PushedSource):
                 raise translate_error(failure, f"queue {self.queues[0]}") from failure
         return True
 
-    async def _replace_consumer(self, old: _Consumer | None, partition: int, prefetch: int) -> None:
+    def _should_retire(self) -> bool:
+        if self._steady or self._channel is None or self._channel.is_closed or len(self._channels) > _MAX_RETIRED:
+            return False
+        deliveries = self._channels.get(self._channel)
+        return deliveries is not None and deliveries.age(self._loop.time()) > self.retire_after
+
+    async def _retire(self) -> None:
+        """Cancel the channel's consumers, and keep it open for their messages. Needs the flow lock."""
+        await self._until_quiet()
+        for queue, consumer in list(self._consumers.items()):
+            self._consumers.pop(queue, None)
+            await self._ask(Channel.basic_cancel, consumer.tag)
+
+        self._channel = None
+        self._close_retired()
+
+    def _close_retired(self) -> None:
+        """Close the retired channels whose messages are all settled."""
+        for channel, deliveries in list(self._channels.items()):
+            if channel is not self._channel and deliveries.is_empty:
+                del self._channels[channel]
+                self._link.end(channel)
+
+    async def _replace_consumer(self, old: Consumer | None, partition: int, prefetch: int) -> None:
         """Start a partition's consumer, and cancel its old one. Raises if the channel cannot serve all partitions."""
         queue = self.queues[partition]
         limit = self._link.consumer_limit
@@ -263,9 +282,10 @@ class RabbitmqSource(PushedSource):
         """The prefetch count for a new consumer of a queue; 0 for no consumer."""
         share = -(-maximum // len(self.queues))
         if self._steady:
-            return max(2 * (len(self._unsettled) + share), _STEADY_WINDOW)
-        if queue in self._consumers:
-            return len(self._unsettled) - len(self._postponed) + share
+            return max(2 * (self.unsettled + share), _STEADY_WINDOW)
+        if queue in self._consumers and self._channel in self._channels:
+            deliveries = self._channels[self._channel]
+            return len(deliveries.unsettled) - len(deliveries.postponed) + share
         return max(min(share, (await self._counts(queue)).ready), 1)
 
     async def _ask(self, method: Callable[..., Awaitable[Any]], *arguments: Any, **more: Any) -> Any:
@@ -282,45 +302,57 @@ class RabbitmqSource(PushedSource):
         await self._ask(Channel.basic_qos, prefetch_count=1)
 
     async def _open(self, within: float) -> None:
-        self._forget_deliveries()
+        for closed in [each for each in self._channels.values() if each.channel.is_closed]:
+            self._forget_deliveries(closed, may_be_stranded=True)
+
         channel = self._channel = await self._link.channel(within=within)
+        self._channels[channel] = Deliveries(channel)
         channel.closing.add_done_callback(partial(self._on_channel_closed, channel))
         channel.on_consumer_cancel_callbacks.add(self._on_cancelled)
-        await self._rescue(channel)
 
-    async def _rescue(self, channel: Channel) -> None:
-        """Republish the stranded messages after reconnecting to another node. When a node dies, a quorum queue requeues
-        the unacked messages of its active consumers, but those of cancelled consumers only once the node is back."""
         node = _node_of(channel)
-        stranded = [each for each in self._stranded if _node_of(each.receipt.channel) != node]
+        stranded = [each for each in self._stranded if _node_of(each.receipt.deliveries.channel) != node]
         self._stranded = []
-        copies = [Copy(each.receipt.message, each.receipt.consumer.queue, each.attempt - 1) for each in stranded]
+        if stranded:
+            await self._unless_blocked(self._rescue(stranded))
+
+    async def _rescue(self, stranded: Sequence[Received]) -> None:
+        """Republish the stranded messages after reconnecting to another node. When a node dies, a quorum queue requeues
+        the unacked messages of its active consumers, but those of cancelled consumers only once the node is back.
+
+        Their delivery counts, as RabbitMQ would count it: work on them may have begun.
+        """
+        copies = [Copy(each.receipt.message, each.receipt.consumer.queue, each.attempt) for each in stranded]
         with suppress(OMSRuntimeException):
-            for copy, failure in zip(copies, await self._copier.copy(self._layout, copies, 0.0), strict=True):
+            failures = await self._copier.copy(self._layout, copies, 0.0, for_consumer=True)
+            for copy, failure in zip(copies, failures, strict=True):
                 if failure is None and copy.message.properties.message_id:
                     self._rescued.add(_fingerprint(copy.message))
 
     def _on_channel_closed(self, channel: Channel, closing: asyncio.Future[Any]) -> None:
-        if not closing.cancelled():
-            closing.exception()
-        if channel is self._channel:
-            self._forget_deliveries()
+        cause = None if closing.cancelled() else closing.exception()
+        if channel in self._channels:  # A node that has closed only the channel is alive, and has requeued everything.
+            self._forget_deliveries(self._channels[channel], may_be_stranded=not isinstance(cause, AMQPChannelError))
         self._wake.set()
 
-    def _forget_deliveries(self) -> None:
-        """Drop the deliveries of a closed channel. RabbitMQ has requeued it."""
-        for tag, timer in self._postponed.items():
+    def _forget_deliveries(self, deliveries: Deliveries, may_be_stranded: bool) -> None:
+        """Drop the deliveries of a closed channel, and report them as lost."""
+        del self._channels[deliveries.channel]
+        for tag, timer in deliveries.postponed.items():
             timer.cancel()
-            if tag in self._unsettled:
-                self._remember(self._unsettled[tag], counted=True)
-        if self._facts.kind == "quorum":
+            if tag in deliveries.unsettled:
+                self._remember(deliveries.unsettled[tag], counted=True)
+
+        if may_be_stranded and self._facts.kind == "quorum":
             live = set(self._consumers.values())
-            self._stranded += [each for each in self._unsettled.values() if each.receipt.consumer not in live]
-        self._consumers = {}
-        self._postponed.clear()
-        self._unsettled.clear()
-        self._ready.clear()
-        self._report_lost(lambda _: True)
+            self._stranded += [each for each in deliveries.unsettled.values() if each.receipt.consumer not in live]
+        if deliveries.channel is self._channel:
+            self._consumers = {}
+
+        deliveries.postponed.clear()
+        deliveries.unsettled.clear()
+        self._ready = deque(filter(is_held, self._ready))
+        self._report_lost(lambda message: message.receipt.deliveries is deliveries)
 
     def _on_cancelled(self, frame: Any) -> None:
         """Let the next pull consume again. It fails if the queue was deleted, rather than moved or timed out."""
@@ -330,29 +362,30 @@ class RabbitmqSource(PushedSource):
             self._forget_consumer(consumer)
         self._wake.set()
 
-    def _forget_consumer(self, consumer: _Consumer) -> None:
+    def _forget_consumer(self, consumer: Consumer) -> None:
         """Drop the deliveries of a consumer that RabbitMQ has cancelled."""
-        messages = [each for each in self._unsettled.values() if each.receipt.consumer is consumer]
-        receipts = self._take(messages)
-        for receipt in receipts:
-            if (timer := self._postponed.pop(receipt.tag, None)) is not None:
-                timer.cancel()
+        messages = [each for each in self._all_unsettled() if each.receipt.consumer is consumer]
+        for deliveries, held in by_channel(messages).items():
+            receipts = self._take(held)
+            for receipt in receipts:
+                if (timer := deliveries.postponed.pop(receipt.tag, None)) is not None:
+                    timer.cancel()
 
-        # The channel still counts them as unacknowledged, and would be closed for that at its timeout.
-        if receipts and self._channel is not None and self._channel.is_writable:
-            self._channel.write_methods(Basic.Nack(receipt.tag, requeue=True) for receipt in receipts)
+            # The channel still counts them as unacknowledged, and would be closed for that at its timeout.
+            if deliveries.channel.is_writable:
+                deliveries.write_requeues(receipts)
 
-        self._ready = deque(filter(self._holds, self._ready))
+        self._ready = deque(filter(is_held, self._ready))
         self._report_lost(lambda message: message.receipt.consumer is consumer)
 
     async def _consume(self, partition: int, queue: str, prefetch: int) -> None:
         channel = self._channel
         await self._ask(Channel.basic_qos, prefetch_count=prefetch)
-        consumer = self._consumers[queue] = _Consumer(queue, prefetch)
+        consumer = self._consumers[queue] = Consumer(queue, prefetch)
 
         def take(message: Message) -> None:
-            if channel is not None and channel is self._channel:
-                self._on_message(Receipt(channel, message.delivery_tag, message, consumer), partition)
+            if channel is self._channel and channel in self._channels:
+                self._on_message(Receipt(self._channels[channel], message.delivery_tag, message, consumer), partition)
 
         consumer.tag = await self._ask(Channel.consume, queue, take)
 
@@ -376,9 +409,9 @@ class RabbitmqSource(PushedSource):
         seen = None
         while hungry := [queue for queue, consumer in self._consumers.items() if not consumer.is_full]:
             empty = not any([(await self._counts(queue)).ready for queue in hungry])
-            if (or_any and self._ready) or (empty and seen == len(self._unsettled)) or not attempts.left:
+            if (or_any and self._ready) or (empty and seen == self.unsettled) or not attempts.left:
                 return
-            seen = len(self._unsettled) if empty else None
+            seen = self.unsettled if empty else None
             await attempts.pause()
 
     async def _on_idle(self) -> None:
@@ -395,19 +428,20 @@ class RabbitmqSource(PushedSource):
 
     async def _rest(self, overdue: bool) -> None:
         await self._cancel()
-        if self._ready and (overdue or await self._others_wait()):
+        # During an alarm they could only be requeued, which RabbitMQ counts towards its delivery limit.
+        if self._ready and not self._copier.alarm.is_on and (overdue or await self._others_wait()):
             await self._cancel(all_of_them=True)
             if not self._pulling.is_set() and not self._closed:
                 surplus = list(self._ready)
                 self._ready.clear()
-                await self._release_unseen(surplus)
+                await self._unless_blocked(self._release_unseen(surplus))
 
     async def _others_wait(self) -> bool:
         """Whether a queue of pushed messages is empty, and has a consumer that is not ours."""
         async with self._flow_lock:
             ours = set(self._consumers.values())
             if self._facts.kind == "quorum":  # it counts cancelled consumers while they hold messages
-                ours.update(message.receipt.consumer for message in self._unsettled.values())
+                ours.update(message.receipt.consumer for message in self._all_unsettled())
             with suppress(*_GONE):
                 for queue in {message.receipt.consumer.queue for message in self._ready}:
                     counts = await self._counts(queue)
@@ -421,7 +455,8 @@ class RabbitmqSource(PushedSource):
         message = receipt.message
         properties = message.properties
         record = from_native(message.body, properties, self._layout.route(message.exchange, message.routing_key))
-        received = self._unsettled[receipt.tag] = Received(record, receipt, _counted(message), partition)
+        received = Received(record, receipt, _counted(message), partition)
+        receipt.deliveries.unsettled[receipt.tag] = received
         receipt.consumer.held += 1
         if message.redelivered:
             if _fingerprint(message) in self._rescued and ATTEMPTS not in (properties.headers or ()):  # the original
@@ -432,7 +467,7 @@ class RabbitmqSource(PushedSource):
                 received.attempt = known[0] + max(received.attempt - known[1], 1)
             if not self._counts_exactly:
                 received.attempt = min(received.attempt, self._max_delivery)
-            if returns_of(properties) >= self.renew_after and self._facts.delivery_limit is None:
+            if returns_of(properties) >= self._renew_after:
                 self._settle_later(partial(self._renew, received))
                 return
         self._deliver(received)
@@ -445,11 +480,17 @@ class RabbitmqSource(PushedSource):
         self._ready.append(message)
         self._wake.set()
 
+    def _deliver_again(self, message: Received, counted: bool) -> None:
+        """Retry a message that RabbitMQ has not got back."""
+        message.attempt += counted
+        self._ready.appendleft(message)
+        self._wake.set()
+
     async def _renew(self, received: Received) -> None:
         """Republish a message to reset RabbitMQ's delivery count; deliver it if that fails."""
         with suppress(OMSRuntimeException):
             await self._copy([received], 0.0, counted=False)
-        if self._holds(received):
+        if is_held(received):
             self._deliver(received)
 
     def _discard(self, message: Received) -> None:
@@ -479,17 +520,13 @@ class RabbitmqSource(PushedSource):
         if self._consumers and not self._pulling.is_set():
             await self._cancel()
 
-    def _holds(self, message: Received) -> bool:
-        """Whether a message can still be settled. RabbitMQ requeues it when its channel closes."""
-        return self._unsettled.get(message.receipt.tag) is message
-
     def _take(self, messages: Sequence[Received]) -> list[Receipt]:
         """Remove the messages that can still be settled from the unacked ones, and return their receipts. The caller
         must hold the flow lock until RabbitMQ has been told: a settlement triggers deliveries, so it must not overlap a
         cancellation."""
-        receipts: list[Receipt] = [message.receipt for message in messages if self._holds(message)]
+        receipts: list[Receipt] = [message.receipt for message in messages if is_held(message)]
         for receipt in receipts:
-            del self._unsettled[receipt.tag]
+            del receipt.deliveries.unsettled[receipt.tag]
             receipt.consumer.held -= 1
         self.settled += len(receipts)
         return receipts
@@ -497,57 +534,104 @@ class RabbitmqSource(PushedSource):
     async def _settle(self, messages: Sequence[Received], rejected: bool = False) -> None:
         messages = [each for each in messages if not each.receipt.consumer.was_ended]
         done = 0
-
-        async def send(channel: Channel) -> None:
-            nonlocal done
-            async with self._flow_lock:
-                tags = sorted(receipt.tag for receipt in self._take(messages)) if channel is self._channel else []
-                lowest_left = next(iter(self._unsettled), 1 << 64)  # they are in ascending order
-                upto = 0 if rejected else max((tag for tag in tags if tag < lowest_left), default=0)
-                channel.write_methods(
-                    Basic.Reject(tag, requeue=False) if rejected else Basic.Ack(tag, multiple=tag == upto)
-                    for tag in tags
-                    if tag >= upto
-                )
-            await channel.flow(True)  # the reply shows that RabbitMQ has read them, not that it has stored them
-            done = len(tags)
-
-        if messages:
+        for deliveries, held in by_channel(messages).items():
             with suppress(*_GONE):
-                await self._ask(send)
+                done += await while_open(deliveries.channel, self._settle_on(deliveries, held, rejected))
+
+        self._close_retired()
         if done < len(messages):
             reason = f"{len(messages) - done} messages were not settled: their connection was lost"
             raise error(Code.SERVICE_NOT_AVAILABLE, reason, next_step="They are delivered again")
 
+    async def _settle_on(self, deliveries: Deliveries, messages: Sequence[Received], rejected: bool) -> int:
+        """Ack or reject messages of one channel, and return how many it still held."""
+        deliveries.confirming += 1
+        try:
+            async with self._flow_lock:
+                receipts = self._take(messages)
+                if rejected:
+                    deliveries.write_rejects(receipts)
+                else:
+                    deliveries.write_acks(receipts)
+
+            # The reply shows that RabbitMQ has read them, not that it has stored them.
+            await deliveries.channel.flow(True)
+        finally:
+            deliveries.confirming -= 1
+        return len(receipts)
+
     async def nack(self, messages: Sequence[Received], delay: float, counted: bool) -> None:
         """Nack messages. A counted, immediate retry is requeued where that is safe; any other is republished to the
-        end of the queue with its attempt count. If the account may not do that, it waits here and is requeued."""
-        await self._await_pull_or_cancel()
-        in_place = {each for each in messages if counted and delay <= 0 and _counts(each.receipt.message)}
-        at_once = [each for each in messages if each in in_place]
-        if self._facts.may_have_limit and self._max_delivery < ENDLESS:  # at that limit, a requeue drops the message
-            with suppress(OMSRuntimeException):
-                await self._copy(at_once, 0.0, counted)
-        await self._requeue(at_once, counted)
-        others = [each for each in messages if each not in in_place]
+        end of the queue with its attempt count. If the account may not do that, it waits here and is requeued. During
+        an alarm it waits here too."""
+        if any(map(is_held, messages)):
+            await self._await_pull_or_cancel()
+            await self._unless_blocked(self._give_back(messages, delay, counted))
+
+    async def _give_back(self, messages: Sequence[Received], delay: float, counted: bool) -> None:
+        is_immediate_retry = counted and delay <= 0
+        need_copy = [each for each in messages if not is_immediate_retry or not _counts(each.receipt.message)]
         try:
-            await self._copy(others, delay, counted)
+            await self._copy(messages if self._avoids_requeues else need_copy, delay, counted)
+        except Blocked:
+            if counted or delay > 0:
+                self._keep_through_alarm(messages, delay, counted)
+                return
         except OMSRuntimeException:
-            await self._requeue(others, counted)
-            raise
+            has_failed = any(map(is_held, need_copy))
+            await self._requeue(messages, counted)
+            if has_failed:
+                raise
+
         if delay <= 0:
-            await self._requeue(others, counted)
-        else:
-            for each in filter(self._holds, others):
-                nack = partial(self.nack, [each], 0.0, counted)
-                self._postpone(each, delay, partial(self._settle_later, nack))
+            await self._requeue(messages, counted)
+            return
+
+        for each in filter(is_held, messages):
+            nack = partial(self.nack, [each], 0.0, counted)
+            self._postpone(each, delay, partial(self._settle_later, nack))
 
     def _postpone(self, message: Received, delay: float, then: Callable[[], object]) -> None:
+        receipt: Receipt = message.receipt
+
         def due() -> None:
-            del self._postponed[message.receipt.tag]
+            del receipt.deliveries.postponed[receipt.tag]
+            self._blocked.pop(message, None)
             then()
 
-        self._postponed[message.receipt.tag] = self._loop.call_later(delay, due)
+        receipt.deliveries.postponed[receipt.tag] = self._loop.call_later(delay, due)
+
+    def _keep_through_alarm(self, messages: Sequence[Received], delay: float, counted: bool) -> None:
+        """Let retries wait here until they are due, or can be republished. A requeue would use up a delivery limit."""
+        if not self._awaits_alarm_end:
+            self._awaits_alarm_end = True
+            self._copier.alarm.at_end(self._republish_blocked)
+
+        for each in filter(is_held, messages):
+            self._blocked[each] = counted
+            self._postpone(each, delay, partial(self._deliver_again, each, counted))
+
+    def _republish_blocked(self) -> None:
+        """Hand the retries that have waited for an alarm to RabbitMQ, with the rest of their delays."""
+        blocked, self._blocked = self._blocked, {}
+        self._awaits_alarm_end = False
+        if self._closed:
+            return
+
+        groups: dict[tuple[float, bool], list[Received]] = {}
+        now = self._loop.time()
+        for message in filter(is_held, blocked):
+            timer = message.receipt.deliveries.postponed.pop(message.receipt.tag)
+            timer.cancel()
+            delay = max(math.ceil(timer.when() - now), 0)  # Whole seconds keep the groups few.
+            groups.setdefault((delay, blocked[message]), []).append(message)
+
+        async def republish() -> None:
+            for (delay, counted), messages in sorted(groups.items()):
+                with suppress(OMSRuntimeException):  # They were requeued instead.
+                    await self._give_back(messages, delay, counted)
+
+        self._settle_later(republish)
 
     async def _release_unseen(self, messages: Sequence[Received]) -> None:
         """Release prefetched messages that were never pulled, without counting an attempt."""
@@ -562,14 +646,14 @@ class RabbitmqSource(PushedSource):
 
         Raises OMSRuntimeException if a copy was not stored for another reason; its original stays unsettled too.
         """
-        messages = [each for each in messages if self._holds(each) and self._copier.is_faithful(each.receipt.message)]
+        messages = [each for each in messages if is_held(each) and self._copier.is_faithful(each.receipt.message)]
         if not messages or (delay > 0) in self._refused:
             return
         copies = [
             Copy(each.receipt.message, each.receipt.consumer.queue, _attempts(each, counted)) for each in messages
         ]
         try:
-            failures = await self._copier.copy(self._layout, copies, delay)
+            failures = await self._copier.copy(self._layout, copies, delay, for_consumer=True)
             with suppress(OMSRuntimeException):  # connection lost: they are delivered twice
                 await self._settle([each for each, failed in zip(messages, failures, strict=True) if not failed])
             for failure in filter(None, failures):
@@ -578,16 +662,16 @@ class RabbitmqSource(PushedSource):
             self._refused.add(delay > 0)
 
     async def _requeue(self, messages: Sequence[Received], counted: bool) -> None:
-        async def send(channel: Channel) -> None:
-            async with self._flow_lock:
-                for message in filter(self._holds, messages):
-                    self._remember(message, counted)
-                if channel is self._channel:
-                    channel.write_methods(Basic.Nack(receipt.tag, requeue=True) for receipt in self._take(messages))
+        if not any(map(is_held, messages)):
+            return
 
-        if any(map(self._holds, messages)):
-            with suppress(*_GONE):  # a lost connection requeues them too
-                await self._ask(send)
+        async with self._flow_lock:
+            for deliveries, held in by_channel(messages).items():
+                for message in held:
+                    self._remember(message, counted)
+                with suppress(*_GONE):  # a lost connection requeues them too
+                    deliveries.write_requeues(self._take(held))
+        self._close_retired()
 
     def _remember(self, received: Received, counted: bool) -> None:
         """Note the attempts of a message that is requeued: a quorum queue counts any return, a classic queue none."""
@@ -599,31 +683,58 @@ class RabbitmqSource(PushedSource):
     async def _detach(self) -> None:
         if self.preparing is not None:
             self.preparing.cancel()
-        for timer in self._postponed.values():
-            timer.cancel()
+        for deliveries in self._channels.values():
+            for timer in deliveries.postponed.values():
+                timer.cancel()
         await asyncio.shield(self._start(self._part(list(self._tasks))))  # it goes on if the caller gives up
 
     async def _part(self, tasks: Sequence[asyncio.Task[None]]) -> None:
+        alarm = self._copier.alarm
+        running = asyncio.gather(*tasks, return_exceptions=True)
         try:
-            await asyncio.gather(*tasks, return_exceptions=True)
-            if self._on_close is None and self._channel is not None and not self._channel.is_closed:
-                await self._leave()
+            # Nothing is republished during an alarm: the closing channels requeue every message.
+            is_blocked = alarm.is_on or not await alarm.wait_unless_raised(running)
+            if not is_blocked and self._on_close is None and self._channels:
+                leaving = self._start(self._leave())
+                tasks = [leaving]
+                if await alarm.wait_unless_raised(leaving):
+                    leaving.result()
         finally:
-            await self._drop_channel()
-            if self._probing is not None:
-                self._probing.cancel()
+            await self._drop_channels()
+            for task in filter(None, (*tasks, self._probing)):
+                task.cancel()
 
     async def _leave(self) -> None:
         """Release the prefetched messages that were never pulled. The others were settled before, or wait for a
         retry."""
         await self._cancel(all_of_them=True)
-        await self._release_unseen([each for tag, each in self._unsettled.items() if tag not in self._postponed])
+        unsettled = self._all_unsettled()
+        await self._release_unseen(
+            [each for each in unsettled if each.receipt.tag not in each.receipt.deliveries.postponed]
+        )
 
     async def _drop_channel(self) -> None:
-        channel, self._channel = self._channel, None
-        self._forget_deliveries()
-        if channel is not None:
-            await asyncio.wait([self._link.end(channel)])
+        """Close the channel that has the consumers."""
+        channel = self._channel
+        if channel is None:
+            return
+
+        if channel in self._channels:
+            self._forget_deliveries(self._channels[channel], may_be_stranded=True)
+        self._channel = None
+        self._consumers = {}
+        await asyncio.wait([self._link.end(channel)])
+
+    async def _drop_channels(self) -> None:
+        """Close the retired channels too."""
+        retired = [each for each in self._channels.values() if each.channel is not self._channel]
+        for deliveries in retired:
+            self._forget_deliveries(deliveries, may_be_stranded=False)
+
+        closing = [self._link.end(each.channel) for each in retired]
+        await self._drop_channel()
+        if closing:
+            await asyncio.wait(closing)
 
 
 def _node_of(channel: Channel) -> tuple[str | None, int | None]:

@@ -1,6 +1,7 @@
 """Messages that RabbitMQ takes back from a consumer that is working on them."""
 
 import asyncio
+import sys
 import threading
 from contextlib import asynccontextmanager
 
@@ -11,6 +12,7 @@ from openmessaging import blocking
 from openmessaging.chaos.proxy import Proxy
 from openmessaging.model.driver.losses import DeliveryLost
 from openmessaging.model.spi import GroupConfig, SubscriptionSpec
+from tests.app.run.pool.conftest import Notes
 from tests.drivers.rabbitmq.test_driver import take
 from tests.drivers.rabbitmq.test_native import native
 from tests.waiting import PATIENCE, until, until_async
@@ -111,3 +113,47 @@ async def test_a_pull_consumer_settles_late_without_an_error_or_a_dead_letter(ra
             await consumer.ack(again)
             await consumer.flush()
         assert name + ".g.dead-letter" not in [each["name"] for each in rabbit.manage("GET", "queues")]
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="local functions need children that are forks")
+async def test_a_listener_in_a_child_process_is_told(rabbit, name, tmp_path):
+    notes = Notes(tmp_path / "notes")
+    async with Proxy("127.0.0.1", rabbit.port) as proxy:
+        app = oms.App(f"rabbitmq://127.0.0.1:{proxy.port}")
+
+        @app.listener(name, run_in="process", concurrency=1)
+        def work(message: oms.Message, context: oms.ListenerContext):
+            if message.delivery_count == 1:
+                notes.add("began")
+                until(lambda: context.lease_lost)
+            notes.add(context.lease_lost)
+
+        async with app:
+            await app.send(name, "job")
+            await notes.at_least(1)
+            proxy.cut()
+            assert await notes.at_least(3) == ["began", "True", "False"]
+
+
+async def test_a_task_without_records_is_stopped(rabbit, name, caplog):
+    events = []
+    async with Proxy("127.0.0.1", rabbit.port) as proxy:
+        app = oms.App(f"rabbitmq://127.0.0.1:{proxy.port}", tasks={"queue": name, "keep_results": None})
+
+        @app.task(name="work")
+        async def work():
+            job = oms.jobs.current_job()
+            events.append(job.attempt)
+            try:
+                if job.attempt == 1:
+                    await asyncio.Event().wait()
+            finally:
+                events.append("stopped" if job.cancelled else "ended")
+
+        async with app:
+            await work.aenqueue()
+            await until_async(lambda: events)
+            proxy.cut()
+            await until_async(lambda: events == [1, "stopped", 2, "ended"])
+
+    assert caplog.text.count("has lost its lease, and is stopped") == 1

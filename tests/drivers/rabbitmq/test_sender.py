@@ -165,12 +165,11 @@ async def test_the_answers_to_a_cancelled_call_reach_no_later_one(rabbit, name, 
 
 async def test_a_blocked_connection_delays_a_patient_call_and_fails_an_impatient_one(rabbit, name):
     async with linked(rabbit.port, name) as link, linked(rabbit.port, f"{name}-2") as other:
-        blocked = asyncio.Event()
-        (await link.connection()).on_blocked = lambda _: blocked.set()
+        sender = Sender(link, ENDLESS)
         await asyncio.to_thread(control, rabbit, "set_vm_memory_high_watermark", "absolute", "1MB")
         try:
-            patient = asyncio.ensure_future(codes_of(Sender(link, ENDLESS), numbered(name, MANY)))
-            await blocked.wait()
+            patient = asyncio.ensure_future(codes_of(sender, numbered(name, MANY)))
+            await until_async(lambda: sender.alarm.is_on)
             assert await codes_of(Sender(other, 0.1), numbered(f"{name}-2", MANY)) == [1410] * MANY
             assert not patient.done()
         finally:

@@ -65,7 +65,7 @@ async def test_what_a_cancelled_consumer_held_is_copied_after_a_change_of_node_a
             proxy.refuse()
             await until_async(lambda: source._stranded)
             found = await until_async(lambda: source.pull(10, 1.0))
-            assert [(each.record.data, each.attempt) for each in found] == [(b"held", 1)]
+            assert [(each.record.data, each.attempt) for each in found] == [(b"held", 2)]
             while source._rescued:
                 assert not await source.pull(10, 0.05)
             await subscription.close()
