@@ -34,6 +34,8 @@ GROUP = {"name": "kitchen", "queue": ORDERS, "lag": 1, "in_flight": 0, "retrying
 GROUP |= {"dead_letter_queue": f"{ORDERS}.kitchen.dead-letter", "oldest_ms": BORN, "config": CONFIG, "expired": 0}
 JOB = {"state": "done", "attempt": 1, "progress": "null", "result": '{"total":7}', "error": None, "exception": None}
 WORKERS = ["default://tasks", "default"]
+RECORDS = "default://tasks.default.job-states.external"
+NOTES = "default://tasks.default.job-notes.external"
 DIGEST = "d" * 32
 CLAIM = {"job_id": "job-1", "task": "add", "lease_id": 1, "partition": 0, "offset": 0, "attempt": 1, "keep": 3600.0}
 VALUE = {"encoding": "tagged", "data": b"7"}
@@ -173,6 +175,8 @@ CALLS: list[tuple[str, list[Any], Any]] = [
     ("retry_job", [*WORKERS, "job-1"], False),
     ("delete_job", [*WORKERS, "job-1"], None),
     ("list_job_notes", [*WORKERS, f"unique:{DIGEST}", -1], {"offsets": {f"unique:{DIGEST}/job-1": 0}, "total": 1}),
+    ("read_key", [RECORDS, 0, "job-1", 0], {"deliveries": [DELIVERY | {"destination": RECORDS}], "more": False}),
+    ("list_keys", [NOTES, 0, f"unique:{DIGEST}", -1], {"offsets": {f"unique:{DIGEST}/job-1": 0}, "total": 1}),
 ]
 
 

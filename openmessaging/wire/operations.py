@@ -21,6 +21,7 @@ from openmessaging.model.driver import rpc, transaction
 from openmessaging.model.driver.checking import Problem, Use
 from openmessaging.model.driver.replay import Refused
 from openmessaging.model.errors import Code, bad_argument, error
+from openmessaging.model.jobs.keys import KeyedReads
 from openmessaging.model.jobs.operations import JobOperations
 from openmessaging.wire.cluster import ClusterStatus
 from openmessaging.wire.frames import ProtocolError
@@ -228,9 +229,11 @@ JOB_STORE_OPERATIONS = {
     "retry_job": Operation(writes=True, idempotent=True, errors=(1404, 1406, 1416)),
     "delete_job": Operation(writes=True, idempotent=True, errors=(1404,)),
     "list_job_notes": Operation(errors=(1404,)),
+    "read_key": Operation(errors=(1404,)),
+    "list_keys": Operation(errors=(1404,)),
 }
-"""The methods of `JobOperations`. Their permissions are in `openmessaging/endpoint/security/jobs.py`."""
-_DECLARED_IN = (ConnectionCalls, ClusterCalls, JobCalls, JobOperations, spi.Driver, rpc.Mailboxes)
+"""The methods of `JobOperations` and `KeyedReads`. Their rights are in `openmessaging/endpoint/security/jobs.py`."""
+_DECLARED_IN = (ConnectionCalls, ClusterCalls, JobCalls, JobOperations, KeyedReads, spi.Driver, rpc.Mailboxes)
 
 
 class OperationCodec:

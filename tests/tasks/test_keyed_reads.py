@@ -9,8 +9,10 @@ from openmessaging.model.jobs.operations import LARGEST_PAGE
 from openmessaging.runtime.positions import messages_of
 from tests.keyed import State
 
+SYSTEMS = [pytest.param(name, marks=pytest.mark.system(name)) for name in ("redis", "postgresql")]
 
-@pytest.fixture(params=[pytest.param(name, marks=pytest.mark.system(name)) for name in ("redis", "postgresql")])
+
+@pytest.fixture(params=["directory", "oms", *SYSTEMS])
 def url(request, tmp_path):
     if request.param == "directory":
         return tmp_path

@@ -79,7 +79,7 @@ class DatabaseError(Exception):
 class Database:
     """A connection that is always in a transaction, to a file in `directory` or else to memory.
 
-    It is not thread-safe. An `owner` is the number of a group's index. Every method may raise DatabaseError.
+    It is not thread-safe. An `owner` is the number of a `Follower`. Every method may raise DatabaseError.
     """
 
     def __init__(self, directory: str | None) -> None:
@@ -202,21 +202,22 @@ class Database:
         rows = []
         for key, offset in offsets.items():
             if offset is not None:
-                subject = _subject(owner, partition_id, subject_of(key))
-                rows.append((owner, _digest(key), subject, partition_id, offset, _json((offset, key))))
+                rows.append(_note_row(owner, partition_id, subject_of(key), key, offset))
         self._insert("INSERT INTO notes", rows)
 
     def notes(self, owner: int, partition_id: int, subject: str, after: int, limit: int) -> dict[str, int]:
         """The offsets of a subject's first notes after an offset, by key."""
+        return {key: offset for offset, key in self._of_subject(owner, partition_id, subject, after, limit)}
+
+    def _of_subject(self, owner: int, partition_id: int, subject: str, after: int, limit: int) -> list[tuple[int, str]]:
         query = "SELECT data FROM notes WHERE subject = ? AND position > ? ORDER BY position LIMIT ?"
-        found = self._rows(_NOTES, query, _subject(owner, partition_id, subject), min(after, LARGEST), limit)
-        return {key: offset for offset, key in sorted(found)}
+        return sorted(self._rows(_NOTES, query, _subject(owner, partition_id, subject), min(after, LARGEST), limit))
 
     def note(self, owner: int, partition_id: int, key: str) -> int | None:
         """The offset of the note with a key, if there is one."""
         query = "SELECT data FROM notes INDEXED BY by_key WHERE owner = ? AND partition_id = ? AND key = ?"
         found = self._rows(_NOTES, query, owner, partition_id, _digest(key))
-        return next((offset for offset, found_key in found if found_key == key), None)
+        return max((offset for offset, found_key in found if found_key == key), default=None)
 
     def count_notes(self, owner: int, partition_id: int, subject: str) -> int:
         """How many notes a subject has."""
@@ -225,6 +226,18 @@ class Database:
     def drop_notes(self, owner: int, partition_id: int, end: int, limit: int) -> int:
         """Delete some of the notes below an offset, and return how many."""
         return self._drop("notes", "owner = ? AND partition_id = ? AND position < ?", owner, partition_id, end, limit)
+
+    # ---- records at a state URL --------------------------------------------------------------------------------------
+
+    def add_records(self, owner: int, partition_id: int, offsets: Iterable[tuple[str, int]]) -> None:
+        """Store the keys and offsets of records. Each is a note whose subject is its key, and which none replaces."""
+        rows = [_note_row(owner, partition_id, key, key, offset) for key, offset in offsets]
+        self._insert("INSERT INTO notes", rows)
+
+    def records(self, owner: int, partition_id: int, key: str, start: int, limit: int) -> list[int]:
+        """The first offsets of a key's records from `start` on."""
+        found = self._of_subject(owner, partition_id, key, start - 1, limit)
+        return [offset for offset, found_key in found if found_key == key]
 
     # ---- statements --------------------------------------------------------------------------------------------------
 
@@ -272,6 +285,10 @@ class Database:
 def sort_key(job_id: str, status: Status) -> tuple[int, int]:
     """A job's place in lists, which is the same on every node. Within a millisecond, the offset decides."""
     return status.since_ms, (status.anchor.offset % (1 << 30)) << 32 | crc32(job_id.encode())
+
+
+def _note_row(owner: int, partition_id: int, subject: str, key: str, offset: int) -> tuple[object, ...]:
+    return owner, _digest(key), _subject(owner, partition_id, subject), partition_id, offset, _json((offset, key))
 
 
 def _digest(text: str) -> int:

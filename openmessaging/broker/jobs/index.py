@@ -17,12 +17,14 @@ import msgspec
 
 from openmessaging.broker.contents import StoredContents
 from openmessaging.broker.jobs.database import Database, DatabaseError
-from openmessaging.broker.jobs.indexer import STEP, GroupIndex, GroupProgress, Tail
+from openmessaging.broker.jobs.indexer import STEP, Follower, GroupIndex, GroupProgress, Tail
+from openmessaging.broker.jobs.keys import KeyIndex, is_key_index, key_indexes
 from openmessaging.broker.jobs.queues import DEFAULT_GROUP, JobQueues, groups_with_results
 from openmessaging.broker.jobs.reader import MessageReader
 from openmessaging.broker.queue import Queue
 from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.model.jobs.call import task_name_of
+from openmessaging.model.jobs.keys import INDEXED
 from openmessaging.model.jobs.records import NOTES, STATES
 from openmessaging.storage.interface import Storage
 from openmessaging.storage.log import Log
@@ -65,7 +67,7 @@ class _Checkpoint(msgspec.Struct):
 
 
 class JobIndex:
-    """The index of all groups. It opens its database when the first queue has jobs."""
+    """The index of all groups, and of the queues at a state URL. It opens its database when it first has either."""
 
     def __init__(self, log: Storage, contents: StoredContents) -> None:
         self.lock = threading.Lock()
@@ -82,7 +84,7 @@ class JobIndex:
         self._reader = MessageReader(contents)
         self._database: Database | None = None
         self._checkpoint = _Checkpoint()
-        self._groups: dict[tuple[str, str], GroupIndex] = {}
+        self._groups: dict[tuple[str, str], Follower] = {}
         self._round: list[tuple[str, str]] = []
         self._has_tasks: dict[int, bool] = {}
         self._is_torn = False
@@ -201,7 +203,7 @@ class JobIndex:
         return names
 
     def _wanted_groups(self, now_ms: int) -> list[tuple[str, str]]:
-        names = self._groups_with_jobs()
+        names = self._groups_with_jobs() + key_indexes(self._state)
         names += [name for name, group in self._groups.items() if now_ms - group.asked_ms < _UNASKED_MS]
         return list(dict.fromkeys(names))
 
@@ -209,7 +211,7 @@ class JobIndex:
         """Whether the first message of a queue calls a task."""
         if queue.id in self._has_tasks:
             return self._has_tasks[queue.id]
-        if queue.compact or queue.name.endswith((STATES, NOTES, ".dead-letter")):
+        if queue.compact or queue.name.endswith((STATES, NOTES, ".dead-letter", *INDEXED)):
             return False
 
         for partition in (*queue.partitions, *queue.delayed_partitions.values()):
@@ -219,7 +221,7 @@ class JobIndex:
                 return self._has_tasks[queue.id]
         return False
 
-    def _group(self, name: tuple[str, str]) -> GroupIndex:
+    def _group(self, name: tuple[str, str]) -> Follower:
         if name in self._groups:
             return self._groups[name]
 
@@ -243,20 +245,27 @@ class JobIndex:
         early = JobQueues(self._state, name[0], DEFAULT_GROUP)
         return not (early.group or early.states or early.letters or early.notes or early.cancellations)
 
-    def _add_group(self, progress: GroupProgress) -> GroupIndex:
+    def _add_group(self, progress: GroupProgress) -> Follower:
         assert self._database is not None
-        group = GroupIndex(progress, self._database, self._reader, self._wake_waiters)
+        group: Follower
+        if is_key_index(progress.queue, progress.group):
+            group = KeyIndex(progress, self._database, self._reader)
+        else:
+            group = GroupIndex(progress, self._database, self._reader, self._wake_waiters)
+
         self._groups[progress.queue, progress.group] = group
         return group
+
+    def _with_rows_of_jobs(self) -> list[GroupIndex]:
+        return [group for group in self._groups.values() if isinstance(group, GroupIndex)]
 
     def _wake_waiters(self, job_id: str) -> None:
         if self.runner:
             self.runner.job_waiters.wake(job_id)
 
-    def _step(self, group: GroupIndex, now_ms: int, recheck: bool) -> bool:
+    def _step(self, group: Follower, now_ms: int, recheck: bool) -> bool:
         self._is_torn = True
-        queues = JobQueues(self._state, group.progress.queue, group.progress.group)
-        has_caught_up = group.step(queues, now_ms, recheck=recheck)
+        has_caught_up = group.step(self._state, now_ms, recheck=recheck)
         self._is_torn = False
         return has_caught_up
 
@@ -278,7 +287,8 @@ class JobIndex:
 
         for name in sorted(self._groups.keys() - names):
             group = self._groups.pop(name)
-            group.unwatch()
+            if isinstance(group, GroupIndex):
+                group.unwatch()
             self._checkpoint.groups.remove(group.progress)
             self._checkpoint.dropped.append(group.progress)
 
@@ -303,7 +313,7 @@ class JobIndex:
         self._is_torn = True
         if self._database is None:
             self._open(now_ms)
-        for group in self._groups.values():
+        for group in self._with_rows_of_jobs():
             if len(group.unwritten) >= STEP // 2:
                 group.write()
         self._is_torn = False
@@ -356,7 +366,7 @@ class JobIndex:
             checkpoint.fingerprint = self._fingerprint(checkpoint.log_index)
 
             self._is_torn = True
-            for group in self._groups.values():
+            for group in self._with_rows_of_jobs():
                 group.write()
             database.commit(checkpoint)
         except DatabaseError as failure:
@@ -394,7 +404,7 @@ class JobIndex:
 
     def _close(self) -> None:
         self._is_torn = True
-        for group in self._groups.values():
+        for group in self._with_rows_of_jobs():
             group.unwatch()
         if self._database is not None:
             self._database.close()

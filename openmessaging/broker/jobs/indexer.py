@@ -7,6 +7,7 @@ since it decides the state afresh. Counts and lists need both.
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection
 
 import msgspec
@@ -19,8 +20,11 @@ from openmessaging.broker.jobs.sources import Change, source_of
 from openmessaging.broker.jobs.states import IndexedJob, Status, decide_status
 from openmessaging.broker.queue import Partition
 from openmessaging.broker.ranges import Range
+from openmessaging.broker.state import State
 from openmessaging.broker.timers.delayed_partition import DelayedPartition
+from openmessaging.model.jobs.operations import LARGEST_PAGE, NotePage
 from openmessaging.model.jobs.types import ENDED, JobState
+from openmessaging.model.message import Message
 
 STEP = 250
 """About how many messages or rows one step handles. It holds the runner's lock for a few milliseconds."""
@@ -45,7 +49,7 @@ class Tail(msgspec.Struct):
 
 
 class GroupProgress(msgspec.Struct):
-    """What a checkpoint stores of a group."""
+    """What a checkpoint stores of a `Follower`."""
 
     number: int
     queue: str
@@ -56,30 +60,76 @@ class GroupProgress(msgspec.Struct):
     """By state and task. Jobs without a task count under the empty name."""
 
 
-class GroupIndex:
-    """The index of one group. `on_end` is called with the id of a job that may have ended or vanished."""
+class Follower(ABC):
+    """A part of the index that follows some partitions in bounded steps, and owns the rows that it makes of them."""
 
-    queues: JobQueues
     now_ms: int
 
-    def __init__(
-        self, progress: GroupProgress, database: Database, reader: MessageReader, on_end: Callable[[str], None]
-    ) -> None:
+    def __init__(self, progress: GroupProgress, database: Database, reader: MessageReader) -> None:
         self.progress = progress
         self.database = database
         self.reader = reader
         self.asked_ms = 0
-        """When a client last asked for these jobs."""
-        self.unwritten: dict[str, IndexedJob] = {}
-        """Changed rows by id. A short job goes through all its states here, and is written once."""
-        self._on_end = on_end
-        self._watched: dict[int, Cursor | Partition] = {}
+        """When a client last asked it."""
         self._budget = 0
 
     @property
     def work_done(self) -> int:
         """What the last step has cost, in the unit of `STEP`."""
         return STEP - self._budget + _CALL_COST
+
+    def step(self, state: State, now_ms: int, *, recheck: bool) -> bool:
+        """Do some work under the runner's lock, and return whether the index has caught up."""
+        self.now_ms = now_ms
+        self._budget = STEP
+        return self._catch_up(state, recheck=recheck)
+
+    @abstractmethod
+    def _catch_up(self, state: State, *, recheck: bool) -> bool:
+        """Work until the budget is used up, and return whether nothing is left to do."""
+
+    def list_notes(self, partition: Partition, subject: str, after: int) -> NotePage:
+        """List a page of a subject's notes in a partition."""
+        place = (self.progress.number, partition.id, subject)
+        total = self.database.count_notes(*place)
+        return NotePage(self.database.notes(*place, after, LARGEST_PAGE) if total else {}, total)
+
+    def _tail_of(self, partition: Partition) -> Tail:
+        tails = self.progress.tails
+        return tails.get(partition.id) or tails.setdefault(partition.id, Tail())
+
+    def _read_messages(self, partition: Partition, start: int, end: int) -> tuple[list[tuple[int, int, Message]], int]:
+        """Return some of `[start, end)`, as `MessageReader.read` does. Stopping early ends the step."""
+        found, reached = self.reader.read(partition, start, min(end, start + self._budget))
+        self._budget -= STEP if reached < end else _CALL_COST + len(found)
+        return found, reached
+
+    def _put_notes(self, partition: Partition, found: list[tuple[int, int, Message]]) -> None:
+        offsets = {message.key or "": offset if message.data else None for offset, _, message in found}
+        self.database.put_notes(self.progress.number, partition.id, offsets)
+
+    def _drop_notes(self, partition_id: int, tail: Tail, start: int) -> bool:
+        """Delete some of the notes below a partition's start, and return whether none is left."""
+        dropped = self.database.drop_notes(self.progress.number, partition_id, start, STEP)
+        self._budget -= dropped
+        if dropped < STEP:
+            tail.start = start
+        return dropped < STEP
+
+
+class GroupIndex(Follower):
+    """The index of one group. `on_end` is called with the id of a job that may have ended or vanished."""
+
+    queues: JobQueues
+
+    def __init__(
+        self, progress: GroupProgress, database: Database, reader: MessageReader, on_end: Callable[[str], None]
+    ) -> None:
+        super().__init__(progress, database, reader)
+        self.unwritten: dict[str, IndexedJob] = {}
+        """Changed rows by id. A short job goes through all its states here, and is written once."""
+        self._on_end = on_end
+        self._watched: dict[int, Cursor | Partition] = {}
 
     def find(self, job_id: str) -> tuple[IndexedJob, Status] | None:
         """Return a job's row with its exact state, once `step` has caught up."""
@@ -90,13 +140,9 @@ class GroupIndex:
         status = decide_status(job, self.queues, self.now_ms)
         return (job, status) if status else None
 
-    def step(self, queues: JobQueues, now_ms: int, *, recheck: bool) -> bool:
-        """Do some work under the runner's lock, and return whether the index has caught up."""
-        self.queues = queues
-        self.now_ms = now_ms
-        self._budget = STEP
-
-        for partition in queues.consumed_partitions():
+    def _catch_up(self, state: State, *, recheck: bool) -> bool:
+        self.queues = JobQueues(state, self.progress.queue, self.progress.group)
+        for partition in self.queues.consumed_partitions():
             self._watch(partition)
         if not self._read_new():
             return False
@@ -119,7 +165,7 @@ class GroupIndex:
 
     def _watch(self, partition: Partition) -> None:
         """Have the engine report what it leases and settles in a partition."""
-        tail = self.progress.tails.get(partition.id) or self.progress.tails.setdefault(partition.id, Tail())
+        tail = self._tail_of(partition)
         cursor = self.queues.cursor(partition)
         watched = cursor or partition
         if self._watched.get(partition.id) is not watched:
@@ -131,10 +177,9 @@ class GroupIndex:
         tail.next = cursor.next if cursor else partition.start
 
     def _read_new(self) -> bool:
-        tails = self.progress.tails
         changes: list[Change] = []
         for partition in self.queues.all_partitions():
-            tail = tails.get(partition.id) or tails.setdefault(partition.id, Tail())
+            tail = self._tail_of(partition)
             if tail.start < partition.start:
                 self._trim(partition.id, tail, partition.start)
             if tail.position < partition.end or tail.unread:
@@ -147,11 +192,8 @@ class GroupIndex:
         return self._budget > 0
 
     def _trim(self, partition_id: int, tail: Tail, start: int) -> None:
-        dropped = self.database.drop_notes(self.progress.number, partition_id, start, STEP)
-        self._budget -= dropped
-        if dropped < STEP:
+        if self._drop_notes(partition_id, tail, start):
             tail.unchecked.append((0, start))
-            tail.start = start
 
     def _read_tail(self, partition: Partition, tail: Tail) -> list[Change]:
         changes: list[Change] = []
@@ -189,12 +231,9 @@ class GroupIndex:
 
     def _read(self, partition: Partition, start: int, end: int, changes: list[Change]) -> int:
         """Add to `changes` from `[start, end)`, and return the offset reached. Stopping early ends the step."""
-        found, reached = self.reader.read(partition, start, min(end, start + self._budget))
-        self._budget -= STEP if reached < end else _CALL_COST + len(found)
-
+        found, reached = self._read_messages(partition, start, end)
         if partition.queue is self.queues.notes:
-            offsets = {message.key or "": offset if message.data else None for offset, _, message in found}
-            self.database.put_notes(self.progress.number, partition.id, offsets)
+            self._put_notes(partition, found)
 
         source = source_of(self.queues, partition)
         for offset, stored_ms, message in found:

@@ -108,10 +108,7 @@ def list_notes(index: GroupIndex, subject: str, after: int = -1) -> NotePage:
     """List a page of a subject's notes."""
     if index.queues.notes is None:
         return NotePage({}, 0)
-
-    place = (index.progress.number, partition_for(index.queues.notes, subject).id, subject)
-    total = index.database.count_notes(*place)
-    return NotePage(index.database.notes(*place, after, LARGEST_PAGE) if total else {}, total)
+    return index.list_notes(partition_for(index.queues.notes, subject), subject, after)
 
 
 def _summary(index: GroupIndex, job: IndexedJob, status: Status) -> JobRecord:

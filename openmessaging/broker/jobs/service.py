@@ -1,4 +1,4 @@
-"""Implements `JobOperations` on a running store.
+"""Implements `JobOperations` and `KeyedReads` on a running store.
 
 The rules are in `attempts.py` (a worker's calls), `lookups.py` (queries) and `changes.py` (enqueue, cancel, retry,
 delete). This file decides which thread does the work, and what an answer waits for. Answers wait until the entries that
@@ -20,7 +20,7 @@ from typing import TypeVar
 from openmessaging.broker.atomic.resends import ResendSearch
 from openmessaging.broker.engine import Engine
 from openmessaging.broker.entry import Entry
-from openmessaging.broker.jobs import changes, lookups
+from openmessaging.broker.jobs import changes, keys, lookups
 from openmessaging.broker.jobs.attempts import Attempts
 from openmessaging.broker.jobs.index import IndexBehind
 from openmessaging.broker.jobs.indexer import GroupIndex
@@ -29,6 +29,7 @@ from openmessaging.broker.limits.claims import lanes_of
 from openmessaging.broker.limits.declaring import decide_declare
 from openmessaging.broker.runner import Runner
 from openmessaging.model.errors import Code, OMSRuntimeException
+from openmessaging.model.jobs.keys import KeyPage
 from openmessaging.model.jobs.operations import LONGEST_WAIT, FinishedJob, JobConditions, NotePage
 from openmessaging.model.jobs.records import STATES
 from openmessaging.model.jobs.types import (
@@ -252,6 +253,32 @@ class JobService:
         """List a subject's notes."""
         return await self._query_durably(queue, group, partial(lookups.list_notes, subject=subject, after=after))
 
+    # ---- reading by key ----------------------------------------------------------------------------------------------
+
+    async def read_key(self, queue: str, partition: int, key: str, start: int = 0) -> KeyPage:
+        """Return a page of a key's messages in a queue at a state URL."""
+        while True:
+            read = partial(
+                keys.KeyIndex.read_key, contents=self._runner.contents, number=partition, key=key, start=start
+            )
+            deliveries, following = await self._query_keys(queue, read)
+            if deliveries or following is None:
+                return keys.page_of(deliveries, more=following is not None)
+            start = following  # All of that page is damaged.
+
+    async def list_keys(self, queue: str, partition: int, subject: str, after: int = -1) -> NotePage:
+        """List a subject's keys in a table at a state URL."""
+        page = partial(keys.KeyIndex.list_keys, number=partition, subject=subject, after=after)
+        return await self._query_keys(queue, page, recheck=True)
+
+    async def _query_keys(self, queue: str, question: Callable[[keys.KeyIndex], T], recheck: bool = False) -> T:
+        """Call `question` with a queue's index by key."""
+        name = (queue, keys.NO_GROUP)
+        answer = await self._ask([name], question, recheck, partial(keys.require_index, self._runner.engine, queue))
+        if self._runner.replicated:  # A newer leader may have confirmed a send.
+            await self._confirm()
+        return answer
+
     # ---- changes -----------------------------------------------------------------------------------------------------
 
     async def enqueue_jobs(
@@ -345,15 +372,25 @@ class JobService:
         others: Sequence[str] = (),
         recheck: bool = False,
     ) -> T:
-        """Call `question` with the group's index in `queue` and in `others`, as soon as those have caught up.
+        """Call `question` with the group's index in `queue` and in `others`, as `_ask` does."""
+
+        def check() -> None:
+            if group is not None:
+                JobQueues(self._runner.engine, queue, group).require_states()
+
+        names = [(name, group or DEFAULT_GROUP) for name in (queue, *others)]
+        return await self._ask(names, question, recheck, check)
+
+    async def _ask(
+        self, names: list[tuple[str, str]], question: Callable[..., T], recheck: bool, check: Callable[[], None]
+    ) -> T:
+        """Call `question` with some indexes, as soon as those have caught up. `check` may refuse before any is made.
 
         The call runs on the event loop, unless the index may have to wait for the disk.
         """
-        names = [(name, group or DEFAULT_GROUP) for name in (queue, *others)]
         ask = partial(self._index.ask, names, question, recheck=recheck)
         try:
-            if group is not None:
-                JobQueues(self._runner.engine, queue, group).require_states()
+            check()
 
             in_loop = not self._index.may_block
             while True:

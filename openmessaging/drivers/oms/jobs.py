@@ -1,4 +1,4 @@
-"""`JobOperations` over the native protocol."""
+"""`JobOperations` and `KeyedReads` over the native protocol."""
 
 from __future__ import annotations
 
@@ -9,16 +9,16 @@ from typing import Any
 from openmessaging.drivers.oms.channel import _CLOCK_MARGIN_MS, Channel, in_doubt
 from openmessaging.drivers.oms.connection import Connection
 from openmessaging.model.errors import Code, OMSRuntimeException
-from openmessaging.model.jobs.operations import JobOperations
+from openmessaging.wire.operations import JOB_STORE_OPERATIONS, operation
 
 
 async def call_job_operation(channel: Channel, name: str, /, *arguments: Any, **named: Any) -> Any:
     """Call an operation, and repeat it after a reconnect.
 
-    A server up to 0.4 refuses with `Code.BAD_PARAMETER`, field `operation`.
+    A server that is too old for it refuses with `Code.BAD_PARAMETER`, field `operation`.
     """
     if named:
-        bound = signature(getattr(JobOperations, name)).bind(None, *arguments, **named)
+        bound = signature(operation(name, JOB_STORE_OPERATIONS).method).bind(None, *arguments, **named)
         arguments = bound.args[1:]
 
     if name == "enqueue_jobs":

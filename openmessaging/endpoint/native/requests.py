@@ -35,6 +35,7 @@ from openmessaging.model.driver.replay import Page, Refused
 from openmessaging.model.driver.rpc import no_responders
 from openmessaging.model.driver.transaction import Settlement
 from openmessaging.model.errors import Code, OMSRuntimeException, bad_argument, error
+from openmessaging.model.jobs.keys import KeyPage
 from openmessaging.model.spi import Delivery, OutgoingBatch, Placement, SubscriptionSpec
 from openmessaging.system.loops import is_awaitable
 from openmessaging.system.supervisor import detach
@@ -348,7 +349,8 @@ class Requests:
         if is_lookup and self._draining:
             return
 
-        self._start_call(request, getattr(self._driver, name)(*arguments))
+        method = getattr(self._driver, name)
+        self._start_call(request, self._throttled(method, arguments) if name in _BULKY else method(*arguments))
         if is_lookup:
             self._handling.add(request)
 
@@ -368,6 +370,10 @@ class Requests:
             self._gate.throttle.take(value.deliveries)
             value.deliveries = fitting(value.deliveries, self._max_bytes)[0]
             return value
+        if isinstance(value, KeyPage):
+            self._gate.throttle.take(value.deliveries)
+            deliveries, left_out = fitting(value.deliveries, self._max_bytes)
+            return KeyPage(deliveries, value.more or bool(left_out))
         if value and isinstance(value, list):
             self._gate.throttle.take(value)
             return fitting(value, self._max_bytes)[0]
@@ -549,7 +555,7 @@ class Requests:
 
 _PER_ITERATION = 50
 """Requests cancelled per event-loop iteration after a disconnect."""
-_BULKY = {"peek", "read", "read_backup", "read_before", "read_page"}
+_BULKY = {"peek", "read", "read_backup", "read_before", "read_key", "read_page"}
 """The operations that may return many messages, and therefore run under flow control."""
 _OWN: dict[str, Callable[..., Coroutine[Any, Any, Any]]] = {
     "check_uses": Requests._check_uses,

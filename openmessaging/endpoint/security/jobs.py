@@ -6,13 +6,14 @@ They are those that the same work takes on the group's queues, as `docs/how-to/s
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 from msgspec.structs import replace
 
 from openmessaging.broker.jobs.queues import DEFAULT_GROUP, REDRIVE_GROUP
 from openmessaging.endpoint.security.operations import BROWSE, RECEIVE, SEND
 from openmessaging.model import dead_letter
+from openmessaging.model.jobs.keys import KeyedReads, KeyPage
 from openmessaging.model.jobs.operations import FinishedJob, JobConditions, JobOperations, NotePage, exchanges_keys
 from openmessaging.model.jobs.records import CANCELLATIONS, NOTES, STATES
 from openmessaging.model.jobs.types import (
@@ -35,11 +36,12 @@ if TYPE_CHECKING:
 
 
 class GuardedJobs:
-    """`JobOperations` for one identity."""
+    """`JobOperations` and `KeyedReads` for one identity."""
 
     def __init__(self, guard: Guard, inner: JobOperations) -> None:
         self._guard = guard
         self._inner = inner
+        self._keyed = cast(KeyedReads, inner)
         self._usage = guard.identity.usage
 
     async def enqueue_jobs(
@@ -143,6 +145,16 @@ class GuardedJobs:
         """Needs `browse` on the notes."""
         self._guard.need("list_job_notes", BROWSE, f"{queue}.{group}{NOTES}")
         return await self._inner.list_job_notes(queue, group, subject, after)
+
+    async def read_key(self, queue: str, partition: int, key: str, start: int = 0) -> KeyPage:
+        """Needs `browse`."""
+        self._guard.need("read_key", BROWSE, queue)
+        return await self._keyed.read_key(queue, partition, key, start)
+
+    async def list_keys(self, queue: str, partition: int, subject: str, after: int = -1) -> NotePage:
+        """Needs `browse`."""
+        self._guard.need("list_keys", BROWSE, queue)
+        return await self._keyed.list_keys(queue, partition, subject, after)
 
     async def revoke_job(self, queue: str, group: str, job_id: str) -> bool:
         """Needs `browse`, and `send` on the records and the cancellations."""

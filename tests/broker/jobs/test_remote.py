@@ -15,10 +15,11 @@ from openmessaging.endpoint.security.guard import Guard, OpenResources
 from openmessaging.endpoint.security.identity import Identity
 from openmessaging.endpoint.security.jobs import GuardedJobs
 from openmessaging.endpoint.security.quotas import Quota, Usage
+from openmessaging.model.jobs.keys import KeyedReads
 from openmessaging.model.jobs.operations import FinishedJob, JobConditions, JobOperations
 from openmessaging.model.jobs.types import Intervals, JobClaim, JobHeartbeat
 from openmessaging.wire.operations import JOB_STORE_OPERATIONS
-from tests.broker.jobs.client import DONE, FAILED, GROUP, QUEUE, Jobs, call
+from tests.broker.jobs.client import DONE, FAILED, GROUP, NOTES, QUEUE, Jobs, call
 from tests.servers import memory, serving
 from tests.waiting import until_async
 
@@ -29,10 +30,13 @@ async def connected(url):
         yield await Jobs(await access_point.get_driver()).create()
 
 
-@pytest.mark.parametrize("name", [each for each in vars(JobOperations) if not each.startswith("_")])
+DECLARED = {name: kind for kind in (JobOperations, KeyedReads) for name in vars(kind) if not name.startswith("_")}
+
+
+@pytest.mark.parametrize("name", DECLARED)
 def test_all_have_the_same_signature(name):
     assert name in JOB_STORE_OPERATIONS
-    assert len({inspect.signature(getattr(each, name)) for each in (JobOperations, JobService, GuardedJobs)}) == 1
+    assert len({inspect.signature(getattr(each, name)) for each in (DECLARED[name], JobService, GuardedJobs)}) == 1
 
 
 async def test_every_operation(tmp_path):
@@ -118,7 +122,7 @@ NEEDS = {
 }
 
 
-@pytest.mark.parametrize("name", JOB_STORE_OPERATIONS)
+@pytest.mark.parametrize("name", [name for name in DECLARED if DECLARED[name] is JobOperations])
 async def test_the_rights_are_those_of_the_manual(jobs, name):
     actions, *arguments = NEEDS[name]
     await getattr(guarded(jobs, actions), name)(QUEUE, GROUP, *arguments)
@@ -127,6 +131,16 @@ async def test_the_rights_are_those_of_the_manual(jobs, name):
         guard = guarded(jobs, {"browse", "send", "receive", "manage"} - {missing})
         with pytest.raises(oms.OMSSecurityException):
             await getattr(guard, name)(QUEUE, GROUP, *arguments)
+
+
+@pytest.mark.parametrize("name", ["read_key", "list_keys"])
+async def test_reading_by_key_needs_only_browse(jobs, name):
+    table = f"{NOTES}.external"
+    await jobs.driver.create_queue(table, 1, {"compact": True})
+
+    await getattr(guarded(jobs, ["browse"]), name)(table, 0, "a")
+    with pytest.raises(oms.OMSSecurityException):
+        await getattr(guarded(jobs, ["send", "receive", "manage"]), name)(table, 0, "a")
 
 
 async def test_batches_and_conditions_need_rights_on_their_queues(jobs):
