@@ -31,6 +31,7 @@ from openmessaging.model.jobs.types import (
     JobRecord,
     JobState,
 )
+from openmessaging.model.key_value import PropertyValue
 from openmessaging.model.message import Message, Record, body_too_large, partition_of_key
 from openmessaging.model.spi import Capability, Driver, SubscriptionSpec
 from openmessaging.runtime.listener import Reject
@@ -241,7 +242,7 @@ class QueueJobStore(ABC):
 
 def job_message(job: NewJob) -> Message:
     """Return the message that calls a job's task."""
-    properties = {**job.call.properties, TASK: job.task}
+    properties: dict[str, PropertyValue] = {**job.call.properties, TASK: job.task}
     if job.id is not None:
         properties[JOB_ID] = job.id
     if job.call.key:
