@@ -86,8 +86,8 @@ def test_the_drivers_that_vendors_read_use_only_the_public_interface() -> None:
             if isinstance(node, ast.Import | ast.ImportFrom):
                 prefix = f"{node.module}." if isinstance(node, ast.ImportFrom) else ""
                 for name in (prefix + each.name for each in node.names):
-                    # The job table is an extra of our own drivers. A vendor's driver gets the emulation instead.
-                    is_ours = re.match(rf"openmessaging\.(?!drivers\.{driver}\.|model\.jobs\.)", name)
+                    # The job table and the index by key are extras of our own drivers. A vendor's gets the emulation.
+                    is_ours = re.match(rf"openmessaging\.(?!drivers\.({driver}|keyed)\.|model\.jobs\.)", name)
                     if is_ours and ("._" in name or not public & {name, prefix[:-1]}):
                         wrong.append(f"{path.name}: {name}")
             elif isinstance(node, ast.Attribute) and re.match("_[^_]", node.attr) and ast.unparse(node.value) != "self":
