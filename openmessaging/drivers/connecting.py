@@ -12,14 +12,13 @@ from typing import Any, TypeVar
 
 import msgspec
 
+from openmessaging.drivers.retries import RECONNECT_TIMEOUT as RECONNECT_TIMEOUT
 from openmessaging.model.access_point import AccessPoint
 from openmessaging.model.arguments.conversion import convert
 from openmessaging.model.errors import Code, OMSRuntimeException, bad_argument, error
 from openmessaging.system.attempts import Attempts
 from openmessaging.transport.credentials import check_cleartext, key_of, rotating_tls_of
 
-RECONNECT_TIMEOUT = 30.0
-"""How long a call keeps trying to reconnect, in seconds."""
 T = TypeVar("T")
 
 
@@ -107,6 +106,8 @@ def default_partitions(attributes: Mapping[str, Any]) -> int | None:
 
 async def reconnect(dial: Callable[[], Awaitable[T]], retriable: type[Exception], deadline: float) -> T:
     """Call `dial` until it succeeds, with growing pauses, and return its result.
+
+    It serves drivers that have a deadline of their own. `openmessaging.drivers.retries` follows the caller's.
 
     Args:
         dial: Connects once.

@@ -30,12 +30,14 @@ from openmessaging.model.spi import (
     SubscriptionSpec,
     missing_capability,
 )
+from openmessaging.system.caller import Caller
 from openmessaging.system.loops import call_all
 from openmessaging.system.supervisor import detach
 
 Outcome = Placement | OMSRuntimeException
 """The result of storing one batch."""
-_Waiting = tuple[list[OutgoingBatch], list[Done]]
+_Waiting = tuple[list[OutgoingBatch], list[Done], list[float]]
+"""Batches, their callbacks, and the loop's times since which their senders have been waiting."""
 Native = TypeVar("Native")
 LONG = 0.05
 """Seconds after which batches for other queues stop waiting for a slow `put`."""
@@ -122,9 +124,11 @@ class PartialDriver(DriverDefaults):
             batch: The batch to send.
             done: Called in this event loop with the placement and None, or with None and the error.
         """
-        batches, callbacks = self._submitted.setdefault("" if self.one_answer else batch.destination, ([], []))
+        key = "" if self.one_answer else batch.destination
+        batches, callbacks, times = self._submitted.setdefault(key, ([], [], []))
         batches.append(batch)
         callbacks.append(done)
+        times.append(self._loop.time())
         self._begin()
 
     def send_now(self, _: OutgoingBatch) -> Placement | None:
@@ -188,21 +192,47 @@ class PartialDriver(DriverDefaults):
         return sendable
 
     async def _send(self, key: str, waiting: _Waiting) -> None:
-        batches, callbacks = waiting
+        batches, callbacks, times = waiting
         outcomes: Sequence[Outcome]
         try:
-            outcomes = [closed()] * len(batches) if self._closed else await self.put(batches)
+            with Caller(self._loop.time, times[0]) as first_sender:
+                outcomes = [closed()] * len(batches) if self._closed else await self.put(batches)
         except Exception as failure:
             outcomes = [unexpected(failure)] * len(callbacks)
         finally:
             self._busy.discard(key)
             if self._submitted:
                 self._begin()
+
+        if first_sender.is_out_of_time:
+            ended = self._keep_later_sends(key, waiting, outcomes)
+            callbacks, outcomes = callbacks[:ended], outcomes[:ended]
+
         for done, outcome in zip(callbacks, outcomes, strict=True):
             if isinstance(outcome, Placement):
                 done(outcome, None)
             else:
                 done(None, outcome)
+
+    def _keep_later_sends(self, key: str, waiting: _Waiting, outcomes: Sequence[Outcome]) -> int:
+        """After a `put` that used up its first sender's time, submit the batches again whose senders have more.
+
+        Only the last batches qualify, and only if they were not stored, so nothing is doubled or reordered. Returns the
+        number of batches before them.
+        """
+        batches, callbacks, times = waiting
+        # Those who came just after the first fail with it, or an outage would cost a `put` for every batch.
+        just_after = times[0] + min((self._loop.time() - times[0]) / 10, 1.0)
+
+        ended = len(batches)
+        while times[ended - 1] > just_after and _may_send_again(outcomes[ended - 1]):
+            ended -= 1
+
+        if ended < len(batches):
+            newer = self._submitted.get(key, ([], [], []))
+            self._submitted[key] = batches[ended:] + newer[0], callbacks[ended:] + newer[1], times[ended:] + newer[2]
+            self._begin()
+        return ended
 
     async def close(self) -> None:
         """Wait for pending sends, then disconnect. If cancelled, disconnect in the background."""
@@ -367,6 +397,10 @@ def stored_in_part(failure: OMSRuntimeException) -> OMSRuntimeException:
         return failure
     reason = f"only some of the messages that were sent together are stored: {failure.reason}"
     return error(Code.FLUSH_TO_DISK_TIMED_OUT, reason, next_step=f"This one may be among them. {failure.next_step}")
+
+
+def _may_send_again(outcome: Outcome) -> bool:
+    return isinstance(outcome, OMSRuntimeException) and outcome.retryable and not outcome.indefinite
 
 
 def _set_outcome(future: asyncio.Future[Any], placement: Placement | None, failure: BaseException | None) -> None:

@@ -11,7 +11,7 @@ import time
 from collections.abc import Awaitable, Callable, Sequence
 from functools import cached_property, partial
 from inspect import iscoroutinefunction
-from typing import Any, cast
+from typing import Any, TypeVar, cast
 
 import msgspec
 
@@ -30,9 +30,11 @@ from openmessaging.model.spi import (
     SubscriptionSpec,
 )
 from openmessaging.runtime.partition_counts import PartitionCounts
+from openmessaging.system.caller import Caller
 from openmessaging.system.loops import is_awaitable
 
 logger = logging.getLogger("openmessaging.driver")
+T = TypeVar("T")
 MARGIN = 0.25
 """Seconds allowed for closing an unresponsive connection."""
 GRACE = 0.5
@@ -80,7 +82,8 @@ class TimeLimit:
         since = loop.time()
         try:
             async with asyncio.timeout(allowed) as timer:
-                result = await function(*arguments, **named)
+                with Caller(loop.time, since + more):
+                    result = await function(*arguments, **named)
         except TimeoutError:
             if not timer.expired():
                 raise
@@ -146,8 +149,8 @@ class BoundedDriver:
             return found
         if name == "get_job":  # not a method, since only some drivers have it
             found = partial(self._get_job, found)
-        elif name not in TIMED_BY_CALLER | UNTIMED and iscoroutinefunction(found):
-            found = partial(self._limit.call, found)
+        elif name not in UNTIMED and iscoroutinefunction(found):
+            found = partial(_as_caller if name in TIMED_BY_CALLER else self._limit.call, found)
         setattr(self, name, found)
         return found
 
@@ -215,7 +218,7 @@ class BoundedDriver:
             else each
             for each in settlements
         ]
-        return await self.inner.commit(batches, theirs)
+        return await _as_caller(self.inner.commit, batches, theirs)
 
     def begin_to_close(self) -> None:
         """Make all remaining calls share one timeout."""
@@ -297,6 +300,13 @@ class BoundedSubscription:
     async def close(self) -> None:
         """Close the subscription."""
         await self._limit.end(self.inner.close)
+
+
+async def _as_caller(function: Callable[..., Awaitable[T]], *arguments: Any, **named: Any) -> T:
+    """Await a call that its caller times, and let the driver's retries know when it began."""
+    clock = asyncio.get_running_loop().time
+    with Caller(clock, clock()):
+        return await function(*arguments, **named)
 
 
 async def _same(value: Awaitable[int]) -> int:

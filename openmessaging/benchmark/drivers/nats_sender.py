@@ -43,7 +43,8 @@ async def reconnected(connection: Connection, seconds: float) -> None:
 
     Raises OMSRuntimeException (`Code.SERVICE_NOT_AVAILABLE`).
     """
-    await connection.ready((connection.down_since or 0) + seconds)
+    left = (connection.down_since or 0) + seconds - asyncio.get_running_loop().time()
+    await connection.await_connection(connection.retries.begin(left, longest=0.01))
 
 
 class Sender:

@@ -21,10 +21,11 @@ from openmessaging.benchmark.drivers.urls import place_at, place_of
 from openmessaging.benchmark.files import bad_value
 from openmessaging.benchmark.workload import Workload
 from openmessaging.drivers.embedded.sender import call_in
-from openmessaging.drivers.pulsar.connection import REPLY_TIMEOUT, Connection
+from openmessaging.drivers.pulsar.connection import Connection
 from openmessaging.drivers.pulsar.driver import open_link
 from openmessaging.drivers.pulsar.factory import address_of
 from openmessaging.drivers.pulsar.failures import translate_error
+from openmessaging.drivers.retries import Retries
 from openmessaging.model.errors import OMSDestinationException, OMSRuntimeException
 from openmessaging.system.files import path_of
 
@@ -184,7 +185,7 @@ class PulsarDriver(Driver):
         self._opened = await open_link(self._address, arguments)
         with suppress(OMSRuntimeException, KeyError, TypeError):  # only a superuser may ask
             self.versions["pulsar"] = (await self._link.admin("GET", "broker-stats/load-report"))["brokerVersionString"]
-        self._link.patience = REPLY_TIMEOUT
+        self._link.retries = Retries("pulsar")
 
     async def _prepare_namespace(self) -> None:
         keys, kept, link = self.settings.client, self.settings.client.persistence, self._link

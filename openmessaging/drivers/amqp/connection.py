@@ -2,25 +2,27 @@
 
 from __future__ import annotations
 
-import asyncio
 from contextlib import suppress
+from functools import partial
 
 from openmessaging.drivers.amqp.failures import UNAUTHORIZED, translate_error
 from openmessaging.drivers.amqp.links import LinkEnded
 from openmessaging.drivers.amqp.url import FOR_RABBITMQ
 from openmessaging.drivers.amqp.wire import Wire, dial
-from openmessaging.drivers.connecting import RECONNECT_TIMEOUT, Servers, reconnect
+from openmessaging.drivers.connecting import Servers
 from openmessaging.drivers.partial import closed
+from openmessaging.drivers.retries import RECONNECT_TIMEOUT, Redial, Retries
 from openmessaging.model.errors import Code, OMSRuntimeException, error
 
 
 class Link:
     """A connection that reconnects on demand."""
 
-    def __init__(self, servers: Servers) -> None:
+    def __init__(self, servers: Servers, timeout: float = RECONNECT_TIMEOUT) -> None:
         self._servers = servers
         self._wire: Wire | None = None
-        self._lock = asyncio.Lock()
+        unreachable = partial(translate_error, what="the broker cannot be reached")
+        self._redial = Redial(Retries("amqp", timeout), self._connect, unreachable)
         self._closed = False
 
     async def open(self) -> None:
@@ -39,20 +41,21 @@ class Link:
             step = f"Start it, and check host and port. {FOR_RABBITMQ}"
             raise error(Code.CANNOT_BUILD_AN_ACCESS_POINT, reason, next_step=step) from cause
 
-    async def wire(self, within: float = RECONNECT_TIMEOUT) -> Wire:
-        """Return the connection, reconnecting if needed. Raises `Code.SERVICE_NOT_AVAILABLE` after `within` seconds."""
-        if self._wire is not None and not self._wire.lost.done():
-            return self._wire
-        deadline = asyncio.get_running_loop().time() + within
-        async with self._lock:
-            while self._wire is None or self._wire.lost.done():
-                try:
-                    self._wire = await reconnect(self._dial, OSError, deadline)
-                except OMSRuntimeException:
-                    raise
-                except OSError as failure:
-                    raise translate_error(failure, "the broker cannot be reached") from failure
-            return self._wire
+    async def wire(self, within: float | None = None) -> Wire:
+        """Return the connection, reconnecting if needed.
+
+        Raises `Code.SERVICE_NOT_AVAILABLE` after `within` seconds, which default to those of `Retries.begin`.
+        """
+        if not self._is_open():
+            await self._redial.until(self._is_open, within)
+        assert self._wire is not None
+        return self._wire
+
+    def _is_open(self) -> bool:
+        return self._wire is not None and not self._wire.lost.done()
+
+    async def _connect(self) -> None:
+        self._wire = await self._dial()
 
     async def _dial(self) -> Wire:
         if self._closed:
@@ -77,6 +80,7 @@ class Link:
     async def close(self) -> None:
         """Disconnect."""
         self._closed = True
+        self._redial.cancel()
         wire, self._wire = self._wire, None
         if wire is not None:
             with suppress(OSError):

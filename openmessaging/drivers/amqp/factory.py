@@ -26,7 +26,7 @@ class AmqpFactory(FactoryDefaults):
             from openmessaging.drivers.amqp.artemis import require_artemis
             from openmessaging.drivers.amqp.connection import Link
             from openmessaging.drivers.amqp.driver import AmqpDriver
-        link = Link(Servers.of(access_point, attributes))
+        link = Link(Servers.of(access_point, attributes), operation_timeout(attributes))
         partitions = default_partitions(attributes)
         with explaining_tls():
             await link.open()

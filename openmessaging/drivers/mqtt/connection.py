@@ -62,6 +62,8 @@ class Session:
         self._connack: asyncio.Future[tuple[ReasonCode, bool]] | None = None
         self._waiting: dict[int, asyncio.Future[Any]] = {}
         self._offline = asyncio.Event()
+        self.failure: str | None = None
+        """Why there is no connection; None while there is one."""
         self._keeper: asyncio.Task[None] | None = None
         self._filter: str | None = None
         self.on_resume: Callable[[bool], None] = lambda _: None
@@ -159,6 +161,7 @@ class Session:
                     step = "Check the account of the URL and the attribute ACCOUNT_KEY"
                     raise error(Code.UNAUTHORIZED, f"the broker refused the login: {reason}", next_step=step)
                 if not reason.is_failure:
+                    self.failure = None
                     if not first:
                         await self._resume(present)
                     return
@@ -206,7 +209,8 @@ class Session:
                 await attempts.pause()
             try:
                 await self._connect(first=False)
-            except (OSError, OMSRuntimeException):
+            except (OSError, OMSRuntimeException) as cause:
+                self.failure = str(cause) or "the broker does not answer"
                 self._offline.set()
             except Exception:
                 self._offline.set()  # The restarted task must not take a half-open connection for a working one.
@@ -225,6 +229,7 @@ class Session:
             number = max(sent, key=lambda each: len(sent[each].payload))
             del sent[number]
             self._answered(number, reason)
+        self.failure = f"the connection was lost: {reason}"
         self._offline.set()
 
     # ---- the socket ------------------------------------------------------------------------------------------------

@@ -13,6 +13,7 @@ from openmessaging.drivers.mqtt.codec import to_properties, topic_of
 from openmessaging.drivers.mqtt.connection import Session
 from openmessaging.drivers.mqtt.failures import refused
 from openmessaging.drivers.partial import Outcome
+from openmessaging.drivers.retries import Retries
 from openmessaging.model.errors import Code, OMSRuntimeException, bad_argument, error
 from openmessaging.model.spi import Durability, OutgoingBatch, Placement
 
@@ -26,13 +27,27 @@ class Sender:
     def __init__(self, session: Session, timeout: float) -> None:
         self._session = session
         self._timeout = timeout
+        self._retries = Retries("mqtt", timeout)
 
     async def put(self, batches: Sequence[OutgoingBatch]) -> Sequence[Outcome]:
         """Publish all messages and wait for their PUBACKs. A batch fails if any of its messages does."""
         outcomes: list[Outcome] = []
         while len(outcomes) < len(batches):
+            try:
+                await self._await_connection()
+            except OMSRuntimeException as failure:
+                return outcomes + [failure] * (len(batches) - len(outcomes))
             outcomes += await self._put(batches[len(outcomes) :])
         return outcomes
+
+    async def _await_connection(self) -> None:
+        """Raises as `Outage.wait`. The client would keep a message, and send it even after its sender has given up."""
+        outage = self._retries.begin(longest=0.1)
+        while (failure := self._session.failure) is not None:
+            step = "Check whether the broker is running, then try again"
+            await outage.wait(
+                error(Code.SERVICE_NOT_AVAILABLE, f"no connection to the broker: {failure}", next_step=step)
+            )
 
     async def _put(self, batches: Sequence[OutgoingBatch]) -> list[Outcome]:
         """Publish the leading batches: up to `WINDOW` messages, but at least one batch."""

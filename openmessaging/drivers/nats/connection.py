@@ -25,6 +25,7 @@ from openmessaging.drivers.nats.failures import (
     unreachable,
 )
 from openmessaging.drivers.nats.wire import Incoming, Outgoing, Wire, frame, header_lines
+from openmessaging.drivers.retries import Outage, Retries
 from openmessaging.model.errors import Code, OMSRuntimeException, closed_error, error
 from openmessaging.system.alarm import Alarm
 from openmessaging.system.attempts import Attempts
@@ -39,8 +40,8 @@ REPLY_TIMEOUT = 10.0
 READ_TIMEOUT = 3.0
 """The reply timeout of a read-only request, in seconds. A cluster leaves requests unanswered while it elects a
 leader."""
-RETRY_TIMEOUT = 30.0
-"""How long requests are retried after a lost connection, in seconds."""
+_REPEAT_WITHIN = 90.0
+"""Seconds for which a request without an answer is repeated. By default, a stream deduplicates for two minutes."""
 PAUSE = 0.1
 """The longest pause between retries of a request that the server could not serve yet, in seconds."""
 _READS = ("STREAM.INFO.", "STREAM.MSG.GET.", "CONSUMER.INFO.")
@@ -82,8 +83,9 @@ class _Request(msgspec.Struct, eq=False):
 class Connection:
     """A connected client that reconnects automatically. `domain` is that of JetStream; empty: the server's own."""
 
-    def __init__(self, client: Client, domain: str = "") -> None:
+    def __init__(self, client: Client, domain: str, timeout: float) -> None:
         self.client = client
+        self.retries = Retries("nats", timeout, repeat_within=_REPEAT_WITHIN)
         self.prefix = f"$JS.{domain}.API." if domain else API
         """The subject prefix of the JetStream API."""
         self._loop = asyncio.get_running_loop()
@@ -101,6 +103,8 @@ class Connection:
         """Called on each publish permissions violation, with its subject in `comparable` form."""
         self.down_since: float | None = None
         """Loop time at which the connection broke; None while it is up."""
+        self._last_failure = ""
+        """Why the client last failed to read or to connect."""
         self.ended: OMSRuntimeException | None = None
         """The error that has made the connection permanently unusable, if any."""
 
@@ -132,6 +136,7 @@ class Connection:
         """Notify the watchers of a reconnect."""
         self.connected.set()
         self.down_since = None
+        self._last_failure = ""
         self._notify()
 
     async def on_close(self) -> None:
@@ -145,7 +150,9 @@ class Connection:
         """Fail the requests that a permissions violation refers to. The server's error names only their subject."""
         found = _VIOLATION.search(str(failure).lower())
         if found is None:
+            self._last_failure = str(failure) or type(failure).__name__
             return
+
         refused = comparable(found[2].replace('\\"', '"'))
         if found[1] == "subscription":
             step = "Allow it, or set the attribute `inbox_prefix` to the prefix that the user may subscribe to"
@@ -278,32 +285,30 @@ class Connection:
 
         Raises OMSRuntimeException, `Code.SERVICE_NOT_AVAILABLE` on a timeout.
         """
-        attempts = Attempts(RETRY_TIMEOUT, longest=PAUSE)
+        outage = self.retries.begin(longest=PAUSE)
         while True:
-            await self.ready(self._loop.time() + attempts.left)
+            await self.await_connection(outage)
             try:
                 return await act()
             except ApiError as refusal:
-                if refusal.code not in PASSING or not await attempts.pause():
+                if refusal.code not in PASSING:
                     raise refusal.translate_error(about) from refusal
-            except NoResponders as cause:
-                if not await attempts.pause():
-                    raise no_jetstream(about) from cause
+                await outage.wait(refusal.translate_error(about))
+            except NoResponders:
+                await outage.wait(no_jetstream(about))
             except ConnectionLost as cause:
-                if not await attempts.pause():
-                    raise unreachable(str(cause)) from cause
+                await outage.wait(unreachable(str(cause)))
 
-    async def ready(self, deadline: float) -> None:
-        """Wait for a connection until `deadline` (loop time). Raises `Code.SERVICE_NOT_AVAILABLE`."""
-        if self.ended is not None:
-            raise self.ended.with_traceback(None)
-        if self.connected.is_set():
-            return
-        try:
-            async with asyncio.timeout_at(deadline):
-                await self.connected.wait()
-        except TimeoutError:
-            raise unreachable("there is no connection") from None
+    async def await_connection(self, outage: Outage) -> None:
+        """Wait until the client is connected. Raises as `Outage.wait`, and the error that has ended the connection."""
+        while True:
+            if self.ended is not None:
+                raise outage.error(self.ended.with_traceback(None))
+            if self.connected.is_set():
+                return
+
+            reason = f"there is no connection: {self._last_failure}" if self._last_failure else "there is no connection"
+            await outage.wait(unreachable(reason))
 
     async def close(self) -> None:
         """Disconnect permanently."""

@@ -32,7 +32,7 @@ from openmessaging.drivers.nats.driver import NatsDriver
 from openmessaging.drivers.nats.failures import ApiError, ConnectionLost, NoResponders
 from openmessaging.drivers.nats.layout import MAX_PARTITIONS
 from openmessaging.drivers.nats.subjects import is_literal
-from openmessaging.model.access_point import AccessPoint
+from openmessaging.model.access_point import AccessPoint, operation_timeout
 from openmessaging.model.arguments.url_options import typed
 from openmessaging.model.errors import Code, OMSRuntimeException, OMSSecurityException, bad_argument, error
 from openmessaging.model.headers import shown
@@ -201,7 +201,7 @@ async def connected(client: Any, access_point: AccessPoint, attributes: dict[str
             _logger.warning(
                 "%s: the connection is not encrypted, since the server does not require TLS", access_point.url
             )
-        holder.append(Connection(client, domain))
+        holder.append(Connection(client, domain, operation_timeout(attributes)))
         return holder[0]
     if connecting.done():
         failures.append(_as_exception(connecting.exception()))

@@ -22,7 +22,6 @@ from openmessaging.drivers.nats.connection import (
     FORBIDDEN,
     PAUSE,
     REPLY_TIMEOUT,
-    RETRY_TIMEOUT,
     Connection,
     parse_response,
 )
@@ -38,7 +37,6 @@ from openmessaging.model.formats.http_headers import encode_value
 from openmessaging.model.message import Record, body_too_large
 from openmessaging.model.spi import Durability, Original, OutgoingBatch, Placement
 from openmessaging.model.timing import NEVER, due_ms, expires_ms
-from openmessaging.system.attempts import Attempts
 
 MAX_BATCH = 1_000
 """The server's limit of messages per atomic batch."""
@@ -229,15 +227,14 @@ class Sender:
 
     async def _store(self, stream: Stream, messages: Sequence[Outgoing], acks: list[_Ack | None]) -> None:
         """Store messages, with retries, and fill in their `acks`. After an error, those tell which are stored."""
-        deadline = self._loop.time() + RETRY_TIMEOUT
+        outage = self._connection.retries.begin(longest=PAUSE)
         atomic_tries = _ATOMIC_TRIES if stream.atomic and len(messages) > 1 else 0
         timeout = _REPLICATED_TIMEOUT if stream.replicas > 1 else REPLY_TIMEOUT
         unanswered = False
-        attempts: Attempts | None = None
 
         while True:
+            await self._connection.await_connection(outage)
             try:
-                await self._connection.ready(deadline)
                 if atomic_tries:
                     return await self._store_atomic(messages, timeout, acks)
                 return await self._store_each(messages, timeout, acks)
@@ -248,29 +245,27 @@ class Sender:
                 if atomic_tries and refusal.code in _NOT_ATOMIC:
                     atomic_tries = 0
                     continue
-                if refusal.code not in PASSING or self._loop.time() >= deadline:
+                if refusal.code not in PASSING or not outage.left:
                     self._streams.forget(stream.queue)
+                if refusal.code not in PASSING:
                     raise refusal.translate_error(stream.queue) from refusal
+                await outage.wait(refusal.translate_error(stream.queue))
             except NoResponders:
                 if stream.unseen is None or not unanswered:
-                    await self._look_again(stream)
-                if self._loop.time() >= deadline:
-                    raise _not_accepting(stream.queue) from None
+                    try:
+                        await self._look_again(stream)
+                    except OMSRuntimeException as failure:
+                        raise outage.error(failure) from None
+                await outage.wait(_not_accepting(stream.queue))
             except ConnectionLost as cause:
                 unanswered = True
-                if self._loop.time() >= deadline:
-                    raise _in_doubt(stream.queue) from cause
+                await outage.wait(_in_doubt(stream.queue, cause))
             except OMSRuntimeException as failure:
-                if failure.code == Code.SERVICE_NOT_AVAILABLE and unanswered:
-                    raise _in_doubt(stream.queue) from failure
                 self._streams.forget(stream.queue)
                 if stream.unseen is not None and failure.code == Code.FORBIDDEN:
                     reason = f"{failure.reason}, and {stream.unseen}"
                     raise error(Code.FORBIDDEN, reason, next_step=failure.next_step) from None
                 raise
-
-            attempts = attempts or Attempts(deadline - self._loop.time(), longest=PAUSE)
-            await attempts.pause()
 
     async def _look_again(self, before: Stream) -> None:
         """Look up a stream again after "no responders". Raises unless the same messages can be resent."""
@@ -361,6 +356,6 @@ def _not_accepting(queue: str) -> OMSRuntimeException:
     return error(Code.SERVICE_NOT_AVAILABLE, f"{queue} is not accepting messages", next_step=step)
 
 
-def _in_doubt(queue: str) -> OMSRuntimeException:
-    reason = f"{queue}: the server did not answer within {RETRY_TIMEOUT:g} s"
+def _in_doubt(queue: str, cause: ConnectionLost) -> OMSRuntimeException:
+    reason = f"{queue}: the server did not confirm the message: {cause}"
     return error(Code.REQUEST_TIMEOUT, reason, next_step="It may have been stored anyway")

@@ -18,7 +18,7 @@ import msgspec
 from openmessaging.drivers.consuming import Gone, Prefetched, Received
 from openmessaging.drivers.mapping import is_expired
 from openmessaging.drivers.nats.codec import to_record
-from openmessaging.drivers.nats.connection import PAUSE, RETRY_TIMEOUT, Connection
+from openmessaging.drivers.nats.connection import PAUSE, Connection
 from openmessaging.drivers.nats.failures import ConnectionLost, NoResponders, unreachable
 from openmessaging.drivers.nats.groups import MARGIN
 from openmessaging.drivers.nats.layout import Stream
@@ -27,7 +27,6 @@ from openmessaging.drivers.nats.releases import Releases
 from openmessaging.drivers.nats.trimmer import Trimmer
 from openmessaging.drivers.nats.wire import Incoming
 from openmessaging.model.errors import bad_argument
-from openmessaging.system.attempts import Attempts
 from openmessaging.system.supervisor import detach, supervise
 
 _ACK, _PROGRESS = b"+ACK", b"+WPI"
@@ -168,11 +167,12 @@ class NatsSource:
             for receipt in receipts:
                 self._extended.pop(receipt, None)
         # All settlements that wait for one outage share its timeout.
-        deadline = (self._connection.down_since or self._loop.time()) + RETRY_TIMEOUT
+        retries = self._connection.retries
+        down_since = self._connection.down_since or self._loop.time()
+        outage = retries.begin(down_since + retries.patience - self._loop.time(), longest=PAUSE)
         asked, timeout = receipts, _ACK_TIMEOUT
-        attempts = Attempts(deadline - self._loop.time(), longest=PAUSE)
         while receipts:
-            await self._connection.ready(deadline)
+            await self._connection.await_connection(outage)
             try:
                 await self._connection.ask_all([(receipt, b"", what) for receipt in receipts], timeout)
                 break
@@ -182,8 +182,8 @@ class NatsSource:
                     return set()  # a deleted consumer needs no acks
                 if last is not None:
                     receipts = [each for each in receipts if int(fields_of(each)[3]) <= last]
-                if receipts and not await attempts.pause():
-                    raise unreachable(f"the group of {self._stream.queue} does not answer") from cause
+                if receipts:
+                    await outage.wait(unreachable(f"the group of {self._stream.queue} does not answer"))
                 if isinstance(cause, ConnectionLost):
                     timeout = min(2 * timeout, 4 * _ACK_TIMEOUT)
         return set() if receipts is asked else set(asked).difference(receipts)

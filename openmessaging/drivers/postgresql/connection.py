@@ -13,8 +13,8 @@ from openmessaging.drivers.partial import closed
 from openmessaging.drivers.postgresql.database import LOCK_TIMEOUT, Database
 from openmessaging.drivers.postgresql.failures import is_refusal, is_temporary, unreachable
 from openmessaging.drivers.postgresql.liveness import Address, is_silent
-from openmessaging.drivers.postgresql.retries import Retries
 from openmessaging.drivers.postgresql.session import Notified, Outcome, Session, Statement
+from openmessaging.drivers.retries import Retries
 from openmessaging.model.errors import Code, OMSRuntimeException
 from openmessaging.system.supervisor import detach, supervise
 
@@ -22,6 +22,8 @@ IDLE_TIMEOUT = 50.0
 """Seconds after which the last unused connection is closed, before a load balancer can drop it in silence."""
 SPARE_TIMEOUT = 5.0
 """Seconds after which the other unused connections are closed, since a server has few."""
+_REPEAT_WITHIN = 1800.0
+"""Seconds for which a statement without an answer is repeated. The server deduplicates a send for an hour."""
 _SLOW = 1.25
 """Seconds without an answer after which the pool checks that the server is alive. A wait for a lock ends sooner."""
 _TICK = 0.5
@@ -29,7 +31,7 @@ _TICK = 0.5
 
 
 class Pool:
-    """Runs statements on at most `size` connections, and repeats them through an outage of up to `timeout` seconds.
+    """Runs statements on at most `size` connections, and repeats them through an outage.
 
     Statements that wait for an application's locks cannot starve the others. Different SQL texts take turns, none gets
     all of several connections, and a statement gives its connection up after `LOCK_TIMEOUT` and is repeated.
@@ -43,7 +45,7 @@ class Pool:
         self.size = database.dialer.max_connections
         self._database = database
         self._loop = asyncio.get_running_loop()
-        self._retries = Retries(timeout)
+        self._retries = Retries("postgresql", timeout, repeat_within=_REPEAT_WITHIN)
         self._sessions: list[Session] = []
         self._waiting: dict[str, deque[Statement]] = {}
         """The statements without a connection by their SQL, in the order of their turns."""
@@ -73,24 +75,22 @@ class Pool:
         if it may have.
         """
         sql = _in_schema(sql, self.schema)
-        began = self._loop.time()
         outcome = await self._submit(sql, arguments, listen)
         if isinstance(outcome, list):
             return outcome
 
-        pause = self._retries.begin(began)
-        in_doubt = None
+        outage = self._retries.begin(longest=1.0)
         while not isinstance(outcome, list):
             if is_refusal(outcome):  # An attempt whose answer was lost has got the same.
                 raise outcome
 
             may_retry = is_temporary(outcome)
             if outcome.indefinite:
-                in_doubt = outcome
                 may_retry = repeat and outcome.code != Code.REQUEST_TIMEOUT
-            if not may_retry or self._closed or not await pause(outcome):
-                raise in_doubt or outcome
+            if not may_retry or self._closed:
+                raise outage.error(outcome)
 
+            await outage.wait(outcome)
             outcome = await self._submit(sql, arguments, listen)
         return outcome
 

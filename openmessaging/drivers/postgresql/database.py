@@ -15,7 +15,7 @@ import msgspec
 from openmessaging.drivers.postgresql import migrations
 from openmessaging.drivers.postgresql.dialer import Dialer
 from openmessaging.drivers.postgresql.failures import FAILURES, is_temporary, translate_error
-from openmessaging.drivers.postgresql.retries import Retries
+from openmessaging.drivers.retries import Retries
 from openmessaging.model.access_point import UpgradeTime
 from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.model.spi import Durability
@@ -86,7 +86,8 @@ async def open_database(
     """
     migrations.check_schema(schema)
     began = asyncio.get_running_loop().time()
-    pause = Retries(timeout).begin(began)
+    retries = Retries("postgresql", timeout)
+    outage = retries.begin(timeout - retries.margin, longest=1.0)
 
     while True:
         try:
@@ -98,8 +99,10 @@ async def open_database(
                 raise failure from cause
 
             is_unknown_host = isinstance(cause, socket.gaierror) and cause.errno != socket.EAI_AGAIN
-            if is_unknown_host or not is_temporary(failure) or not await pause(failure):
-                raise _unusable(failure.reason, next_step=failure.next_step) from cause
+            unusable = _unusable(failure.reason, next_step=failure.next_step)
+            if is_unknown_host or not is_temporary(failure):
+                raise unusable from cause
+            await outage.wait(unusable)
 
 
 async def _open(dialer: Dialer, schema: str, upgrade_at: UpgradeTime) -> Database:

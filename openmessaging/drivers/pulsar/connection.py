@@ -18,6 +18,7 @@ import msgspec
 import pulsar
 
 from openmessaging.drivers.pulsar.failures import CHECK_SETTINGS, MOVING, TRANSIENT, refused, translate_error
+from openmessaging.drivers.retries import Outage, Retries
 from openmessaging.model.access_point import is_loopback
 from openmessaging.model.errors import Code, OMSRuntimeException, bad_argument, error
 from openmessaging.system.attempts import Attempts
@@ -76,7 +77,11 @@ class Typed(msgspec.Struct, frozen=True):
 
 
 class _NotNow(Exception):
-    """A transient failure of an admin request. Its cause is the error to raise if the retries run out."""
+    """A transient failure of an admin request. `failure` is the error to raise if the retries run out."""
+
+    def __init__(self, failure: OMSRuntimeException) -> None:
+        super().__init__(failure)
+        self.failure = failure
 
 
 class Connection:
@@ -84,8 +89,8 @@ class Connection:
 
     def __init__(self, address: Address, arguments: Mapping[str, Any] | None = None) -> None:
         self.address = address
-        self.patience = 0.0
-        """Seconds for which a call is retried while a broker is unavailable."""
+        self.retries: Retries | None = None
+        """How long a call is retried while a broker is unavailable. With None, as while connecting, it is not."""
         self._calls, self._requests = asyncio.Semaphore(_MAX_CONCURRENT), asyncio.Semaphore(_MAX_CONCURRENT)
         self._closed = False
         authentication = None
@@ -113,7 +118,8 @@ class Connection:
     async def call(self, function: Callable[..., T], *arguments: Any, **options: Any) -> T:
         """Run an idempotent client call in a thread. It is repeated while its topic has no owner, and after a seek,
         when the broker does not know the consumer until it reconnects. Raises OMSRuntimeException."""
-        moving, seeking = Attempts(self.patience), Attempts(min(REPLY_TIMEOUT, self.patience))
+        outage = self._begin_retries()
+        seeking = Attempts(REPLY_TIMEOUT)
         while True:
             try:
                 async with self._calls:
@@ -122,9 +128,13 @@ class Connection:
                 raise bad_argument(f"pulsar-client: {failure}", next_step=CHECK_SETTINGS) from failure
             except pulsar.PulsarException as failure:
                 name = type(failure).__name__
-                attempts = seeking if name == "BrokerMetadataError" else moving if name in MOVING else None
-                if self._closed or attempts is None or not await attempts.pause():
+                is_seeking = name == "BrokerMetadataError" and seeking.left > 0
+                if self._closed or not (is_seeking or name in MOVING):
                     raise translate_error(failure) from failure
+                await outage.wait(translate_error(failure))
+
+    def _begin_retries(self) -> Outage:
+        return Retries("pulsar").begin(0.0) if self.retries is None else self.retries.begin()
 
     async def release(self, handle: Any) -> None:
         """Close a producer, consumer or reader, whether or not its broker answers."""
@@ -138,25 +148,28 @@ class Connection:
 
         Raises `Code.DESTINATION_NOT_FOUND` for "not found", `Code.DESTINATION_ALREADY_EXISTS` for "already exists".
         """
-        attempts, failed = Attempts(self.patience), 0
+        outage = self._begin_retries()
+        failed = 0
         while True:
             asked = self.address
             try:
                 async with self._requests:
                     return await in_thread(self._admin, method, path, body)
             except _NotNow as busy:
-                if self._closed or not attempts.left:
-                    raise busy.__cause__ or busy from None
+                if self._closed:
+                    raise busy.failure from None
+                await outage.wait(busy.failure)
             except OMSRuntimeException as failure:
                 first, *others = asked.admin.split(",")
                 # A broker that takes over many topics at once answers late.
-                slow = isinstance(failure.__cause__, TimeoutError) and attempts.left and not self._closed
+                slow = isinstance(failure.__cause__, TimeoutError) and outage.left and not self._closed
                 if failure.code != Code.SERVICE_NOT_AVAILABLE or (failed >= len(others) and not slow):
                     raise
                 failed += 1
                 if self.address is asked:
                     self.address = msgspec.structs.replace(asked, admin=",".join([*others, first]))
-            await attempts.pause()  # also after the deadline, each address is tried once
+                if outage.left:  # Each address is tried once even after the deadline.
+                    await outage.wait(failure)
 
     async def find(self, path: str, *absent: Code) -> Any:
         """GET a path of the admin API; None if it is not found, or the error has one of the codes `absent`."""
@@ -186,15 +199,14 @@ class Connection:
             )
             if cause.url == url:
                 raise failure from cause.__cause__
-            raise _NotNow from failure
+            raise _NotNow(failure) from None
         if location:
-            raise _NotNow from error(
-                Code.SERVICE_NOT_AVAILABLE, f"no broker owns {path}", next_step="Check the brokers' log"
-            )
+            step = "Check the brokers' log"
+            raise _NotNow(error(Code.SERVICE_NOT_AVAILABLE, f"no broker owns {path}", next_step=step))
         if status >= 300:
             failure = refused(status, text.decode(errors="replace"))
             if status in (502, 503, 504) or TRANSIENT.search(text):
-                raise _NotNow from failure
+                raise _NotNow(failure) from None
             raise failure
         try:
             return json.loads(text) if text else None

@@ -26,6 +26,7 @@ from openmessaging.drivers.pulsar.sender import Sender
 from openmessaging.drivers.pulsar.settings import Settings
 from openmessaging.drivers.pulsar.source import PulsarSource, PulsarSubscription
 from openmessaging.drivers.pulsar.topics import Topic, Topics
+from openmessaging.drivers.retries import RECONNECT_TIMEOUT, Retries
 from openmessaging.model.driver.checking import Problem, Use
 from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.model.spi import (
@@ -252,11 +253,12 @@ class PulsarDriver(PartialDriver):
         await self._groups.delete(await self._topics.look_up(queue), group)
 
 
-async def open_driver(address: Address, settings: Settings) -> PulsarDriver:
-    """Open a driver. Raises as `open_link`."""
+async def open_driver(address: Address, settings: Settings, timeout: float) -> PulsarDriver:
+    """Open a driver whose calls have `timeout` seconds. Raises as `open_link`."""
     connection = await open_link(address, settings.client)
     settings = settings.with_brokers(await _configuration(connection))
-    connection.patience = FAILOVER_TIMEOUT
+    connection.retries = Retries("pulsar", timeout)
+    connection.retries.failover = FAILOVER_TIMEOUT - RECONNECT_TIMEOUT
     return PulsarDriver(connection, settings)
 
 

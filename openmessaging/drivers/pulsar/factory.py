@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from openmessaging.drivers.connecting import Servers, flag, requires
-from openmessaging.model.access_point import AccessPoint
+from openmessaging.model.access_point import AccessPoint, operation_timeout
 from openmessaging.model.errors import bad_argument
 from openmessaging.model.spi import Driver, FactoryDefaults
 from openmessaging.transport.credentials import check_cleartext, verification_of
@@ -33,7 +33,8 @@ class PulsarFactory(FactoryDefaults):
             from openmessaging.drivers.pulsar.driver import open_driver
             from openmessaging.drivers.pulsar.settings import Settings
         with explaining_tls():
-            return await open_driver(address_of(access_point, attributes), Settings.of(attributes))
+            address = address_of(access_point, attributes)
+            return await open_driver(address, Settings.of(attributes), operation_timeout(attributes))
 
 
 def address_of(access_point: AccessPoint, attributes: dict[str, Any]) -> Address:

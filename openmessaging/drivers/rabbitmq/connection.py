@@ -6,14 +6,16 @@ import asyncio
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 from typing import Any, TypeVar
 
 from yarl import URL
 
-from openmessaging.drivers.connecting import RECONNECT_TIMEOUT, Servers, reconnect
+from openmessaging.drivers.connecting import Servers
 from openmessaging.drivers.partial import closed
 from openmessaging.drivers.rabbitmq.client import Channel, Connection
 from openmessaging.drivers.rabbitmq.failures import LOST, is_login_failure, refused, translate_error
+from openmessaging.drivers.retries import RECONNECT_TIMEOUT, Redial, Retries
 from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.system.supervisor import detach
 
@@ -26,13 +28,17 @@ _CLOSE_GRACE = 1.0
 
 
 class Link:
-    """A connection that reconnects on demand."""
+    """A connection that reconnects on demand. `timeout` is OPERATION_TIMEOUT in seconds."""
 
-    def __init__(self, servers: Servers, vhost: str, *, is_amazon_mq: bool = False) -> None:
+    def __init__(
+        self, servers: Servers, vhost: str, timeout: float = RECONNECT_TIMEOUT, *, is_amazon_mq: bool = False
+    ) -> None:
         self._servers = servers
         self._vhost = vhost
         self._connection: Any = None
-        self._lock = asyncio.Lock()
+        self._timeout = timeout
+        unreachable = partial(translate_error, what="RabbitMQ cannot be reached")
+        self._redial = Redial(Retries("rabbitmq", timeout), self._connect, unreachable)
         self._closed = False
         self.user = servers.user
         self.is_cluster = len(servers.addresses) > 1
@@ -51,7 +57,7 @@ class Link:
     @asynccontextmanager
     async def spare(self) -> AsyncIterator[Link]:
         """Provide a second link for the duration of a block, for a request that may cost its connection."""
-        link = Link(self._servers, self._vhost)
+        link = Link(self._servers, self._vhost, self._timeout)
         try:
             yield link
         finally:
@@ -77,18 +83,20 @@ class Link:
             reason = f"RabbitMQ at {hosts}, vhost {self._vhost}: {problem}"
             raise error(Code.CANNOT_BUILD_AN_ACCESS_POINT, reason, next_step=step) from cause
 
-    async def connection(self, within: float = RECONNECT_TIMEOUT) -> Any:
-        """Return the connection, reconnecting if needed. Raises `Code.SERVICE_NOT_AVAILABLE` after `within` seconds."""
-        deadline = asyncio.get_running_loop().time() + within
-        async with self._lock:
-            while self._connection is None or not self._connection.is_opened:
-                try:
-                    self._connection = await reconnect(self._dial, Exception, deadline)
-                except OMSRuntimeException:
-                    raise
-                except Exception as failure:
-                    raise translate_error(failure, "RabbitMQ cannot be reached") from failure
-            return self._connection
+    async def connection(self, within: float | None = None) -> Any:
+        """Return the connection, reconnecting if needed.
+
+        Raises `Code.SERVICE_NOT_AVAILABLE` after `within` seconds, which default to those of `Retries.begin`.
+        """
+        if not self._is_open():
+            await self._redial.until(self._is_open, within)
+        return self._connection
+
+    def _is_open(self) -> bool:
+        return self._connection is not None and bool(self._connection.is_opened)
+
+    async def _connect(self) -> None:
+        self._connection = await self._dial()
 
     async def _dial(self) -> Any:
         if self._closed:
@@ -126,7 +134,7 @@ class Link:
                 connecting.cancel()
         raise failure
 
-    async def channel(self, confirms: bool = False, within: float = RECONNECT_TIMEOUT) -> Channel:
+    async def channel(self, confirms: bool = False, within: float | None = None) -> Channel:
         """Open a new channel. Raises like `connection`."""
         while True:
             connection = await self.connection(within)
@@ -177,6 +185,7 @@ class Link:
     async def close(self) -> None:
         """Disconnect."""
         self._closed = True
+        self._redial.cancel()
         connection, self._connection = self._connection, None
         if connection is not None:
             with suppress(Exception):

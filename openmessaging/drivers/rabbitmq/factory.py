@@ -42,9 +42,10 @@ class RabbitmqFactory(FactoryDefaults):
             from openmessaging.drivers.rabbitmq.driver import RabbitmqDriver
             from openmessaging.drivers.rabbitmq.management import Management
         servers = Servers.of(access_point, attributes)
+        timeout = operation_timeout(attributes)
         options = Options(
             default_partitions(attributes),
-            operation_timeout(attributes),
+            timeout,
             flag(attributes, "streams", False),
             flag(attributes, "priorities", False),
             None if attributes.get("dead_letter_exchange") is None else flag(attributes, "dead_letter_exchange", False),
@@ -54,7 +55,7 @@ class RabbitmqFactory(FactoryDefaults):
             servers.user, servers.key = GUEST, lambda: key() or GUEST
         vhost = str(attributes.get("vhost") or "/")
         management = Management(attributes.get("management"), servers, vhost, attributes)
-        link = Link(servers, vhost, is_amazon_mq=await is_amazon_mq(servers, management))
+        link = Link(servers, vhost, timeout, is_amazon_mq=await is_amazon_mq(servers, management))
         with explaining_tls():
             await link.open()
-        return RabbitmqDriver(link, Link(servers, vhost), management, options)
+        return RabbitmqDriver(link, Link(servers, vhost, timeout), management, options)

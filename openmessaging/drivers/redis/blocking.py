@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import socket
+import ssl
+import time
 from typing import Any
 
 from hiredis import HiredisError, Reader, pack_command
@@ -12,6 +14,8 @@ from openmessaging.model.errors import OMSRuntimeException
 
 _TIMEOUT = 1.0
 """Seconds after which a call is left to the event loop, which knows how to wait for a server."""
+_IDLE = 0.05
+"""Seconds without a call after which the connection is checked before it is used. A busy one saves that."""
 
 
 class BlockingNode:
@@ -22,13 +26,21 @@ class BlockingNode:
         self._address: Address | None = None
         self._socket: socket.socket | None = None
         self._replies = Reader()
+        self._used_at = 0.0
+        self.has_sent = False
+        """Whether the last command was sent, and so may have run even without a reply."""
 
     def ask(self, address: Address, command: Command) -> Any:
-        """Return the reply to a command, or None after any failure. Then the command may have run."""
+        """Return the reply to a command, or None after any failure."""
         reply = None
+        self.has_sent = False
+        now = time.monotonic()
+        was_idle = now - self._used_at > _IDLE
+        self._used_at = now
         try:
-            if address != self._address:
+            if address != self._address or (was_idle and self._is_closed_by_server()):
                 self._connect(address)
+            self.has_sent = True
             reply = self._exchange(command)
         except (OSError, HiredisError, OMSRuntimeException):  # The last is of the account's key.
             return None
@@ -36,6 +48,20 @@ class BlockingNode:
             if reply is None:  # also after Ctrl-C, which leaves a reply unread
                 self.close()
         return reply
+
+    def _is_closed_by_server(self) -> bool:
+        """Return whether the idle connection has ended. Nothing else arrives on it unasked."""
+        assert self._socket is not None
+        self._socket.setblocking(False)
+        try:
+            self._socket.recv(1)
+        except (BlockingIOError, ssl.SSLWantReadError):
+            return False
+        except OSError:
+            return True
+        finally:
+            self._socket.settimeout(_TIMEOUT)
+        return True
 
     def _connect(self, address: Address) -> None:
         self.close()

@@ -17,7 +17,7 @@ from openmessaging.drivers.naming import in_use
 from openmessaging.drivers.queues import no_namespace, no_queue
 from openmessaging.drivers.redis import names, scripts
 from openmessaging.drivers.redis.celery import CeleryBindings
-from openmessaging.drivers.redis.connection import Connection, Outage, checked, script
+from openmessaging.drivers.redis.connection import Connection, checked, script
 from openmessaging.drivers.redis.failures import is_missing, translate_error
 from openmessaging.drivers.redis.names import Keys
 from openmessaging.drivers.redis.node import ConnectionLost, as_dict
@@ -226,13 +226,13 @@ class Catalog:
 
     async def _scan(self, kind: str, pattern: str = "*", max_pages: float = inf) -> tuple[set[str], bool]:
         """Return the keys of a type that match a pattern, and whether `max_pages` on each master covered all keys."""
-        outage = Outage(self.connection.topology.patience)
+        outage = self.connection.topology.retries.begin()
         while True:
             try:
                 masters = await self.connection.topology.masters()
                 break
             except ConnectionLost as lost:
-                await outage.wait(lost)
+                await outage.wait(lost.error())
         found: set[str] = set()
         is_complete = True
         for master in masters:

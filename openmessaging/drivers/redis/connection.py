@@ -19,9 +19,7 @@ from openmessaging.drivers.redis.node import Address, Command, ConnectionLost, N
 from openmessaging.drivers.redis.replication import Replicas
 from openmessaging.drivers.redis.scripts import UNPACK_ARGUMENTS
 from openmessaging.drivers.redis.topology import Topology, announced
-from openmessaging.model.errors import Code, error
 from openmessaging.model.spi import Durability
-from openmessaging.system.attempts import Attempts
 
 MAX_ARGUMENTS = 3_999
 """The length of a command that every known server accepts. ElastiCache Serverless refuses longer ones."""
@@ -29,29 +27,6 @@ _MAX_DETOURS = 6
 """The number of consecutive redirections and script loads after which a call backs off."""
 _TEXTS: dict[str, str] = {}
 """Scripts by their digest."""
-
-
-class Outage:
-    """The retries during one outage, for `seconds` from now. It remembers whether a command may have run."""
-
-    def __init__(self, seconds: float) -> None:
-        self._seconds = seconds
-        self._attempts = Attempts(seconds, first=0.02, longest=1.0)
-        self._sent = False
-
-    async def wait(self, lost: ConnectionLost) -> None:
-        """Sleep before the next attempt.
-
-        After the deadline, raise `Code.SERVICE_NOT_AVAILABLE`, or `Code.REQUEST_TIMEOUT` if a command may have run.
-        """
-        self._sent |= lost.sent
-        if not await self._attempts.pause():
-            text = f"Redis was unavailable for {self._seconds:.0f} s: {lost}"
-            if self._sent:
-                raise error(
-                    Code.REQUEST_TIMEOUT, f"{text}; the call may have taken effect", next_step=lost.next_step
-                ) from lost
-            raise error(Code.SERVICE_NOT_AVAILABLE, text, next_step=lost.next_step) from lost
 
 
 class _Line:
@@ -159,8 +134,8 @@ class Connection:
             try:
                 await self._attempt(call)
             except ConnectionLost as lost:
-                outage = outage or Outage(self.topology.patience)
-                await outage.wait(lost)
+                outage = outage or self.topology.retries.begin()
+                await outage.wait(lost.error())
                 call.target, call.asking = call.fixed, False
             else:
                 return call
@@ -253,7 +228,14 @@ class Connection:
         return detour
 
     async def _open(self, line: _Line, address: Address) -> tuple[Node, Replicas]:
-        node = await self.topology.dialer.dial(address)
+        try:
+            async with asyncio.timeout(self.topology.retries.begin().time_to_connect) as timer:
+                node = await self.topology.dialer.dial(address)
+        except TimeoutError:
+            if not timer.expired():
+                raise
+            raise ConnectionLost(f"{shown(address)} did not answer in time") from None
+
         opened = line.open = node, Replicas(node, self.topology, self._wait_replicas)
         node.check_master()
         try:

@@ -17,7 +17,7 @@ from openmessaging.drivers.partial import Outcome, check_spec, closed, dead_lett
 from openmessaging.drivers.redis import checks, names
 from openmessaging.drivers.redis.admin import Admin
 from openmessaging.drivers.redis.catalog import MAX_AGE, Catalog, Queue, logger
-from openmessaging.drivers.redis.connection import Connection, Outage
+from openmessaging.drivers.redis.connection import Connection
 from openmessaging.drivers.redis.features import Features, detect
 from openmessaging.drivers.redis.keys import RedisKeyIndex, update_index
 from openmessaging.drivers.redis.node import ConnectionLost
@@ -342,7 +342,7 @@ class RedisDriver(Admin):
 
 async def open_driver(topology: Topology, wait_replicas: int | None, default_partitions: int | None) -> RedisDriver:
     """Find out what the server and the account allow, and return a driver. Raises as `detect`."""
-    outage = Outage(topology.patience)
+    outage = topology.retries.begin()
     while True:
         try:
             topology, features = await detect(topology)
@@ -350,4 +350,4 @@ async def open_driver(topology: Topology, wait_replicas: int | None, default_par
         except ConnectionLost as lost:
             if not isinstance(topology, Sentinels) or isinstance(lost, UnknownMaster):
                 raise
-            await outage.wait(lost)  # a failover is under way
+            await outage.wait(lost.error())  # a failover is under way

@@ -46,7 +46,7 @@ class RedisFactory(FactoryDefaults):
             sentinels = Dialer(theirs, lambda host: check_cleartext([host], servers.tls, login))
         try:
             topology = await discover(dialer, sentinels, None if master_name is None else str(master_name))
-            topology.call_timeout = operation_timeout(attributes)
+            topology.retries.timeout = operation_timeout(attributes)
             # mypy takes a cached property, such as `job_table`, for one that cannot be set.
             return await open_driver(topology, wait_replicas, partitions)  # type: ignore[return-value]
         except ConnectionLost as lost:

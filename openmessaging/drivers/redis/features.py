@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 from redis.exceptions import MovedError, NoPermissionError, ResponseError
 
 from openmessaging.drivers.redis import names, scripts
-from openmessaging.drivers.redis.connection import MAX_ARGUMENTS, Connection, Outage, is_detour, script
+from openmessaging.drivers.redis.connection import MAX_ARGUMENTS, Connection, is_detour, script
 from openmessaging.drivers.redis.failures import is_cross_slot, is_refusal
 from openmessaging.drivers.redis.node import Command, ConnectionLost, Node, parse_info
 from openmessaging.drivers.redis.topology import Shards, Topology
@@ -123,7 +123,7 @@ async def _choose_layout(topology: Topology, node: Node) -> Topology:
         (ranges,) = await node.ask(("CLUSTER", "SLOTS"))
         if ranges and isinstance(ranges, list):  # It expects clients to find the shards themselves.
             shards = Shards(topology.dialer)
-            shards.call_timeout = topology.call_timeout
+            shards.retries = topology.retries
             return shards
 
     if any(map(is_detour, answers)):  # A server that is still loading must not be taken for an empty one.
@@ -152,14 +152,14 @@ async def _try_scripts(topology: Topology, node: Node) -> Features:
 
 async def _probe_any_slot(topology: Topology) -> list[Any]:
     """Try one slot after another, so that connecting does not depend on a particular master."""
-    outage = Outage(topology.patience)
+    outage = topology.retries.begin()
     numbers = count()
     async with Connection(topology) as connection:
         while True:
             try:
                 return await connection.ask(*_script_probes(next(numbers)))
             except ConnectionLost as lost:
-                await outage.wait(lost)
+                await outage.wait(lost.error())
 
 
 def _script_probes(number: int) -> list[Command]:

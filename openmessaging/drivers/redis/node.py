@@ -21,7 +21,7 @@ from redis.backoff import NoBackoff
 from redis.exceptions import AuthenticationError, AuthorizationError, BusyLoadingError, RedisError, ResponseError
 
 from openmessaging.drivers.connecting import Servers
-from openmessaging.model.errors import Code, bad_argument, error
+from openmessaging.model.errors import Code, OMSRuntimeException, bad_argument, error
 from openmessaging.system.alarm import Alarm
 
 CONNECT_TIMEOUT = 5.0
@@ -41,6 +41,13 @@ class ConnectionLost(Exception):
         super().__init__(text)
         self.sent = sent
         self.next_step = next_step
+
+    def error(self) -> OMSRuntimeException:
+        """Build the error for a caller: `Code.REQUEST_TIMEOUT` if `sent`, or else `Code.SERVICE_NOT_AVAILABLE`."""
+        text = f"Redis is unavailable: {self}"
+        if self.sent:
+            return error(Code.REQUEST_TIMEOUT, f"{text}; the call may have taken effect", next_step=self.next_step)
+        return error(Code.SERVICE_NOT_AVAILABLE, text, next_step=self.next_step)
 
 
 class Node:
@@ -75,7 +82,8 @@ class Node:
         Raises ConnectionLost. After any exception the node must be closed.
         """
         reader, writer = self.connection._reader, self.connection._writer
-        if reader is None or writer is None or (transport := writer.transport).is_closing():
+        # A server that has closed an idle connection gets nothing more, so its commands have certainly not run.
+        if reader is None or writer is None or reader.at_eof() or (transport := writer.transport).is_closing():
             raise ConnectionLost(f"the connection to {shown(self.address)} was lost")
         answers: list[Any] = []
         packed = b"".join(map(pack_command, map(tuple, commands)))

@@ -79,7 +79,7 @@ class Replicas:
 
     async def _wait(self, wanted: int) -> int:
         # Give up before the caller does, whose error could not name the cause.
-        allowed = min(self._topology.patience, _CALL_SHARE * self._topology.call_timeout - WAIT_SECONDS)
+        allowed = _CALL_SHARE * self._topology.retries.timeout - WAIT_SECONDS
         deadline = self._loop.time() + allowed
         address = self._node.address
         while True:

@@ -23,7 +23,7 @@ from openmessaging.drivers.consuming import Gone, Received
 from openmessaging.drivers.redis import names, scripts
 from openmessaging.drivers.redis.catalog import Queue
 from openmessaging.drivers.redis.codec import from_entry
-from openmessaging.drivers.redis.connection import MAX_ARGUMENTS, Connection, Outage, checked, script
+from openmessaging.drivers.redis.connection import MAX_ARGUMENTS, Connection, checked, script
 from openmessaging.drivers.redis.idle import Idle, IdleWatcher, Progress, look
 from openmessaging.drivers.redis.node import Command, ConnectionLost
 from openmessaging.drivers.redis.sender import Acks
@@ -121,8 +121,8 @@ class RedisSource:
                 except ConnectionLost as lost:
                     self._lost = True
                     self._wake()
-                    outage = outage or Outage(self._pulls.topology.patience)
-                    await outage.wait(lost)
+                    outage = outage or self._pulls.topology.retries.begin()
+                    await outage.wait(lost.error())
                     continue
                 except OMSDestinationException:
                     if not await self._rejoin():

@@ -11,10 +11,10 @@ from typing import NamedTuple, TypeVar
 import msgspec
 from redis.exceptions import NoPermissionError, ResponseError
 
-from openmessaging.drivers.connecting import RECONNECT_TIMEOUT
 from openmessaging.drivers.redis.failures import translate_error
 from openmessaging.drivers.redis.node import Address, ConnectionLost, Dialer, Node, as_dict, parse_info, shown
 from openmessaging.drivers.redis.slots import SLOTS, slot_of
+from openmessaging.drivers.retries import RECONNECT_TIMEOUT, Retries
 from openmessaging.model.errors import OMSRuntimeException, OMSSecurityException, bad_argument
 from openmessaging.system.supervisor import detach
 
@@ -29,6 +29,8 @@ _FRESH = 0.25
 _ASKED_AT_ONCE = 3
 """The number of a cluster's nodes that are asked for its slots."""
 T = TypeVar("T")
+_REPEAT_WITHIN = 300.0
+"""Seconds for which a command without an answer is repeated. The scripts recognise a repetition for ten minutes."""
 
 
 class Topology:
@@ -41,13 +43,10 @@ class Topology:
     """Whether the server may refuse a script that uses a key which it has not declared."""
     limits_arguments = False
     """Whether the server refuses commands with thousands of arguments."""
-    patience = RECONNECT_TIMEOUT
-    """Seconds without a master after which calls fail."""
-    call_timeout = math.inf
-    """OPERATION_TIMEOUT in seconds, after which callers stop waiting."""
 
     def __init__(self, dialer: Dialer) -> None:
         self.dialer = dialer
+        self.retries = Retries("redis", repeat_within=_REPEAT_WITHIN)
         self._loop = asyncio.get_running_loop()
         self._master = dialer.servers.addresses[0]
         self._searching = asyncio.Lock()
@@ -182,7 +181,7 @@ class Sentinels(Topology):
             raise ConnectionLost(f"no Sentinel answers: {lost}", next_step=step) from lost
         newest = max(views, key=lambda view: (view.epoch, view.electing))
         self._others = newest.others
-        self.patience = RECONNECT_TIMEOUT + newest.down_after
+        self.retries.failover = newest.down_after
         if newest.electing:
             raise ConnectionLost(f"the Sentinels are electing a master for {self._name}", next_step="Try again")
         self._master = newest.master

@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import Any, TypeVar
 
+from openmessaging.drivers.retries import Retries
 from openmessaging.drivers.rocketmq.accounts import Account
 from openmessaging.drivers.rocketmq.failures import OK, ConnectionLost, ProxyError
 from openmessaging.model.errors import Code, OMSRuntimeException, error
@@ -18,14 +19,16 @@ from openmessaging.system.supervisor import detach
 CALL_TIMEOUT = 10.0
 """The call timeout in seconds."""
 _SERVER_ERROR_TIMEOUT = 8.0
-"""Seconds for which server errors are retried. Shorter than typical timeouts, so that callers see the cause."""
+"""Seconds for which server errors are retried. They seldom pass, unlike an outage."""
+_NOT_CONNECTED = "failed to connect to all addresses"
+"""The words in which gRPC reports a call that it has not sent."""
 T = TypeVar("T")
 
 
 class Proxy:
     """gRPC channels to equivalent proxies, of which one is used until it fails, and the API's message types.
 
-    `dial` opens a channel to a target. `patience`: how long unreachable servers are retried, in seconds.
+    `dial` opens a channel to a target. `retries` decides how long unreachable servers are retried.
     `client_prefix`: the start of the ids under which clients register.
     """
 
@@ -33,7 +36,7 @@ class Proxy:
         self,
         dial: Callable[[str], Any],
         addresses: Sequence[tuple[str, int]],
-        patience: float,
+        retries: Retries,
         account: Account | None = None,
         client_prefix: str = "oms",
     ) -> None:
@@ -41,7 +44,7 @@ class Proxy:
 
         self.types: Any = definition_pb2
         self.calls: Any = service_pb2
-        self.patience = patience
+        self.retries = retries
         self.account = account
         self.client_prefix = client_prefix
         self._dial = dial
@@ -59,9 +62,7 @@ class Proxy:
         """The proxy at a route's endpoints. It shares this proxy's background tasks and closes with it."""
         address = endpoints.addresses[0].host, endpoints.addresses[0].port
         if address not in self._others:
-            other = self._others[address] = Proxy(
-                self._dial, [address], self.patience, self.account, self.client_prefix
-            )
+            other = self._others[address] = Proxy(self._dial, [address], self.retries, self.account, self.client_prefix)
             other._working = self._working
         return self._others[address]
 
@@ -121,25 +122,30 @@ class Proxy:
         if self.current == used:
             self.current = (used + 1) % len(self._stubs)
         details = failure.details() if hasattr(failure, "details") else ""
-        return ConnectionLost(f"the proxy: {details or str(failure) or 'no answer'}")
+        reason = details or str(failure) or "no answer"
+        return ConnectionLost(f"the proxy: {reason}", sent=_NOT_CONNECTED not in reason)
 
-    async def retry(self, about: str, act: Callable[[], Awaitable[T]]) -> T:
-        """Retry an idempotent call until it gets a response.
+    async def retry(self, about: str, act: Callable[[], Awaitable[T]], *, stores: bool = False) -> T:
+        """Retry a call until it gets a response. `stores`: whether it sends messages.
 
-        Raises OMSRuntimeException, `Code.SERVICE_NOT_AVAILABLE` on a timeout.
+        Raises OMSRuntimeException. When the time is over, that is `Code.SERVICE_NOT_AVAILABLE`, or
+        `Code.REQUEST_TIMEOUT` if messages may have been stored.
         """
-        unreachable, failing = Attempts(self.patience, first=0.2), Attempts(_SERVER_ERROR_TIMEOUT, first=0.2)
+        outage = self.retries.begin()
+        server_errors = Attempts(_SERVER_ERROR_TIMEOUT)
         while True:
             try:
                 return await act()
             except ProxyError as refused:
-                attempts = unreachable if refused.transient else failing
-                if not refused.retriable or not await attempts.pause():
-                    raise refused.translate_error(about) from refused
+                failure = refused.translate_error(about)
+                if not refused.retriable or not (refused.transient or server_errors.left):
+                    raise outage.error(failure) from refused
+                await outage.wait(failure)
             except ConnectionLost as cause:
-                if not await unreachable.pause():
-                    step = "Check whether proxy and brokers run, then try again"
-                    raise error(Code.SERVICE_NOT_AVAILABLE, f"{about}: {cause}", next_step=step) from cause
+                code, step = Code.SERVICE_NOT_AVAILABLE, "Check whether proxy and brokers run, then try again"
+                if stores and cause.sent:
+                    code, step = Code.REQUEST_TIMEOUT, f"It may have been stored anyway. {step}"
+                await outage.wait(error(code, f"{about}: {cause}", next_step=step))
 
     def spawn(self, request: Callable[[], Awaitable[object]]) -> None:
         """Make a request in the background. It may fail, because brokers repeat the check or the delivery."""

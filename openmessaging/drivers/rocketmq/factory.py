@@ -14,6 +14,7 @@ from typing import Any
 from urllib.parse import quote
 
 from openmessaging.drivers.connecting import Servers, requires
+from openmessaging.drivers.retries import Retries
 from openmessaging.drivers.rocketmq.accounts import Account
 from openmessaging.drivers.rocketmq.client import Client
 from openmessaging.drivers.rocketmq.connection import Proxy
@@ -22,7 +23,7 @@ from openmessaging.drivers.rocketmq.failures import ConnectionLost, ProxyError
 from openmessaging.drivers.rocketmq.forking import check_not_forked
 from openmessaging.drivers.rocketmq.placing import CRC, PROXY
 from openmessaging.drivers.rocketmq.remoting import DENIED, Brokers
-from openmessaging.model.access_point import DEFAULT_PORTS, AccessPoint
+from openmessaging.model.access_point import DEFAULT_PORTS, AccessPoint, operation_timeout
 from openmessaging.model.errors import Code, OMSRuntimeException, bad_argument, error
 from openmessaging.model.headers import shown
 from openmessaging.model.spi import FactoryDefaults
@@ -30,8 +31,6 @@ from openmessaging.transport.credentials import verification_of
 
 CONNECT_TIMEOUT = 5.0
 """The timeout of the first request, in seconds."""
-_RETRY_TIMEOUT = 30.0
-"""Seconds for which unreachable proxies and brokers are retried, unless OPERATION_TIMEOUT is longer."""
 _NAME_SERVER_PORT = 9876
 _SEARCH_TIMEOUT = 1.0
 _SETTINGS = 26
@@ -70,9 +69,9 @@ class RocketmqFactory(FactoryDefaults):
         names = attributes.get("name_server", os.environ.get("NAMESRV_ADDR") or None)
         tls = servers.tls if _flag(attributes, "broker_tls", True) else None
         brokers = brokers_at(names, account, tls, str(attributes.get("cluster") or ""))
-        patience = max(float(attributes.get("OPERATION_TIMEOUT", 0)) / 1000, _RETRY_TIMEOUT)
+        retries = Retries("rocketmq", operation_timeout(attributes))
         prefix = quote(str(attributes.get("CLIENT_ID") or "oms"), errors="replace")  # gRPC metadata is ASCII
-        proxy = Proxy(_dialer(servers, attributes), servers.addresses, patience, account, prefix)
+        proxy = Proxy(_dialer(servers, attributes), servers.addresses, retries, account, prefix)
         try:
             await proxy.ping(CONNECT_TIMEOUT)
             host, port = servers.addresses[0]
@@ -89,7 +88,7 @@ class RocketmqFactory(FactoryDefaults):
             reason = f"{access_point.url}: {cause}"
             raise error(Code.CANNOT_BUILD_AN_ACCESS_POINT, reason, next_step=_step_for(cause, servers)) from cause
         if brokers is not None:
-            brokers.patience = patience
+            brokers.retries = retries
         return RocketmqDriver(proxy, brokers, settings, options, largest)
 
 

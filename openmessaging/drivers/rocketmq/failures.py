@@ -41,7 +41,11 @@ _OWN_STEPS = {
 
 
 class ConnectionLost(Exception):
-    """A call got no response, so its outcome is unknown."""
+    """A call got no response. `sent`: whether it may have reached the proxy, so that its outcome is unknown."""
+
+    def __init__(self, text: str, *, sent: bool = False) -> None:
+        super().__init__(text)
+        self.sent = sent
 
 
 class ProxyError(Exception):

@@ -105,7 +105,7 @@ class Prepared:
         async def send() -> Any:
             return await self._proxy.call("SendMessage", CLIENT, request)
 
-        answer = await self._proxy.retry(batch.destination, send)
+        answer = await self._proxy.retry(batch.destination, send, stores=True)
         half = _HalfMessage(topic.native, system.message_id, answer.entries[0].transaction_id)
         self._remember(preparation.transaction_id, half)
 

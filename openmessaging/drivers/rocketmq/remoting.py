@@ -17,9 +17,9 @@ from typing import Any, TypeVar
 
 import msgspec
 
+from openmessaging.drivers.retries import Retries
 from openmessaging.drivers.rocketmq.accounts import Account, refusal
 from openmessaging.model.errors import Code, OMSRuntimeException, bad_argument, error
-from openmessaging.system.attempts import Attempts
 from openmessaging.system.supervisor import supervise
 
 DENIED, NO_TOPIC, NOT_FOUND, NO_GROUP = 16, 17, 22, 26
@@ -57,7 +57,7 @@ class Brokers:
 
     `host` and `port` are those of a name server, `others` the addresses of further ones. With `cluster`, the brokers of
     other clusters are left out. All requests raise OMSRuntimeException for a code that is not in `accept`, and
-    `Code.SERVICE_NOT_AVAILABLE` after `patience`.
+    `Code.SERVICE_NOT_AVAILABLE` when their retries end.
     """
 
     def __init__(
@@ -79,8 +79,8 @@ class Brokers:
         self._listed_at = 0.0
         self.own_topics: set[str] = set()
         """The names of brokers and clusters, which are also those of system topics."""
-        self.patience = 0.0
-        """Seconds for which unreachable servers are retried."""
+        self.retries: Retries | None = None
+        """How long unreachable servers are retried. With None, as while connecting or after `close`, they are not."""
 
     async def masters(self) -> dict[str, str]:
         """The addresses of the running master brokers, by name."""
@@ -187,15 +187,17 @@ class Brokers:
         return _checked(await self._patiently(lambda: self._exchange(address, code, fields, body)), ())
 
     async def _patiently(self, ask: Callable[[], Awaitable[T]]) -> T:
-        attempts = Attempts(self.patience, first=0.2)
+        outage = None if self.retries is None else self.retries.begin()
         while True:
             try:
                 return await ask()
             except _Unreachable as cause:
                 self._listed_at = -_MASTERS_AGE
-                if not await attempts.pause():
-                    step = "Check whether name server and brokers run, and can be reached from here"
-                    raise error(Code.SERVICE_NOT_AVAILABLE, str(cause), next_step=step) from cause
+                step = "Check whether name server and brokers run, and can be reached from here"
+                failure = error(Code.SERVICE_NOT_AVAILABLE, str(cause), next_step=step)
+                if outage is None:
+                    raise failure from cause
+                await outage.wait(failure)
 
     async def _exchange(
         self, address: str, code: int, fields: Mapping[str, Any], body: bytes = b"", more: float = 0.0
@@ -217,7 +219,7 @@ class Brokers:
 
     def close(self) -> None:
         """Disconnect."""
-        self.patience = 0.0
+        self.retries = None
         for line in self._lines.values():
             line.drop(ConnectionAbortedError("the access point is closed"))
 

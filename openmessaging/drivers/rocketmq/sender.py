@@ -191,7 +191,7 @@ class Sender:
                 raise
 
         try:
-            answer = await self._proxy.retry(queue, call)
+            answer = await self._proxy.retry(queue, call, stores=True)
         except OMSRuntimeException as failure:
             batches = sorted({each.batch for each in items})
             if len(batches) > 1 and isinstance(failure.__cause__, ProxyError) and failure.code < Code.SERVER_ERROR:

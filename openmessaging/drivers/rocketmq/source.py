@@ -211,7 +211,7 @@ class RocketmqSource:
                 except ProxyError as failure:
                     if not failure.unreachable:
                         client.disconnect()  # the proxy may have dropped the registration
-                    patient = self._loop.time() - begun < self._proxy.patience
+                    patient = self._loop.time() - begun < self._proxy.retries.patience
                     patient = patient or (failure.unreachable and len(self._member.topic.shares) > 1)
                     if failure.code == NO_TOPIC and await self._has_left(broker):
                         return

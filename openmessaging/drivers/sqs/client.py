@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 import asyncio
+import contextvars
 import os
+import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from functools import cache
 from typing import Any, Self, TypeVar
 
+from openmessaging.drivers.retries import Outage, Retries
 from openmessaging.drivers.sqs import limits
 from openmessaging.drivers.sqs.failures import is_transient, refused, translating, unless_denied
 from openmessaging.drivers.sqs.settings import Settings
 from openmessaging.drivers.sqs.url import is_aws
 from openmessaging.model.errors import Code, OMSRuntimeException, error, unless_missing
-from openmessaging.system.attempts import Attempts
 from openmessaging.system.supervisor import detach_thread
 
 T = TypeVar("T")
@@ -23,8 +25,7 @@ Entry = dict[str, Any]
 Failures = list[OMSRuntimeException | None]
 """The error of each entry, or None if it succeeded."""
 
-_RETRY_SHARE = 0.8
-"""The part of the operation timeout in which requests are repeated, so that callers see the cause and no timeout."""
+_LONGEST_PAUSE = 2.0
 
 
 def start_thread(work: Callable[..., T], *arguments: Any) -> Future[T]:
@@ -34,10 +35,11 @@ def start_thread(work: Callable[..., T], *arguments: Any) -> Future[T]:
     """
     future: Future[T] = Future()
     future.set_running_or_notify_cancel()
+    context = contextvars.copy_context()  # It tells the retries who is waiting.
 
     def run() -> None:
         try:
-            result = work(*arguments)
+            result = context.run(work, *arguments)
         except Exception as failure:
             future.set_exception(failure)
         else:
@@ -66,7 +68,7 @@ class Client:
         # Whoever uses an emulator of SQS must not reach the real SNS.
         sns_endpoint = None if is_aws(self.endpoint) else self.endpoint
         self._services = {"sqs": sqs, "sns": _sdk_client(session, "sns", sns_endpoint, settings)}
-        self._retry_for = settings.timeout * _RETRY_SHARE
+        self._retries = Retries("sqs", settings.timeout)
         self._prefix = settings.prefix
         self._is_closed = False
         self.has_sns = settings.uses_sns
@@ -111,11 +113,10 @@ class Client:
     def call(self, operation: str, *, retry_for: float | None = None, **parameters: Any) -> dict[str, Any]:
         """Make a request such as `sqs:create_queue`.
 
-        It is repeated after throttling and outages for `retry_for` seconds, by default most of the operation timeout.
+        It is repeated after throttling and outages for `retry_for` seconds, by default as `Retries` decides.
         """
         service, _, method = operation.partition(":")
-        attempts = Attempts(self._retry_for if retry_for is None else retry_for, longest=2.0)
-        indefinite = None
+        outage = None
 
         while True:
             try:
@@ -123,29 +124,31 @@ class Client:
                     response: dict[str, Any] = getattr(self._services[service], method)(**parameters)
                     return response
             except OMSRuntimeException as failure:
-                if is_transient(failure) and self._pause(attempts):
-                    indefinite = failure if failure.indefinite else indefinite
-                elif indefinite is not None and is_transient(failure):
-                    raise indefinite from failure  # That attempt may have taken effect.
-                else:
+                if not is_transient(failure):
                     raise
+                outage = outage or self._retries.begin(retry_for, longest=_LONGEST_PAUSE)
+                self._pause(outage, failure)
 
     def call_batch(self, operation: str, entries: Sequence[Entry], **target: str) -> Failures:
         """Make a batch request of up to ten entries, and repeat those that fail for a transient reason."""
         failures: Failures = [None] * len(entries)
         pending = dict(enumerate(entries))
-        attempts = Attempts(self._retry_for, longest=2.0)
+        outage = self._retries.begin(longest=_LONGEST_PAUSE)
 
         while pending:
             try:
-                failed = self._try_batch(operation, pending, target, attempts.left)
+                failed = self._try_batch(operation, pending, target)
             except OMSRuntimeException as failure:
                 failed = dict.fromkeys(pending, failure)
 
             for index in pending:
-                failures[index] = failed.get(index)
+                failures[index] = outage.error(failed[index]) if index in failed else None
+
             pending = _repeatable(pending, failed)
-            if pending and not self._pause(attempts):
+            try:
+                if pending:  # A failure that may have taken effect is the one to remember.
+                    self._pause(outage, max((failed[index] for index in pending), key=lambda each: each.indefinite))
+            except OMSRuntimeException:
                 break
         return failures
 
@@ -156,11 +159,11 @@ class Client:
             service.close()
 
     def _try_batch(
-        self, operation: str, entries: dict[int, Entry], target: dict[str, str], retry_for: float
+        self, operation: str, entries: dict[int, Entry], target: dict[str, str]
     ) -> dict[int, OMSRuntimeException]:
         member = "PublishBatchRequestEntries" if operation.startswith("sns:") else "Entries"
         numbered = [{"Id": str(index), **entry} for index, entry in entries.items()]
-        response = self.call(operation, retry_for=retry_for, **target, **{member: numbered})
+        response = self.call(operation, retry_for=0.0, **target, **{member: numbered})
 
         action = _action_of(operation)
         subject = _subject_of(target)
@@ -169,9 +172,12 @@ class Client:
             for each in response.get("Failed", ())
         }
 
-    def _pause(self, attempts: Attempts) -> bool:
+    def _pause(self, outage: Outage, failure: OMSRuntimeException) -> None:
+        """Wait for the next attempt. Raises the request's error when its time is over, or the client is closed."""
         self.is_failing = True
-        return attempts.pause_thread() and not self._is_closed
+        time.sleep(outage.next_pause(failure))
+        if self._is_closed:
+            raise outage.error(failure)
 
 
 def raise_first(failures: Failures) -> None:

@@ -13,7 +13,6 @@ from typing import Any
 
 import msgspec
 
-from openmessaging.drivers.connecting import RECONNECT_TIMEOUT
 from openmessaging.drivers.consuming import Prefetched, Received
 from openmessaging.drivers.sqs import limits
 from openmessaging.drivers.sqs.catalog import Queue
@@ -88,7 +87,6 @@ class Receiver:
         requested_at = time.monotonic()
         response = self.queue.call(
             "receive_message",
-            retry_for=wait + RECONNECT_TIMEOUT,
             MaxNumberOfMessages=1 if is_ordered else min(maximum, limits.BATCH_ENTRIES),
             WaitTimeSeconds=wait,
             VisibilityTimeout=visibility,

@@ -11,6 +11,7 @@ import pytest
 pytest.importorskip("pulsar")
 
 from openmessaging.drivers.pulsar.connection import Address, Connection, check_redirect
+from openmessaging.drivers.retries import Retries
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.testing.servers import free_port
 from tests.drivers.pulsar.standins import answering
@@ -65,7 +66,7 @@ async def test_a_request_passes_a_dead_broker_and_waits_for_the_topics_new_owner
             connection = Connection(
                 Address(dead.removeprefix("http://"), f"{dead},{other}", "public", lambda: "token\n")
             )
-            connection.patience = 60.0
+            connection.retries = Retries("pulsar", 60.0)
             for method in ("PUT", "POST", "DELETE"):
                 assert await connection.admin(method, "persistent/public/default/t", {}) == [method, "Bearer token", 2]
             await connection.close()
@@ -83,7 +84,7 @@ async def test_a_write_that_raced_with_the_brokers_own_is_repeated_and_other_err
     answers = [raced, raced, (200, {}, "stored"), unexpected("the ledger is gone")]
     with answering(lambda *_: answers.pop(0)) as broker:
         connection = Connection(Address(broker.removeprefix("http://"), broker, "public", lambda: "token"))
-        connection.patience = 60.0
+        connection.retries = Retries("pulsar", 60.0)
         path = "persistent/public/default/t/subscription/g/properties"
         assert await connection.admin("PUT", path, {}) == "stored"
         with pytest.raises(OMSRuntimeException) as raised:

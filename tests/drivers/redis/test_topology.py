@@ -76,7 +76,7 @@ async def test_a_send_that_a_replica_lacks_says_so(pair, queue):
         await strict.send(queue, b"x")
         replica.pause()
         assert await durability() == "memory"
-        (await strict.get_driver()).connection.topology.patience = 0.0
+        (await strict.get_driver()).connection.topology.retries.timeout = 1.0
         with pytest.raises(oms.OMSRuntimeException, match=r"1410.*0 of 1 replicas"):
             await strict.send(queue, b"x")
         replica.resume()
@@ -172,8 +172,8 @@ async def test_an_account_that_a_replica_lacks_is_reported(sentinel, queue):
 async def test_missing_replicas_are_named_before_the_call_times_out(server, queue):
     async with oms.connect(server.url, PATIENT | {"wait_replicas": 1}) as mq:
         topology = (await driver_of(mq)).connection.topology
-        assert topology.call_timeout == PATIENT["OPERATION_TIMEOUT"] / 1000
-        topology.call_timeout, topology.patience = 1.0, 1e6
+        assert topology.retries.timeout == PATIENT["OPERATION_TIMEOUT"] / 1000
+        topology.retries.timeout = 1.0
         with pytest.raises(oms.OMSRuntimeException, match=r"1410.*0 of 1 replicas"):
             await mq.send(queue, b"x")
 

@@ -1,10 +1,12 @@
 """Acknowledgements and other calls of which the proxy refuses some, against a stand-in."""
 
+import asyncio
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
+from openmessaging.drivers.retries import Retries
 from openmessaging.drivers.rocketmq.client import Client
 from openmessaging.drivers.rocketmq.connection import Proxy
 from openmessaging.drivers.rocketmq.failures import BUSY, ProxyError
@@ -12,6 +14,7 @@ from openmessaging.drivers.rocketmq.route import NORMAL, Share, Topic
 from openmessaging.drivers.rocketmq.source import RocketmqSource
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.spi import GroupConfig, SubscriptionSpec
+from openmessaging.system.caller import Caller
 from openmessaging.testing.servers import free_port
 
 grpc: Any = pytest.importorskip("grpc")
@@ -38,7 +41,9 @@ async def test_only_what_failed_for_the_moment_is_sent_again_also_behind_a_dead_
     stubs.add_MessagingServiceServicer_to_server(acks, server)
     server.add_insecure_port(f"127.0.0.1:{port}")
     await server.start()
-    proxy = Proxy(grpc.aio.insecure_channel, [("localhost", free_port()), ("localhost", port)], 60.0)
+    proxy = Proxy(
+        grpc.aio.insecure_channel, [("localhost", free_port()), ("localhost", port)], Retries("rocketmq", 60.0)
+    )
     settings = proxy.types.Settings(subscription={"group": {"name": "g"}, "subscriptions": [{"topic": {"name": "t"}}]})
     topic = Topic("t", NORMAL, [Share("a", proxy, 1, 1, True)])
     member: Any = SimpleNamespace(
@@ -58,7 +63,7 @@ async def test_only_what_failed_for_the_moment_is_sent_again_also_behind_a_dead_
 
 
 async def test_a_busy_broker_is_asked_again_while_there_is_patience() -> None:
-    proxy, calls_made = Proxy(grpc.aio.insecure_channel, [("localhost", free_port())], 60.0), []
+    proxy, calls_made = Proxy(grpc.aio.insecure_channel, [("localhost", free_port())], Retries("rocketmq", 60.0)), []
 
     async def send() -> str:
         calls_made.append(1)
@@ -68,8 +73,8 @@ async def test_a_busy_broker_is_asked_again_while_there_is_patience() -> None:
 
     try:
         assert await proxy.retry("q", send) == "stored"
-        proxy.patience = 0.0
-        with pytest.raises(OMSRuntimeException, match="1502"):
+        clock = asyncio.get_running_loop().time
+        with Caller(clock, clock() - 60.0), pytest.raises(OMSRuntimeException, match="1502"):
             await proxy.retry("q", send)
     finally:
         await proxy.close()

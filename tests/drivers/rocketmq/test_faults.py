@@ -7,7 +7,7 @@ import pytest
 
 import openmessaging as oms
 from openmessaging.chaos.proxy import Proxy
-from openmessaging.drivers.rocketmq import factory
+from openmessaging.drivers.retries import RECONNECT_TIMEOUT
 from openmessaging.model.spi import GroupConfig, SubscriptionSpec
 from openmessaging.testing.servers import Rocketmq
 from tests.drivers.clock import skip
@@ -54,7 +54,7 @@ async def outliving(server: Rocketmq, queue: str) -> None:
             await message.ack()
             for _ in range(6):
                 await asyncio.sleep(0.25)  # the length of the outage; gRPC retries by a clock of its own
-                skip(factory._RETRY_TIMEOUT / 2)
+                skip(RECONNECT_TIMEOUT / 2)
             proxy.accept()
             await consumer.flush()
 

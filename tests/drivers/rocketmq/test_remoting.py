@@ -5,6 +5,7 @@ import json
 
 import pytest
 
+from openmessaging.drivers.retries import Retries
 from openmessaging.drivers.rocketmq.remoting import Brokers
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.testing.servers import free_port
@@ -44,7 +45,7 @@ async def asking() -> None:
     brokers = Brokers("127.0.0.1", free_port(), [f"127.0.0.1:{names.port}"])  # the first never answers
     with pytest.raises(OMSRuntimeException, match="1503"):
         await brokers.masters()  # nobody is there
-    brokers.patience = 20.0
+    brokers.retries = Retries("rocketmq")
     waiting = asyncio.ensure_future(brokers.masters())
     await asyncio.sleep(0)
     async with await asyncio.start_server(names.answer, "127.0.0.1", names.port):

@@ -20,6 +20,7 @@ from openmessaging.drivers.redis.jobs import scripts
 from openmessaging.drivers.redis.jobs.layout import Layout
 from openmessaging.drivers.redis.jobs.writer import Ticket
 from openmessaging.drivers.redis.node import Address, Command
+from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.model.jobs.table import JobWrites
 
 _PERMIT_JOBS = 100
@@ -40,6 +41,8 @@ class Append(msgspec.Struct):
     command: Command
     ticket: Ticket
     lone_master: Address | None
+    may_have_run: bool = False
+    """Whether a thread has sent it without getting a reply."""
 
 
 class Appender:
@@ -85,7 +88,14 @@ class Appender:
 
     async def send(self, append: Append) -> bool:
         """Send a call. Returns False, having stored nothing, if its queue is gone. Raises as `Connection.write`."""
-        (is_stored,), _ = await self._connection.write(append.command)
+        try:
+            (is_stored,), _ = await self._connection.write(append.command)
+        except OMSRuntimeException as failure:
+            if append.may_have_run and failure.code == Code.SERVICE_NOT_AVAILABLE:
+                reason = f"{failure.reason}; the call may have taken effect"
+                raise error(Code.REQUEST_TIMEOUT, reason, next_step=failure.next_step) from failure
+            raise
+
         self._free_tickets.append(append.ticket)
         return bool(is_stored)
 
@@ -95,13 +105,16 @@ class Appender:
             return False
 
         try:
-            is_stored = bool(self._permits and self._node.ask(append.lone_master, append.command))
+            if not self._permits:
+                return False
+            reply = self._node.ask(append.lone_master, append.command)
+            append.may_have_run = reply is None and self._node.has_sent
         finally:
             self._node_lock.release()
 
-        if is_stored:
+        if reply:
             self._free_tickets.append(append.ticket)
-        return is_stored
+        return bool(reply)
 
     async def close(self) -> None:
         """Disconnect, after the call that a thread may be in."""

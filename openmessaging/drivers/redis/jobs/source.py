@@ -16,7 +16,6 @@ import msgspec
 from openmessaging.drivers.queues import no_group
 from openmessaging.drivers.redis import names
 from openmessaging.drivers.redis.codec import from_entry
-from openmessaging.drivers.redis.connection import Outage
 from openmessaging.drivers.redis.jobs import scripts
 from openmessaging.drivers.redis.jobs.arrivals import Arrivals
 from openmessaging.drivers.redis.jobs.changes import Change, Lease
@@ -117,8 +116,8 @@ class RedisJobSource:
             try:
                 jobs = await self._claim(limit, worker)
             except ConnectionLost as lost:
-                outage = outage or Outage(self._topology.patience)
-                await outage.wait(lost)
+                outage = outage or self._topology.retries.begin()
+                await outage.wait(lost.error())
                 continue
 
             if jobs is not None:
