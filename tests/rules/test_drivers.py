@@ -78,7 +78,7 @@ def test_importing_the_drivers_changes_no_library_logger_or_environment() -> Non
 def test_the_drivers_that_vendors_read_use_only_the_public_interface() -> None:
     page = (ROOT / "docs/how-to/write-a-driver.md").read_text().partition("## The public interface")[2]
     public = {f"openmessaging.{name}" for name in re.findall(r"`(\w+\.[\w.]+)`", page.partition("\n## ")[0])}
-    public |= {"openmessaging.blocking", "openmessaging.drivers.emulation.scheduling", "openmessaging.drivers.retries"}
+    public.add("openmessaging.blocking")
     wrong = []
     drivers = {path: name for name in ("postgresql", "sqs") for path in (PACKAGE / "drivers" / name).rglob("*.py")}
     for path, driver in {ROOT / "examples/sqlite_driver.py": "sqlite", **drivers}.items():
