@@ -5,14 +5,14 @@ from __future__ import annotations
 import logging
 from dataclasses import dataclass
 
-from openmessaging.model.spi import GroupInfo
+from openmessaging.model.spi import GroupInfo, Traits
 from openmessaging.runtime.aio.consuming.push import PushConsumer
 from openmessaging.tasks.worker.worker import Worker
 
 logger = logging.getLogger("openmessaging.app")
 
 ARRIVAL_SECONDS = 3.0
-"""How long an idle app waits for messages in flight, if its system cannot tell them from those that await a retry."""
+"""How long an idle app waits for messages that its system has not counted yet, or cannot tell from later retries."""
 
 
 @dataclass(frozen=True)
@@ -21,13 +21,15 @@ class Backlog:
 
     group: GroupInfo
     consumer: PushConsumer | Worker
-    counts_retries_in_flight: bool
-    """Whether the system reports a message that waits for a retry as in flight, as SQS does."""
+    traits: Traits
 
     def progress(self) -> object:
         """Return a value that changes when messages are handled. Offsets stand still behind a job that waits."""
-        ended_attempts = self.consumer.ended_attempts if isinstance(self.consumer, Worker) else 0
-        return self.group.committed_offsets, ended_attempts
+        if isinstance(self.consumer, Worker):
+            return self.group.committed_offsets, self.consumer.ended_attempts
+
+        received = 0 if self.traits.has_current_counts else self.consumer._received()
+        return self.group.committed_offsets, received
 
     def is_being_handled(self) -> bool:
         """Return whether this process holds messages of the group, which run or are about to."""
@@ -38,12 +40,14 @@ class Backlog:
         if self.is_being_handled():
             return True
 
-        may_be_later_retries = self.counts_retries_in_flight and quiet_seconds > ARRIVAL_SECONDS
+        may_be_later_retries = self.traits.counts_retries_in_flight and quiet_seconds > ARRIVAL_SECONDS
         return self.group.in_flight > 0 and not may_be_later_retries
 
     async def has_work(self, quiet_seconds: float) -> bool:
         """Return whether a message that is not in flight can start, given the time since the app was busy."""
         group, consumer = self.group, self.consumer
+        if not self.traits.has_current_counts and quiet_seconds <= ARRIVAL_SECONDS:
+            return True
         if group.paused or not group.lag:
             return False
         if not isinstance(consumer, Worker):

@@ -317,10 +317,7 @@ class AppResources(Connection):
 
     async def _backlogs(self) -> list[Backlog]:
         traits = (await self.access_point.get_driver()).traits
-        return [
-            Backlog(group, self.consumers[listener], traits.counts_retries_in_flight)
-            for listener, group in await self._groups()
-        ]
+        return [Backlog(group, self.consumers[listener], traits) for listener, group in await self._groups()]
 
     def _log_parts(self, chosen: Selection) -> None:
         if self._new_store is not None:

@@ -107,7 +107,11 @@ class Replay:
             if any(letter.get_header("bornTimestamp") <= began_ms for letter in letters):
                 active_at = monotonic()
                 continue
-            lag, quiet = await queues.lag_of(self._mq, self._queues, self._group), monotonic() - active_at
+
+            lag = None
+            if self._mq.traits.has_current_counts:
+                lag = await queues.lag_of(self._mq, self._queues, self._group)
+            quiet = monotonic() - active_at
             if lag is None and not await queues.seem_empty(self._mq, self._queues, quiet):
                 continue
             if quiet > _PATIENCE or ((lag or 0) <= len(self._held) and (self._mq.is_own or quiet > _QUIET)):

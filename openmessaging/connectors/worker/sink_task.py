@@ -149,7 +149,7 @@ class SinkTask(Task):
 
     async def _has_all(self, reader: Reader, held: int, quiet: float) -> bool:
         """Whether no message is left to receive, after `quiet` seconds without one."""
-        lag = await reader.lag()
+        lag = await reader.lag() if self.mq.traits.has_current_counts else None
         # Other systems may not count the newest messages yet, and Pulsar counts a whole list as one.
         exact = self.mq.is_own or (isinstance(reader, PartitionReader) and self.context.tasks > 1)
         missing = max((lag or 0) - held, 0 if exact else self._expected(held))

@@ -6,6 +6,7 @@ import json
 import math
 import threading
 import time
+from functools import partial
 from typing import Any, NamedTuple
 
 from openmessaging.drivers.queues import no_queue
@@ -14,7 +15,12 @@ from openmessaging.drivers.sqs.client import Client, Entry, Failures
 from openmessaging.drivers.sqs.codec import batches_of
 from openmessaging.drivers.sqs.failures import unless_denied
 from openmessaging.drivers.sqs.settings import Settings
+from openmessaging.drivers.sqs.url import is_aws
 from openmessaging.model.errors import Code, OMSRuntimeException, error, unless_exists, unless_missing
+from openmessaging.system.attempts import Attempts
+
+_APPEARS_WITHIN = 10.0
+"""Seconds for which a queue that was just created may still be reported as missing."""
 
 
 class RedrivePolicy(NamedTuple):
@@ -25,9 +31,9 @@ class RedrivePolicy(NamedTuple):
 
 
 class Queue:
-    """A queue in SQS, with its tags as they were last read."""
+    """A queue in SQS, with its tags as they were last read. With `may_be_new`, it may not be usable yet."""
 
-    def __init__(self, client: Client, url: str) -> None:
+    def __init__(self, client: Client, url: str, *, may_be_new: bool = False) -> None:
         self.client = client
         self.url = url
         self.native = url.rpartition("/")[2]
@@ -40,6 +46,7 @@ class Queue:
         self.tags_throttled_at = -math.inf
         self._tags_read_at = -math.inf
         self._reading_tags = threading.Lock()
+        self._usable_at = time.monotonic() + limits.USABLE_AFTER if may_be_new else -math.inf
 
     @property
     def is_ours(self) -> bool:
@@ -72,7 +79,13 @@ class Queue:
 
     def call(self, method: str, **parameters: Any) -> dict[str, Any]:
         """Make a request about this queue."""
-        return self.client.call(f"sqs:{method}", QueueUrl=self.url, **parameters)
+        request = partial(self.client.call, f"sqs:{method}", QueueUrl=self.url, **parameters)
+        if time.monotonic() < self._usable_at:
+            with unless_missing():
+                return request()
+            time.sleep(max(self._usable_at - time.monotonic(), 0.0))
+
+        return request()
 
     def call_batches(self, method: str, entries: list[Entry]) -> Failures:
         """Make as many batch requests about this queue as the entries need."""
@@ -118,6 +131,7 @@ class Catalog:
         self.client = client
         self.names = names.Names(settings.prefix, settings.all_fifo)
         self.auto_create = settings.auto_create
+        self.has_high_throughput = settings.high_throughput
         self.known: dict[str, Queue] = {}
         self._account = settings.account
 
@@ -127,7 +141,9 @@ class Catalog:
         if url is None:
             self.known.pop(name, None)
             raise no_queue(name)
-        return self.known.setdefault(name, Queue(self.client, url))
+
+        # Another process may have created it a moment ago.
+        return self.known.setdefault(name, Queue(self.client, url, may_be_new=True))
 
     def provide(self, name: str, always_create: bool = False) -> Queue:
         """Look a queue up, and create a missing one if that is allowed."""
@@ -141,10 +157,12 @@ class Catalog:
         return self.find(name)
 
     def create(self, name: str, native: str, retention: int = limits.MAX_RETENTION, policy: str = "") -> Queue:
-        """Create an SQS queue for the queue `name`, or for one of its groups."""
+        """Create an SQS queue for the queue `name`, or for one of its groups, and wait until it is usable."""
         attributes = {"MessageRetentionPeriod": str(retention)}
         if native.endswith(names.FIFO):
             attributes["FifoQueue"] = "true"
+            if self.has_high_throughput:
+                attributes |= {"DeduplicationScope": "messageGroup", "FifoThroughputLimit": "perMessageGroupId"}
         if policy:
             attributes["Policy"] = policy
 
@@ -162,7 +180,19 @@ class Catalog:
             reason = f"the account {self._account} has no queue {native}, and SQS has created {url} instead"
             step = "Delete that queue, ask the account's owner for the right one, and add ?auto_create=false"
             raise error(Code.DESTINATION_NOT_FOUND, reason, next_step=step)
-        return Queue(self.client, url)
+
+        self._await_usable(native)
+        return Queue(self.client, url, may_be_new=True)
+
+    def _await_usable(self, native: str) -> None:
+        """Wait until a new queue can be found. Amazon does not say what a request does before its second is over."""
+        if is_aws(self.client.endpoint):
+            time.sleep(limits.USABLE_AFTER)
+
+        attempts = Attempts(_APPEARS_WITHIN, first=0.2)
+        with unless_denied():
+            while self._url_of(native) is None and attempts.pause_thread():
+                pass
 
     def list_names(self) -> list[str]:
         """Return the full names of all queues under the prefix, sorted."""

@@ -175,7 +175,11 @@ class Client:
     def _pause(self, outage: Outage, failure: OMSRuntimeException) -> None:
         """Wait for the next attempt. Raises the request's error when its time is over, or the client is closed."""
         self.is_failing = True
-        time.sleep(outage.next_pause(failure))
+        pause = outage.next_pause(failure)
+        if failure.code == Code.STORAGE_SERVICE_BUSY:  # A quota slows every request without failing any for long.
+            self._retries.warn(failure, outage.left)
+
+        time.sleep(pause)
         if self._is_closed:
             raise outage.error(failure)
 

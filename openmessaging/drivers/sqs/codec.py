@@ -82,8 +82,10 @@ def encode(record: Record, *, is_fifo: bool, is_routed: bool) -> Entry:
 
     if is_fifo:
         # The message's id would not do: SQS would drop a dead letter that is sent back within five minutes.
-        entry["MessageDeduplicationId"] = _fifo_id(fields.pop(DEDUPLICATION_ID, None))
-        entry["MessageGroupId"] = _fifo_id(record.message_key)
+        chosen_id = fields.pop(DEDUPLICATION_ID, None)
+        entry["MessageDeduplicationId"] = _fifo_id(chosen_id)
+        # A queue with high throughput deduplicates within a message group only, so duplicates must share theirs.
+        entry["MessageGroupId"] = _fifo_id(chosen_id if record.message_key is None else record.message_key)
 
     attributes: dict[str, dict[str, str]] = {}
     for name, value in fields.items():

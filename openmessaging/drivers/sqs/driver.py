@@ -47,6 +47,7 @@ class SqsDriver(PartialDriver):
         keeps_order=False,
         key_order_suffix=names.FIFO,
         counts_retries_in_flight=True,
+        has_current_counts=False,
         retention="limited",
         max_delay=limits.MAX_DELAY,
         max_lease=limits.MAX_LEASE,

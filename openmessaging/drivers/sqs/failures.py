@@ -8,10 +8,15 @@ from contextlib import contextmanager
 
 from botocore import exceptions
 
+from openmessaging.drivers.sqs.names import FIFO
 from openmessaging.model.errors import Code, OMSRuntimeException, error
 
 _LOG_IN = "Set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY or AWS_PROFILE, run `aws sso login`, or attach an IAM role"
 _CHECK_NETWORK = "Check the region, the endpoint and the network. `oms servers up sqs` starts an emulator"
+_RAISE_FIFO_QUOTA = (
+    "A FIFO queue allows 300 requests of a kind a second, and each receive takes one message. Enable high throughput "
+    "on the queue, or have it created with ?high_throughput=true"
+)
 
 # An error has several names, depending on the service and the protocol. The first pattern that matches decides.
 _SERVICE_ERRORS = (
@@ -66,6 +71,10 @@ def refused(action: str, subject: str, name: str, text: str, is_our_fault: bool)
     reason = f"{action} on {subject} failed with {name}: {text.rstrip('.')}"
     if "must be shorter than" in text or "MessageTooLong" in text:  # It is reported as any other invalid parameter.
         name = "TooLong"
+
+    is_about_messages = "Message" in action or action == "sns:Publish"
+    if "Throttl" in name and is_about_messages and subject.endswith(FIFO):
+        return error(Code.STORAGE_SERVICE_BUSY, reason, next_step=_RAISE_FIFO_QUOTA)
 
     for pattern, code, step in _SERVICE_ERRORS:
         if re.search(pattern, name):

@@ -21,7 +21,7 @@ from openmessaging.system.attempts import Attempts
 
 logger = logging.getLogger("openmessaging")
 
-_REDRIVE_GROUP = "redrive"
+REDRIVE_GROUP = "redrive"
 _CLAIM_SECONDS = 15
 """The time after which a claim that does not go away counts as that of a crashed consumer."""
 
@@ -100,6 +100,8 @@ class Groups:
             raise needs_sns(name, queue.first_group)
 
         kind = {"FifoTopic": "true"} if queue.is_fifo else {}
+        if queue.is_fifo and self._catalog.has_high_throughput:
+            kind["FifoThroughputScope"] = "MessageGroup"
         topic = self._client.call("sns:create_topic", Name=names.topic_name(queue.native), Attributes=kind)["TopicArn"]
         settings = queue.attributes()
         native = names.group_queue_name(queue.native, group)
@@ -133,7 +135,7 @@ class Groups:
 
 def reads_dead_letters(name: str, group: str) -> bool:
     """Return whether a group reads a dead-letter queue. No group owns one, or a listing would lock out all others."""
-    return name.endswith(DEAD_LETTER_SUFFIX) or group == _REDRIVE_GROUP
+    return name.endswith(DEAD_LETTER_SUFFIX) or group == REDRIVE_GROUP
 
 
 def unrecorded_group(queue: Queue, group: str) -> Problem:

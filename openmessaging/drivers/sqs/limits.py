@@ -11,6 +11,8 @@ ATTRIBUTES = 10
 NAME_CHARACTERS = 80
 TAG_CHARACTERS = 256
 
+USABLE_AFTER = 1.0
+"""The least time from the creation of a queue to its first use."""
 MAX_WAIT = 20
 MAX_DELAY = 900
 MAX_LEASE = 12 * 3600

@@ -14,9 +14,14 @@ from openmessaging.drivers.sqs.receiver import Receiver
 from openmessaging.system.supervisor import detach
 
 _BRIEF_WAIT = 1
-"""Seconds that a poll waits while messages keep coming. It takes the whole lease at once, which saves a request."""
+"""Seconds that a poll waits while messages keep coming. It takes the whole lease at once, which saves a request.
+
+No poll waits less: without a wait, SQS asks only some of its servers, and may miss the messages.
+"""
 _ROUND_TRIP = 0.25
 """Seconds that are allowed for a request that does not wait."""
+_FIRST_ANSWER = 0.45
+"""The least time for which a pull awaits a poll that it has begun. The runtime allows half a second."""
 
 
 class Poller:
@@ -57,12 +62,12 @@ class Poller:
             is_first_round = False
 
             if self._poll is None:
-                self._start_poll(maximum, left)
-                left = max(left, _ROUND_TRIP)
+                self._start_poll(maximum)
+                left = max(left, _FIRST_ANSWER)
 
             self._changed.clear()
             with suppress(TimeoutError):
-                async with asyncio.timeout(left if self._poll_wait else None):
+                async with asyncio.timeout(left):
                     await self._changed.wait()
         return []
 
@@ -89,8 +94,9 @@ class Poller:
         if self._releases:
             await asyncio.wait(self._releases)
 
-    def _start_poll(self, maximum: int, left: float) -> None:
-        self._poll_wait = int(max(min(left, _BRIEF_WAIT), 0)) if self._is_busy else limits.MAX_WAIT
+    def _start_poll(self, maximum: int) -> None:
+        is_brief = self._is_busy or self._receiver.is_passing_by
+        self._poll_wait = _BRIEF_WAIT if is_brief else limits.MAX_WAIT
         self._poll_began = self._loop.time()
         self._poll = start_thread(self._receiver.receive, maximum, self._poll_wait)
         self._poll.add_done_callback(self._notify_loop)

@@ -19,7 +19,7 @@ from openmessaging.drivers.sqs.catalog import Queue
 from openmessaging.drivers.sqs.client import raise_first
 from openmessaging.drivers.sqs.codec import Decoded, copy_of, decode, encode
 from openmessaging.drivers.sqs.fan_out import fan_out, refresh_groups, topic_of
-from openmessaging.drivers.sqs.groups import reads_dead_letters
+from openmessaging.drivers.sqs.groups import REDRIVE_GROUP, reads_dead_letters
 from openmessaging.drivers.sqs.names import Names
 from openmessaging.model import dead_letter
 from openmessaging.model.errors import Code, OMSRuntimeException
@@ -69,6 +69,8 @@ class Receiver:
     def __init__(self, queue: Queue, spec: SubscriptionSpec, names: Names, releases: RecentCounts) -> None:
         self.queue = queue
         self.lease = spec.config.invisible_time
+        self.is_passing_by = spec.group == REDRIVE_GROUP
+        """Whether it only looks through dead letters. A long poll would outlive it, and hide them from the next."""
         self._names = names
         self._releases = releases
         self._forwarded = RecentCounts()

@@ -31,6 +31,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     account: str | None
     prefix: str
     all_fifo: bool
+    high_throughput: bool
     uses_sns: bool
     auto_create: bool
     timeout: float
@@ -60,6 +61,7 @@ def settings_of(access_point: AccessPoint, attributes: Mapping[str, Any]) -> Set
         account=account_of(access_point),
         prefix=prefix,
         all_fifo=flag(attributes, "fifo", False),
+        high_throughput=flag(attributes, "high_throughput", False),
         uses_sns=flag(attributes, "sns", True),
         auto_create=flag(attributes, "auto_create", True),
         timeout=operation_timeout(attributes),

@@ -30,6 +30,8 @@ GROUP = "redrive"
 MAX_BYTES = 8 << 20
 FETCH_WAIT = 5.0
 """Seconds to wait for dead letters that are known to exist. With no wait, a slow transfer looks like an empty queue."""
+_UNCOUNTED_WAIT = 2.0
+"""Seconds to wait for further dead letters, on a system that may not have counted them yet."""
 LEASE = 30.0
 """Seconds for which the dead letters stay hidden if this process dies."""
 SEND_BYTES = 256 << 10
@@ -83,7 +85,8 @@ class HeldLetters:
         self._driver = driver
         self._queue = queue
         self._maximum = maximum
-        self._max_bytes = max_bytes
+        self._room = max_bytes
+        """The bytes that further letters may have."""
         self._leases: set[int] = set()
         self._renewed = monotonic()
         self.letters: list[Letter] = []
@@ -107,22 +110,44 @@ class HeldLetters:
             self._subscription.close()
 
     def _receive(self) -> None:
-        wanted, room = self._maximum, self._max_bytes
+        began_ms = clock.time_ns() // 1_000_000
+        expected = self._maximum
         # Kafka does not know a group that reads other queues until it has been given this one.
         with suppress(OMSUnsupportException, OMSDestinationException):  # then it ends with a fetch that brings nothing
-            wanted = min(wanted, (self._driver.describe_group(self._queue, GROUP)).lag)
-        while (left := wanted - len(self.letters)) > 0 and room > 0:
+            expected = min(expected, (self._driver.describe_group(self._queue, GROUP)).lag)
+
+        while len(self.letters) < expected and self._room > 0:
             began = monotonic()
-            deliveries = self._subscription.fetch(min(left, READ_MESSAGES), MAX_BYTES, FETCH_WAIT)
-            if not deliveries and self._subscription.ready_since <= began:  # else it was still joining its group
+            letters = self._fetch(expected - len(self.letters), FETCH_WAIT)
+            if not letters and self._subscription.ready_since <= began:  # else it was still joining its group
                 break
-            for delivery in deliveries:
-                self._leases.add(delivery.lease_id)
-                for number, message in enumerate(messages_of([delivery]), delivery.base_offset + delivery.first):
-                    self.letters.append(Letter(message, delivery.lease_id, number))
-                    room -= len(message.data)
-            self.renew()
+
+        has_all_counted = len(self.letters) >= expected
+        if has_all_counted and not self._driver.traits.has_current_counts:
+            self._receive_uncounted(began_ms)
+
         self.letters.sort(key=lambda letter: _time_of(letter.message))  # released ones may come back in any order
+
+    def _receive_uncounted(self, began_ms: int) -> None:
+        """Receive until no letter from before `began_ms` has come for a while. New ones could keep coming for ever."""
+        deadline = monotonic() + _UNCOUNTED_WAIT
+        while len(self.letters) < self._maximum and self._room > 0 and (wait := deadline - monotonic()) > 0:
+            letters = self._fetch(self._maximum - len(self.letters), wait)
+            if any(_time_of(letter.message) <= began_ms for letter in letters):
+                deadline = monotonic() + _UNCOUNTED_WAIT
+
+    def _fetch(self, maximum: int, wait: float) -> list[Letter]:
+        """Receive and hold up to `maximum` more letters, and return those."""
+        fetched = []
+        for delivery in self._subscription.fetch(min(maximum, READ_MESSAGES), MAX_BYTES, wait):
+            self._leases.add(delivery.lease_id)
+            for number, message in enumerate(messages_of([delivery]), delivery.base_offset + delivery.first):
+                fetched.append(Letter(message, delivery.lease_id, number))
+                self._room -= len(message.data)
+
+        self.letters += fetched
+        self.renew()
+        return fetched
 
     def renew(self) -> None:
         """Extend the leases, if a third of their time has passed."""

@@ -175,6 +175,8 @@ class Dispatcher:
         self._mutex = threading.Lock()
         self._worker_queues: dict[int, _WorkerQueue] = {}
         self._held = 0
+        self.received = 0
+        """The number of messages that have come for the listener so far."""
         self._workers: dict[_Worker, None] = {}
         self._tasks: set[Task] = set()
         """The workers' tasks, and those that settle the messages of abandoned calls."""
@@ -341,6 +343,7 @@ class Dispatcher:
     def _append(self, backlog: _WorkerQueue, messages: Unit, now: float) -> None:
         """Divide the messages of one delivery into units. Called under the mutex."""
         self._held += len(messages)
+        self.received += len(messages)
         size = self._size
         if size > 1 and self._has_hung(messages):
             size = 1  # that is probably the fault of only one

@@ -200,6 +200,10 @@ class PushConsumer(Consumer):
         """Return whether a listener runs, or a message waits for one."""
         return any(dispatcher.has_messages() for dispatcher in list(self._dispatchers.values()))
 
+    def _received(self) -> int:
+        """Return how many messages have come for the listeners that are bound now."""
+        return sum(dispatcher.received for dispatcher in list(self._dispatchers.values()))
+
     def flush(self) -> None:
         """Wait until every acknowledgement made so far is durable."""
         for dispatcher in list(self._dispatchers.values()):
