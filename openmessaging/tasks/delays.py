@@ -14,7 +14,7 @@ from openmessaging.drivers.emulation.waiting import waiting_layer_of
 from openmessaging.model.jobs.call import GroupStep, Steps, TaskStep
 from openmessaging.model.spi import Driver
 from openmessaging.tasks.request import EnqueueRequest, delay_of, task_steps
-from openmessaging.tasks.store.queues import driver_for_jobs
+from openmessaging.tasks.store.queues import driver_for_jobs, expect_jobs
 
 if TYPE_CHECKING:
     from openmessaging.runtime.aio.access_point import AccessPoint
@@ -28,6 +28,7 @@ class SideQueueDelays:
 
     def __init__(self, access_point: AccessPoint, driver: Driver) -> None:
         self._full_name = access_point.full
+        self._driver = driver
         self._layer = waiting_layer_of(driver_for_jobs(access_point, driver))
 
     async def prepare(self, request: EnqueueRequest) -> EnqueueRequest:
@@ -40,7 +41,9 @@ class SideQueueDelays:
             return request
 
         for step in delayed:
-            await self._layer.provide(self._full_name(step.queue), delay_of(step))
+            queue = self._full_name(step.queue)
+            expect_jobs(self._driver, queue)
+            await self._layer.provide(queue, delay_of(step))
         return replace(request, steps=_marked(request.steps))
 
 

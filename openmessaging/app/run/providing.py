@@ -26,7 +26,7 @@ from openmessaging.model.message import Message
 from openmessaging.model.spi import Capability
 from openmessaging.runtime.aio.admin.replay import between
 from openmessaging.runtime.aio.consuming.reader import Reader
-from openmessaging.tasks.store.queues import lasting_settings, outline
+from openmessaging.tasks.store.queues import expect_jobs, lasting_settings, outline
 
 if TYPE_CHECKING:
     from openmessaging.app.declare.declared import Declared
@@ -67,8 +67,15 @@ async def provide(app: Declared, access_point: AccessPoint, postponed: Postponed
         await route.provide(access_point)
 
 
+async def name_task_queues(app: Declared, access_point: AccessPoint) -> None:
+    """Tell the driver which queues hold an app's jobs, before a schedule or a check uses one."""
+    for queue in app.tasks.queues:
+        expect_jobs(await access_point.get_driver(), access_point.full(queue))
+
+
 async def create_queues(app: Declared, access_point: AccessPoint) -> None:
     """Create the declared queues, or update their settings."""
+    await name_task_queues(app, access_point)
     for name, (partitions, settings) in list(app.queues.items()):
         await create_queue(name, partitions, settings, access_point)
 

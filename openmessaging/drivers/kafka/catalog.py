@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from openmessaging.drivers.kafka.contact import CHECK_EVERY
 from openmessaging.drivers.kafka.partitioners import CRC32C, MURMUR2, PARTITIONERS, Stated, in_use
 from openmessaging.drivers.kafka.reader import Reader
+from openmessaging.drivers.kafka.task_queues import Rotation, first_turn
 from openmessaging.drivers.kafka.topics import UNSEEN, Topic, Topics
 from openmessaging.model.errors import Code, OMSRuntimeException
 from openmessaging.model.keys import Partitions
@@ -21,6 +22,8 @@ from openmessaging.system.supervisor import supervise
 
 logger = logging.getLogger("openmessaging.driver.kafka")
 SAY_IT = 'Name its partitioner: KAFKA_SETTINGS={"partitioner": "murmur2"} as Java has it, or "crc32c"'
+_PRIORITY = ".oms-priority-"
+"""What follows a queue's name in the names of the side queues of its priorities."""
 T = TypeVar("T")
 
 
@@ -28,7 +31,8 @@ class Catalog:
     """A cache of topics, by the full names of their queues.
 
     `changed` is awaited before a topic is used whose partition count has changed, or that was recreated. `answered`
-    is called after each poll that the cluster has answered.
+    is called after each poll that the cluster has answered. `task_partitions` is the number of partitions with which a
+    queue of tasks is created, or None for that of other queues.
     """
 
     def __init__(
@@ -38,12 +42,17 @@ class Catalog:
         stated: Stated,
         changed: Callable[[Topic], Awaitable[object]],
         answered: Callable[[], object],
+        task_partitions: int | None,
     ) -> None:
         self._topics = topics
         self._reader = reader
         self._stated = stated
         self._changed = changed
         self._answered = answered
+        self._task_partitions = task_partitions
+        self.task_queues: dict[str, bool] = {}
+        """The queues that hold the jobs of tasks, each with whether its jobs have records."""
+        self._rotations: dict[str, Rotation] = {}
         self.known: dict[str, Topic] = {}
         self._seen: dict[str, Topic] = {}
         """The topics that are polled. Includes those dropped from `known`, because Kafka's clients still cache their
@@ -63,7 +72,24 @@ class Catalog:
 
     async def use(self, name: str, partitions: int | None = None, config: dict[str, Any] | None = None) -> Topic:
         """Look up a queue, bypassing the cache, and create it if allowed; see `Topics.use`."""
-        return await self._keep(await self._topics.use(name, partitions, config))
+        return await self._keep(await self._topics.use(name, partitions or self.new_partitions(name), config))
+
+    def new_partitions(self, name: str) -> int | None:
+        """The number of partitions with which a queue is created on first use, if it differs from the usual one."""
+        return self._task_partitions if name in self.task_queues else None
+
+    def task_queue_of(self, name: str) -> str | None:
+        """The queue of tasks that a queue is, or of which it holds a priority."""
+        if name in self.task_queues:
+            return name
+        main = name.rpartition(_PRIORITY)[0]
+        return main if main in self.task_queues else None
+
+    def rotation(self, topic: Topic) -> Rotation | None:
+        """The order in which a topic's partitions get jobs, or None if it holds no jobs."""
+        if topic.name not in self._rotations and self.task_queue_of(topic.name) is not None:
+            self._rotations[topic.name] = Rotation(first_turn([-1] * topic.partitions))
+        return self._rotations.get(topic.name)
 
     async def find(self, name: str) -> Topic:
         """Look up a queue, bypassing the cache, and never create it. Raises `Code.DESTINATION_NOT_FOUND`."""
@@ -73,6 +99,11 @@ class Catalog:
         before = self._seen.get(topic.name)
         if before is not None and (before.partitions, before.id) != (topic.partitions, topic.id):
             await self._changed(topic)
+
+        if topic.partitions > 1 and topic.name not in self._rotations and self.task_queue_of(topic.name) is not None:
+            turn = first_turn(await self._topics.newest_times(topic))
+            self._rotations.setdefault(topic.name, Rotation(turn))
+
         known = self.known.get(topic.name)
         topic = replace(topic, partitioner=self._stated.of(topic.native) or (known and known.partitioner) or None)
         self.known[topic.name] = self._seen[topic.name] = topic
@@ -87,7 +118,7 @@ class Catalog:
         """A queue's number of partitions, with the partitioner for its keys. Raises `Code.DESTINATION_NOT_FOUND`."""
         topic = await self.get(name)
         chosen = topic.partitioner
-        if chosen is None and topic.partitions > 1:
+        if chosen is None and self._places_keys(topic):
             chosen = await asyncio.shield(_shared(self._choosing, name, partial(self._choose, topic)))
         return Partitions(topic.partitions, PARTITIONERS[chosen or MURMUR2])
 
@@ -106,7 +137,11 @@ class Catalog:
 
     def is_guessed(self, topic: Topic) -> bool:
         """Whether a topic's partitioner is a guess: none is configured, and the account may not read the records."""
-        return topic.partitions > 1 and self._stated.of(topic.native) is None and not topic.allows("READ")
+        return self._places_keys(topic) and self._stated.of(topic.native) is None and not topic.allows("READ")
+
+    def _places_keys(self, topic: Topic) -> bool:
+        """Whether a topic's partitioner matters. Jobs have no keys."""
+        return topic.partitions > 1 and self.task_queue_of(topic.name) is None
 
     async def _watch(self) -> None:
         while True:

@@ -16,7 +16,7 @@ MARK = ",oms=0.6"
 _MAX_AGE = 60.0
 """Seconds for which an answer is used. A member does not hear of every change: a static member is replaced without a
 rebalance, and with `group.protocol=consumer` only those members take part whose partitions move."""
-_ANSWER_WITHIN = 5.0
+_ANSWER_WITHIN = 10.0
 """Seconds for which a caller waits for an answer."""
 
 
@@ -28,15 +28,19 @@ class Census:
         self._now = asyncio.get_running_loop().time
         self._answer: asyncio.Task[bool] | None = None
         self._asked_at = 0.0
-        self._rebalance: object = None
+        self._has_rebalanced = False
 
-    async def has_earlier_members(self, rebalance: object) -> bool:
-        """Whether a member lacks the mark, or that is unknown. `rebalance` identifies the group's last rebalance."""
-        is_current = rebalance == self._rebalance and self._now() < self._asked_at + _MAX_AGE
-        if self._answer is None or not is_current:
+    def note_rebalance(self) -> None:
+        """Have the next question look at the group again. Any thread may call this."""
+        self._has_rebalanced = True
+
+    async def has_earlier_members(self) -> bool:
+        """Whether a member lacks the mark, or that is unknown."""
+        is_outdated = self._has_rebalanced or self._now() > self._asked_at + _MAX_AGE
+        if self._answer is None or is_outdated:
+            self._has_rebalanced = False
             self._answer = detach("kafka-census", self._find_unmarked())
             self._asked_at = self._now()
-            self._rebalance = rebalance
 
         answer = self._answer
         if not answer.done():

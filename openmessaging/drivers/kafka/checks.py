@@ -8,6 +8,7 @@ from openmessaging.drivers.checking import Check, Problems, declared_in
 from openmessaging.drivers.kafka.catalog import SAY_IT, Catalog, unreadable
 from openmessaging.drivers.kafka.groups import Groups
 from openmessaging.drivers.kafka.settings import IN_SYNC, REPLICAS, changes
+from openmessaging.drivers.kafka.task_queues import PARTITIONS, how_to_grow
 from openmessaging.drivers.kafka.topics import Topic, Topics, described_changes
 from openmessaging.model.dead_letter import queue_of
 from openmessaging.model.driver.checking import NotChecked, Problem, Use
@@ -68,15 +69,24 @@ class Checks:
             return
         if use.settings is not None or not is_declared:
             try:
-                await self._topics.create(use.queue, use.partitions, use.settings or {}, dry_run=True)
+                await self._topics.create(use.queue, self._partitions_of(use), use.settings or {}, dry_run=True)
             except OMSRuntimeException as failure:
                 if failure.code not in (Code.FORBIDDEN, *_CERTAIN):
                     raise
                 step = "Create it, or grant CREATE on it" if failure.code == Code.FORBIDDEN else failure.next_step
                 yield Problem(f"the topic {native} cannot be created: {failure.reason}", step)
                 return
+            if use.queue in self._catalog.task_queues and self._partitions_of(use) == 1:
+                step = f"Give it more, as with `partitions={PARTITIONS}` in its declaration or in the URL"
+                yield Problem(_has_one_partition(native), step, fatal=False)
         if self._topics.brokers.has_acls and _rights_of(use):
             yield _NEW_TOPICS
+
+    def _partitions_of(self, use: Use) -> int:
+        """The number of partitions with which a missing topic would be created."""
+        if use.settings is not None:
+            return use.partitions
+        return self._catalog.new_partitions(use.queue) or self._topics.new_partitions or use.partitions
 
     def _of_topic(self, use: Use, topic: Topic) -> Iterator[Problem]:
         if topic.rights is None and self._topics.brokers.has_acls:
@@ -84,6 +94,8 @@ class Checks:
         for right in _rights_of(use):
             if not topic.allows(right):
                 yield Problem(f"the account lacks {right} on the topic {topic.native}", f"Grant {right} on it")
+        if use.group is not None and use.queue in self._catalog.task_queues and topic.partitions == 1:
+            yield Problem(_has_one_partition(topic.native), how_to_grow(topic.native, 1), fatal=False)
         if not use.sends:
             return
         if not topic.config:
@@ -147,6 +159,10 @@ class Checks:
             step = step if failure.code == Code.FORBIDDEN else failure.next_step
         native = await self._topics.native(queue)
         yield Problem(f"dead letters cannot be stored in the topic {native}", step, fatal=False)
+
+
+def _has_one_partition(native: str) -> str:
+    return f"the task queue {native} has one partition, so only one worker at a time gets its jobs"
 
 
 def _rights_of(use: Use) -> list[str]:

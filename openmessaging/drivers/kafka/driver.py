@@ -7,7 +7,7 @@ import logging
 import secrets
 import time
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
 from functools import partial
 from typing import Any, cast
@@ -18,6 +18,7 @@ from confluent_kafka import KafkaError, KafkaException
 
 from openmessaging.drivers.checking import run_checks
 from openmessaging.drivers.consuming import Received
+from openmessaging.drivers.kafka import overflow, task_queues
 from openmessaging.drivers.kafka.catalog import Catalog
 from openmessaging.drivers.kafka.census import Census
 from openmessaging.drivers.kafka.checks import Checks
@@ -29,9 +30,9 @@ from openmessaging.drivers.kafka.login import LOGIN, Login
 from openmessaging.drivers.kafka.membership import INSTANCE, Broadcast, Membership, instance_id
 from openmessaging.drivers.kafka.partitioners import Stated
 from openmessaging.drivers.kafka.reader import Reader
-from openmessaging.drivers.kafka.sender import Sender
+from openmessaging.drivers.kafka.sender import Sender, Target
 from openmessaging.drivers.kafka.settings import LARGEST, config_of
-from openmessaging.drivers.kafka.source import Member, by_partition
+from openmessaging.drivers.kafka.source import Group, Member, by_partition
 from openmessaging.drivers.kafka.subscription import KafkaSubscription
 from openmessaging.drivers.kafka.topics import Topic, Topics
 from openmessaging.drivers.kafka.transactions import (
@@ -80,6 +81,8 @@ class Options(msgspec.Struct, frozen=True):
     timeout: float
     partitions: int | None
     """The partition count of auto-created queues; None if auto-creation is off."""
+    has_own_partitions: bool
+    """Whether the user has chosen that count, so that it also applies to queues of tasks."""
     replicas: int | None
     partitioners: Stated
     overrides: Overrides
@@ -133,11 +136,19 @@ class KafkaDriver(PartialDriver):
         common = common_settings(settings)
         self._topics = Topics(admin, common, brokers, options.timeout, options.partitions, options.replicas)
         self._reader = Reader(common)
-        self._groups = Groups(common, self._topics, self._reader, options.timeout)
         self._producing = producer_settings(settings, is_idempotent=cluster.idempotence.is_used)
         self._senders: dict[int, Sender] = {}
         """One sender per `max.message.bytes`, because the client's own batches must stay within the topic's limit."""
-        self._catalog = Catalog(self._topics, self._reader, options.partitioners, self._changed, self._check_clients)
+
+        task_partitions = None
+        if options.partitions is not None and not options.has_own_partitions:
+            task_partitions = max(task_queues.PARTITIONS, brokers.number("num.partitions", 1))
+        self._catalog = Catalog(
+            self._topics, self._reader, options.partitioners, self._changed, self._check_clients, task_partitions
+        )
+        self._snapshots = overflow.Snapshots(self._catalog, self._reader, self._send_own)
+        self._groups = Groups(common, self._topics, self._reader, self._snapshots, options.timeout)
+
         if not brokers.has_acls:  # with ACLs, a read-only account may not open an idempotent producer
             self._sender_for(self._largest)
         self._transacting = {**self._producing, TRANSACTIONAL_ID: settings.get(TRANSACTIONAL_ID)}
@@ -174,6 +185,15 @@ class KafkaDriver(PartialDriver):
         for sender in self._senders.values():
             sender.note_login(refusal)
 
+    def expect_jobs(self, queue: str, has_records: bool = False) -> None:
+        """Note that a queue holds the jobs of tasks, which need several partitions; see `task_queues.py`.
+
+        The job store calls this before it uses the queue. `has_records` says that a worker compares each redelivered
+        job with its record.
+        """
+        known = self._catalog.task_queues
+        known[queue] = has_records or known.get(queue, False)
+
     def submit(self, batch: OutgoingBatch, done: Done) -> None:
         """Hand a batch to Kafka's client; `done` is called in this loop."""
         name = batch.destination
@@ -204,6 +224,10 @@ class KafkaDriver(PartialDriver):
         else:
             self._loop.call_soon(done, None, self._forbidden(topic))
 
+    async def _send_own(self, topic: Topic, batch: OutgoingBatch) -> Placement:
+        """Store a batch of the driver's own. That still works while it closes its subscriptions."""
+        return await _stored(partial(self._send_to, topic, batch))
+
     def _forbidden(self, topic: Topic) -> OMSRuntimeException:
         self._catalog.forget(topic.name)  # the permission may be granted before the next use
         return translate_error(KafkaError(KafkaError.TOPIC_AUTHORIZATION_FAILED), topic.native)
@@ -218,9 +242,14 @@ class KafkaDriver(PartialDriver):
         """Run a callback at the end of this event-loop iteration; Kafka's client does the batching."""
         self._loop.call_soon(callback)
 
-    def _partition(self, batch: OutgoingBatch, topic: Topic) -> int:
+    def _partition(self, batch: OutgoingBatch, topic: Topic) -> Target:
         if batch.partition is not None:
             return batch.partition
+
+        if topic.partitions > 1 and (rotation := self._catalog.rotation(topic)) is not None:
+            partitions = rotation.take(batch.batch.count, topic.partitions)
+            return partitions[0] if len(partitions) == 1 else partitions
+
         following = self._next[topic.native] = (self._next.get(topic.native, -1) + 1) % topic.partitions
         return following
 
@@ -228,6 +257,7 @@ class KafkaDriver(PartialDriver):
         for member in {each.member for each in self._subscriptions if each.member.topic.name == topic.name}:
             if member.topic.id != topic.id and member.has_consumers:
                 await member.begin_again(topic, self._reader)
+            member.topic = topic
             if isinstance(member.group, Broadcast):
                 member.group.resize(topic.partitions)
         if sender := self._senders.get(topic.max_bytes or self._largest):
@@ -273,14 +303,7 @@ class KafkaDriver(PartialDriver):
         if _NO_LIMIT not in self._senders:
             own = {"message.max.bytes": _CLIENT_BYTES[1], "batch.num.messages": 1, "compression.type": "gzip"}
             self._senders[_NO_LIMIT] = Sender({**self._producing, **own}, self._catalog.forget)
-        answers: asyncio.Queue[Any] = asyncio.Queue()
-        self._senders[_NO_LIMIT].send(
-            topic, self._partition(batch, topic), batch, lambda *both: answers.put_nowait(both)
-        )
-        placement, failure = await answers.get()
-        if failure is not None:
-            raise failure
-        return cast(Placement, placement)
+        return await _stored(partial(self._senders[_NO_LIMIT].send, topic, self._partition(batch, topic), batch))
 
     async def open_producer(self, name: str) -> ProducerEpoch:
         """Fence a name's earlier producers, in any process, and end their open transaction. Nothing is deduplicated."""
@@ -398,11 +421,20 @@ class KafkaDriver(PartialDriver):
         if given := settings.get(INSTANCE):
             settings[INSTANCE] = instance_id(str(given), topic.native, spec.config.order)
 
-        census = None if group is None else Census(partial(self._groups.client_ids, group, topic))
+        joined = None if group is None else self._group(spec, topic, group)
         try:
-            return Member(settings, topic, spec.config, starts, census, self._forget)
+            return Member(settings, topic, spec.config, starts, joined, self._reader, self._forget)
         except KafkaException as cause:
             raise translate_error(cause, "KAFKA_SETTINGS") from cause
+
+    def _group(self, spec: SubscriptionSpec, topic: Topic, group_id: str) -> Group:
+        task_queue = self._catalog.task_queue_of(topic.name)
+        census = Census(partial(self._groups.client_ids, group_id, topic))
+        return Group(
+            overflow.Overflow(self._snapshots, overflow.queue_of(topic.name, spec.group), census),
+            is_worker=task_queue == topic.name,
+            has_records=task_queue is not None and self._catalog.task_queues[task_queue],
+        )
 
     def _forget(self, member: Member) -> None:
         self._members = {name: each for name, each in self._members.items() if each is not member}
@@ -547,6 +579,17 @@ class KafkaDriver(PartialDriver):
             await self._catalog.close()
         await asyncio.gather(*[sender.close() for sender in self._senders.values()])
         await self._reader.close()
+
+
+async def _stored(send: Callable[[Done], None]) -> Placement:
+    """Start a send that takes a callback, and wait for its placement."""
+    answers: asyncio.Queue[Any] = asyncio.Queue()
+    send(lambda *both: answers.put_nowait(both))
+
+    placement, failure = await answers.get()
+    if failure is not None:
+        raise failure
+    return cast(Placement, placement)
 
 
 def _committed(

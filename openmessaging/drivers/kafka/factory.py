@@ -65,7 +65,7 @@ class KafkaFactory(FactoryDefaults):
 
         - `TLS` and `ACCOUNT_KEY`, as in `openmessaging/transport/credentials.py`. TLS takes True or files.
         - `auto_create`: whether a topic is created on first use. Default: True.
-        - `partitions` and `replicas`: the numbers for such a topic. Default: 1 partition.
+        - `partitions` and `replicas`: the numbers for such a topic. Default: 1 partition, and 12 for tasks.
         - `partitioners`: how keys are placed, by topic.
         - `transactions`, `idempotence` and `describe_configs`: what the brokers offer. Default: detected.
         - `KAFKA_SETTINGS`: further settings for the Kafka client.
@@ -85,7 +85,9 @@ class KafkaFactory(FactoryDefaults):
         settings = settings_of(access_point, attributes)
         replicas = None if (given := attributes.get("replicas")) is None else count_of(given, "replicas")
         stated = Stated(settings.pop("partitioner", None), attributes.get("partitioners") or {})
-        options = Options(timeout, partitions, replicas, stated, Overrides(**_overrides(attributes)))
+        has_own_partitions = bool(attributes.get("partitions"))
+        overrides = Overrides(**_overrides(attributes))
+        options = Options(timeout, partitions, has_own_partitions, replicas, stated, overrides)
 
         if str(settings["security.protocol"]).upper().startswith("SASL"):
             settings = {**settings, LOGIN: Login(settings, _key_reader(settings, attributes))}

@@ -23,6 +23,7 @@ from openmessaging.drivers.kafka.codec import to_records
 from openmessaging.drivers.kafka.contact import FAILED_CHECKS, is_cut_off, log_replaced
 from openmessaging.drivers.kafka.failures import IGNORED, is_retriable, translate_error
 from openmessaging.drivers.kafka.offsets import OffsetTracker
+from openmessaging.drivers.kafka.progress import Progress
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.system.supervisor import SupervisedThread
 
@@ -44,9 +45,14 @@ class Fetched(Received, gc=False):
 
 class Feed:
     """Fetches from assigned partitions. One thread calls `begin` and `end`; the event loop calls `take` and
-    `listen`."""
+    `listen`.
 
-    def __init__(self, settings: dict[str, Any], topic: str, signal: Signal) -> None:
+    With `counts_fetched`, each message that was taken counts as delivered, even if the same member gets its partition
+    back after an outage.
+    """
+
+    def __init__(self, settings: dict[str, Any], topic: str, signal: Signal, *, counts_fetched: bool = False) -> None:
+        self.counts_fetched = counts_fetched
         self._settings = {**settings, "group.id": "oms-feed", "enable.partition.eof": True}
         self._consumer = Consumer(self._settings)
         self._is_check_due = False
@@ -73,12 +79,15 @@ class Feed:
         self._gone: Future[None] = promise()
         SupervisedThread("kafka-feed", self._run).start()
 
-    def begin(self, partition: int, offset: int, text: str | None = None) -> None:
-        """Assign a partition from an offset or `OFFSET_BEGINNING`. `text`: the commit metadata, if the offset is a
-        committed one."""
+    def begin(self, partition: int, offset: int, before: Progress | None = None) -> None:
+        """Assign a partition from an offset or `OFFSET_BEGINNING`. `before`: the group's state beyond the offset, if
+        that is a committed one."""
         self.end([partition])
-        tracker = self.trackers[partition] = OffsetTracker(partition, offset, text)
-        if (lost := self._taken_away.pop(partition, None)) is not None and text is not None:
+        tracker = self.trackers[partition] = OffsetTracker(
+            partition, offset, before, counts_fetched=self.counts_fetched
+        )
+        lost = self._taken_away.pop(partition, None)
+        if lost is not None and before is not None and not self.counts_fetched:
             tracker.follow(lost)
         self._changes.append((tracker, offset))
 

@@ -11,10 +11,11 @@ from typing import Any, TypeVar
 from confluent_kafka import KafkaError, KafkaException, TopicPartition
 from confluent_kafka.admin import OffsetSpec
 
+from openmessaging.drivers.kafka import overflow
 from openmessaging.drivers.kafka.clients import Consumer
 from openmessaging.drivers.kafka.failures import is_retriable, kafka_code, translate_error
 from openmessaging.drivers.kafka.login import blame_login, native_settings
-from openmessaging.drivers.kafka.offsets import NOTHING_OPEN, Progress, decode_metadata, is_ours
+from openmessaging.drivers.kafka.progress import NOTHING_OPEN, Progress, decode_metadata, is_ours
 from openmessaging.drivers.kafka.reader import Reader
 from openmessaging.drivers.kafka.survey import client_ids, survey
 from openmessaging.drivers.kafka.topics import NAMING, UNSEEN, Topic, Topics
@@ -61,7 +62,10 @@ class Groups:
     group's offsets ask for that: otherwise one open transaction would hold up the description of every queue.
     """
 
-    def __init__(self, settings: Mapping[str, Any], topics: Topics, reader: Reader, timeout: float) -> None:
+    def __init__(
+        self, settings: Mapping[str, Any], topics: Topics, reader: Reader, snapshots: overflow.Snapshots, timeout: float
+    ) -> None:
+        self._snapshots = snapshots
         self._settings = settings
         self._reader = reader
         self._topics = topics
@@ -289,15 +293,16 @@ class Groups:
     async def _info(self, topic: Topic, native: str, positions: Sequence[TopicPartition]) -> GroupInfo:
         spans = await self._topics.offsets(topic)
         mine = {each.partition: each for each in positions if each.topic == topic.native}
+        group = GROUP_NAMING.group_of(native)
         floors: list[int] = []
         lag = retrying = 0
         for at, span in enumerate(spans):
             place = mine.get(at) or TopicPartition(topic.native, at, span[0])
             floors.append(_within(place.offset, span))
             progress = decode_metadata(place.offset, place.metadata)
+            progress = await self._snapshots.complete(overflow.queue_of(topic.name, group), progress)
             lag += await self._left(topic, at, floors[at], span[1], progress)
-            retrying += len(progress.attempts)
-        group = GROUP_NAMING.group_of(native)
+            retrying += sum(offset >= place.offset and count > 0 for offset, count in progress.attempts.items())
         return GroupInfo(
             group,
             topic.name,

@@ -24,7 +24,9 @@ from openmessaging.drivers.kafka.contact import CHECK_EVERY, is_cut_off, log_rep
 from openmessaging.drivers.kafka.failures import is_passing, is_retriable, translate_error
 from openmessaging.drivers.kafka.feed import Feed, Signal, promise
 from openmessaging.drivers.kafka.groups import committed
-from openmessaging.drivers.kafka.offsets import OffsetTracker
+from openmessaging.drivers.kafka.offsets import Commit, OffsetTracker
+from openmessaging.drivers.kafka.overflow import Overflow
+from openmessaging.drivers.kafka.progress import Progress, decode_metadata
 from openmessaging.drivers.partial import unexpected
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.system.attempts import Attempts
@@ -81,7 +83,7 @@ class _NoFeed:
     def __init__(self) -> None:
         self.trackers: dict[int, OffsetTracker] = {}
 
-    def begin(self, partition: int, offset: int, text: str | None = None) -> None:
+    def begin(self, partition: int, offset: int, before: Progress | None = None) -> None:
         """Do nothing."""
 
     def end(self, partitions: Sequence[int]) -> None:
@@ -99,8 +101,12 @@ class Membership:
         feed: Feed,
         signal: Signal,
         invisible_time: float,
+        overflow: Overflow,
     ) -> None:
-        self._successor = partial(Membership, settings, topic, starts, feed, signal, invisible_time)
+        self._successor = partial(Membership, settings, topic, starts, feed, signal, invisible_time, overflow)
+        self.overflow = overflow
+        self.has_records = feed.counts_fetched
+        """Whether the messages are jobs with records, from which a worker learns that a redelivered one has ended."""
         self._choices = member_settings(settings, invisible_time)
         self._consumer = Consumer(self._choices[0])
         self._refusals = 0
@@ -114,8 +120,6 @@ class Membership:
         self.joins_within = self._session + _DELAYED
         """The seconds that joining may take."""
         self.joined = False
-        self.last_rebalance = object()
-        """A token that is replaced whenever this member takes part in a rebalance."""
         self.failure: OMSRuntimeException | None = None
         """The error that stopped the thread, if any."""
         self._committing = threading.Lock()
@@ -335,22 +339,38 @@ class Membership:
             return cause.args[0]  # type: ignore[no-any-return] # always a KafkaError
         return None
 
-    def _commit(self, trackers: Iterable[OffsetTracker]) -> KafkaError | None:
-        """Commit the offsets of the trackers that have changed. Called under `_committing`."""
-        changed = [each for each in trackers if each.version > each.stored and not each.lost]
-        found = {each: commit for each in changed if (commit := each.to_commit()) is not None}
-        if not found:
-            return None
-        positions = [TopicPartition(self.topic, each.partition, at.offset, at.metadata) for each, at in found.items()]
+    def _commit(self, trackers: Iterable[OffsetTracker], *, is_last: bool = False) -> KafkaError | None:
+        """Commit the offsets of the trackers that have changed. Called under `_committing`.
+
+        With `is_last`, the partitions are about to go to another member.
+        """
         try:
-            answers = self._consumer.commit(offsets=positions, asynchronous=False) or ()
+            found = {each: commit for each in trackers if (commit := self._to_commit(each, is_last)) is not None}
+            if not found:
+                return None
+
+            places = [TopicPartition(self.topic, each.partition, at.offset, at.metadata) for each, at in found.items()]
+            answers = self._consumer.commit(offsets=places, asynchronous=False) or ()
         except KafkaException as cause:
             return cause.args[0]  # type: ignore[no-any-return] # always a KafkaError
+
         failures = {each.partition: each.error for each in answers if each.error is not None}
         for tracker, commit in found.items():
             if tracker.partition not in failures:
                 tracker.stored = commit.version
+                tracker.is_cut_short = commit.is_cut_short
         return next(iter(failures.values()), None)
+
+    def _to_commit(self, tracker: OffsetTracker, is_last: bool) -> Commit | None:
+        if tracker.lost or not tracker.version:
+            return None
+
+        has_changed = tracker.version > tracker.stored
+        if is_last and (has_changed or tracker.is_cut_short or tracker.has_snapshot):
+            return self.overflow.to_hand_over(tracker)
+        if has_changed or self.overflow.wants_commit(tracker):
+            return self.overflow.to_commit(tracker)
+        return None
 
     def _move(self, positions: dict[int, int], answer: Future[None]) -> None:
         with self._committing:
@@ -368,29 +388,31 @@ class Membership:
 
     def _on_assign(self, consumer: Consumer, partitions: list[TopicPartition]) -> None:
         self.identity = consumer.consumer_group_metadata()
-        self.last_rebalance = object()
+        self.overflow.census.note_rebalance()
         self._begin(partitions)
         self.joined, self._refusals = True, 0
         consumer.assign([]) if self._is_eager else consumer.incremental_assign([])  # this client reads nothing
 
     def _begin(self, partitions: list[TopicPartition]) -> None:
-        for each in self._committed_of(partitions) if partitions else ():
+        for each, progress in self._committed_of(partitions) if partitions else ():
             if each.offset >= 0:
-                self._feed.begin(each.partition, each.offset, each.metadata or "")
+                self._feed.begin(each.partition, each.offset, progress)
             else:
                 self._feed.begin(each.partition, self._starts.get(each.partition, OFFSET_BEGINNING))
 
-    def _committed_of(self, partitions: list[TopicPartition]) -> list[TopicPartition]:
-        """Fetch the committed offsets, retrying until closed: consuming cannot start without them, and a broker may be
-        down for minutes."""
+    def _committed_of(self, partitions: list[TopicPartition]) -> list[tuple[TopicPartition, Progress]]:
+        """Fetch the committed offsets and the state beyond them, retrying until closed: consuming cannot start without
+        them, and a broker may be down for minutes."""
         has_told, attempts = False, Attempts(longest=0.1)
         while not self._closing:
+            places: list[TopicPartition] = []
             try:
-                return committed(self._consumer, partitions)
+                places = committed(self._consumer, partitions)
+                return [(each, self.overflow.complete(decode_metadata(each.offset, each.metadata))) for each in places]
             except KafkaException as cause:
                 if not is_retriable(cause.args[0]):
                     raise
-            if not has_told and (has_told := self._ask_coordinator() is None):
+            if not places and not has_told and (has_told := self._ask_coordinator() is None):
                 text = "a consumer of %s waits for an open transaction that has its group's offsets. "
                 text += "The transaction of a killed worker ends after its transaction.timeout.ms"
                 logger.warning(text, self.topic)
@@ -421,7 +443,7 @@ class Membership:
 
     def _commit_patiently(self, trackers: Sequence[OffsetTracker]) -> None:
         attempts = Attempts(_COMMIT_EVERY, longest=_REST)
-        while (failure := self._commit(trackers)) is not None and is_passing(failure):
+        while (failure := self._commit(trackers, is_last=True)) is not None and is_passing(failure):
             if not attempts.pause_thread():
                 return
 
@@ -438,7 +460,7 @@ class Membership:
         self._closing = True
         with contextlib.suppress(KafkaException, RuntimeError):
             with self._committing:
-                self._commit(self._feed.trackers.values())
+                self._commit(self._feed.trackers.values(), is_last=True)
             self._consumer.close()
         self._answer_all(self._final_result())
         self._gone.set_result(None)

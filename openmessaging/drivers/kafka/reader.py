@@ -16,6 +16,7 @@ from openmessaging.drivers.kafka.failures import IGNORED, is_retriable, translat
 from openmessaging.drivers.kafka.login import blame_login
 from openmessaging.drivers.kafka.topics import Topic
 from openmessaging.drivers.mapping import consecutive, packed
+from openmessaging.model.message import Record
 from openmessaging.model.spi import Delivery
 from openmessaging.system.attempts import Attempts
 from openmessaging.system.threads import in_thread
@@ -179,6 +180,12 @@ class Reader:
         """The offsets of actual messages from `offset` on, without transaction markers and compacted offsets."""
         position = (topic.native, partition, offset)
         return [message.offset() or 0 for message in await self._run(lambda client: client.read(position, maximum))]
+
+    async def records(self, topic: Topic, partition: int, offset: int, maximum: int) -> dict[int, Record]:
+        """Read up to `maximum` records from `offset` on, and return them by their offsets."""
+        position = (topic.native, partition, offset)
+        found = await self._run(lambda client: client.read(position, maximum), position)
+        return {message.offset() or 0: record for message, record in zip(found, to_records(found), strict=True)}
 
     async def has(self, topic: Topic, partition: int, offset: int, timestamp_ms: int) -> bool:
         """Whether a partition has a record with this offset and timestamp."""

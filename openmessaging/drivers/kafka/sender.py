@@ -16,6 +16,7 @@ import contextlib
 import logging
 from collections.abc import Callable, Iterable
 from functools import partial
+from itertools import repeat
 from queue import SimpleQueue
 from typing import TYPE_CHECKING, Any
 
@@ -54,6 +55,9 @@ _WAIT = 0.1
 """The thread's poll timeout in seconds. The loop cannot poll until it ends."""
 _REFRESH_TIMEOUT = 3.0
 """How long a producer is given to learn of added partitions, in seconds."""
+
+Target = int | list[int]
+"""The partition of a batch, or one for each of its messages."""
 
 
 class PendingBatch:
@@ -109,6 +113,49 @@ class PendingBatch:
         if not self._left:
             self._finished(self)
 
+    def first_offsets(self) -> dict[int, int]:
+        """The offset of the first stored message in each partition."""
+        return {self.partition: self.first_offset}
+
+
+class _SpreadBatch(PendingBatch):
+    """A batch in flight to several partitions. Its placement has the first of them, and no offset."""
+
+    __slots__ = ("_first_offsets",)
+
+    def __init__(
+        self, count: int, partition: int, durability: Durability, finished: Callable[[PendingBatch], None]
+    ) -> None:
+        super().__init__(count, partition, durability, finished)
+        self._first_offsets: dict[int, int] = {}
+
+    def on_delivery(self, failure: KafkaError | None, message: Message) -> None:
+        """Handle a delivery report; those of one partition arrive in order."""
+        self._left -= 1
+        if failure is None:
+            self._first_offsets.setdefault(message.partition() or 0, message.offset() or 0)
+        elif self.failure is None:
+            self.failure = failure
+        if self._left:
+            return
+
+        if self.failure is None:
+            self.placement = Placement(self.partition, -1, message.timestamp()[1], self.durability)
+        self._finished(self)
+
+    def first_offsets(self) -> dict[int, int]:
+        """The offset of the first stored message in each partition."""
+        return self._first_offsets
+
+
+def pending_batch(
+    count: int, target: Target, durability: Durability, finished: Callable[[PendingBatch], None]
+) -> PendingBatch:
+    """Return the collector of a batch's delivery reports."""
+    if isinstance(target, int):
+        return PendingBatch(count, target, durability, finished)
+    return _SpreadBatch(count, target[0], durability, finished)
+
 
 class Sender:
     """Sends batches from one event loop. `outdated` is called with the full name of a queue to look up again.
@@ -139,23 +186,23 @@ class Sender:
         self._thread_listens = False
         SupervisedThread("kafka-reports", self._wait).start()
 
-    def send(self, topic: Topic, partition: int, outgoing: OutgoingBatch, done: Done) -> None:
+    def send(self, topic: Topic, target: Target, outgoing: OutgoingBatch, done: Done) -> None:
         """Hand a batch to Kafka's client; `done` is called in the loop, later."""
         if self._refusal is not None:
             self._loop.call_soon(done, None, translate_error(self._refusal))
             return
 
-        pending = PendingBatch(outgoing.batch.count, partition, topic.durability, self._finished.append)
+        pending = pending_batch(outgoing.batch.count, target, topic.durability, self._finished.append)
         pending.done, pending.destination = done, outgoing.destination
         first = not self._flying
         if first:
             self._working, self._topic = int(pending.count >= _LARGE_BATCH), topic.native
         self._flying += 1
-        refused = produce(self._producers[self._working], topic, partition, outgoing, pending)
+        refused = produce(self._producers[self._working], topic, target, outgoing, pending)
         if refused is not None and refused[0].code() == KafkaError._FATAL:
             self._succeed(self._producers[self._working])
             if refused[1] == pending.count:
-                refused = produce(self._producers[self._working], topic, partition, outgoing, pending)
+                refused = produce(self._producers[self._working], topic, target, outgoing, pending)
         if refused is not None:
             pending.refuse(*refused)
         if first:
@@ -285,7 +332,7 @@ def _drain(ended: Producer) -> None:
 
 
 def produce(
-    producer: Producer, topic: Topic, partition: int, outgoing: OutgoingBatch, pending: PendingBatch
+    producer: Producer, topic: Topic, target: Target, outgoing: OutgoingBatch, pending: PendingBatch
 ) -> tuple[KafkaError, int] | None:
     """Pass a batch to a producer. If it refuses a message, return the error and the number of unsent messages."""
     name, on_delivery, put = topic.native, pending.on_delivery, producer.produce
@@ -295,9 +342,10 @@ def produce(
         if any(key is None for _, key, _, _ in records):
             which = "the message" if pending.count == 1 else f"one of {pending.count} messages that were sent together"
             return KafkaError(KafkaError.INVALID_RECORD, f"{which} has no key; nothing was stored"), pending.count
+    partitions = repeat(target) if isinstance(target, int) else target
     given = 0
     try:
-        for value, key, timestamp_ms, headers in records:
+        for (value, key, timestamp_ms, headers), partition in zip(records, partitions, strict=False):
             put(
                 name, value, key, partition, on_delivery, None, timestamp_ms, headers
             )  # keyword arguments take 50% longer

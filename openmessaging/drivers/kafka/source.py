@@ -9,25 +9,30 @@ flight finish, and its settled offsets are committed (`membership.py`).
 from __future__ import annotations
 
 import asyncio
-import heapq
 import logging
+import math
 import time
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
-from itertools import count, groupby
+from itertools import groupby
 from operator import attrgetter
 from typing import Any, cast
 
+import msgspec
+
 from openmessaging.drivers.consuming import KeyOrder, Received
-from openmessaging.drivers.kafka.census import Census
 from openmessaging.drivers.kafka.failures import is_passing, translate_error
 from openmessaging.drivers.kafka.feed import Feed, Fetched
 from openmessaging.drivers.kafka.membership import GROUP_SETTINGS, Broadcast, Membership
 from openmessaging.drivers.kafka.offsets import OffsetTracker
+from openmessaging.drivers.kafka.overflow import Overflow
 from openmessaging.drivers.kafka.reader import Reader
+from openmessaging.drivers.kafka.retries import MAX_BYTES, Retries
+from openmessaging.drivers.kafka.task_queues import how_to_grow
 from openmessaging.drivers.kafka.topics import Topic, Topics
 from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, error
+from openmessaging.model.message import Record
 from openmessaging.model.spi import GroupConfig
 from openmessaging.system.attempts import Attempts
 
@@ -39,13 +44,29 @@ _PARKED = 2_000
 _ASK_AGAIN = 0.05
 """Seconds between requests to consumers to release a revoked partition's messages. Repeated, because some may still be
 on their way to a consumer."""
+_RESERVE_AGAIN = 0.1
+"""Seconds for which jobs are put back whose delivery could not be committed."""
+_SHORTEST_STORED_DELAY = 1.0
+"""A shorter delay of a retry is not committed, since it is over before another member could begin."""
+_LOG_STANDBY_AFTER = 15.0
+"""Seconds without a partition after which a worker logs that. A rebalance is over by then."""
+
+
+class Group(msgspec.Struct, frozen=True):
+    """What a member needs for its group, beside the client's settings."""
+
+    overflow: Overflow
+    is_worker: bool
+    """Whether the topic is a queue of tasks."""
+    has_records: bool
+    """Whether its messages are jobs whose records say who runs them. A worker looks at the record of a job that was
+    delivered before. So every delivery must count."""
 
 
 class Member:
-    """A group member shared by local consumers. Without a `group.id`, it reads all partitions.
+    """A group member shared by local consumers. Without a `group`, it reads all partitions.
 
-    `starts`: the offsets for partitions without a commit. `census` looks at the group's other members. `ended` is
-    called when the last consumer leaves.
+    `starts`: the offsets for partitions without a commit. `ended` is called when the last consumer leaves.
     """
 
     def __init__(
@@ -54,31 +75,37 @@ class Member:
         topic: Topic,
         config: GroupConfig,
         starts: dict[int, int],
-        census: Census | None,
+        group: Group | None,
+        reader: Reader,
         ended: Callable[[Member], object],
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self.topic = topic
         self._in_order = config.order == "key"
-        self._census = census
+        self._is_worker = group is not None and group.is_worker
+        self._has_records = group is not None and group.has_records
+        self._reader = reader
         self._ended = ended
         self._starts = starts
         self._consumers: list[KafkaSource] = []
         self._ready: deque[Received] = deque()
-        """Due retries and messages whose key became free; delivered before new ones."""
-        self._later: list[tuple[float, int, Received]] = []
-        self._numbers = count()
+        """Messages whose key became free; delivered before retries and new ones."""
+        self._retries = Retries(self._read_again, self._wake, self._settle_deleted, MAX_BYTES)
+        self._log_standby_at: float | None = None
+        """When a worker logs that it has no partition. It is None while it has one, and infinite once it has logged."""
         self._key_order: defaultdict[OffsetTracker, KeyOrder] = defaultdict(KeyOrder)
         """The per-key queues of each assigned partition."""
         self._asking: asyncio.TimerHandle | None = None
         reading = {name: value for name, value in settings.items() if name not in GROUP_SETTINGS}
-        self._feed = feed = Feed(reading, topic.native, self._signal)
+        self._feed = feed = Feed(reading, topic.native, self._signal, counts_fetched=self._has_records)
         self.group: Membership | Broadcast
         try:
-            if settings["group.id"] is None:
+            if group is None:
                 self.group = Broadcast(topic.partitions, starts, feed, self._signal)
             else:
-                self.group = Membership(settings, topic.native, starts, feed, self._signal, config.invisible_time)
+                self.group = Membership(
+                    settings, topic.native, starts, feed, self._signal, config.invisible_time, group.overflow
+                )
         except BaseException:
             feed.close()
             raise
@@ -109,12 +136,6 @@ class Member:
         elif self.group.joined and all(each.is_read for each in list(self._feed.trackers.values())):
             self._ready_since = now
 
-    async def has_earlier_members(self) -> bool:
-        """Whether the group may have a member of release 0.5.0 or earlier."""
-        if self._census is None or isinstance(self.group, Broadcast):
-            return False
-        return await self._census.has_earlier_members(self.group.last_rebalance)
-
     def enter(self, consumer: KafkaSource) -> None:
         """Add a consumer."""
         self._consumers.append(consumer)
@@ -124,6 +145,7 @@ class Member:
         self._consumers.remove(consumer)
         if not self._consumers:
             self._ended(self)
+            self._retries.close()
             for closed in (self.group.close(), self._feed.close()):  # both begin, even if this call is cancelled
                 await asyncio.wrap_future(closed)
 
@@ -155,11 +177,11 @@ class Member:
 
         for tracker in gone & self._key_order.keys():
             tracker.put_aside(self._key_order.pop(tracker).waiting)
-        for message in (*self._ready, *[each for _, _, each in self._later]):
+        for message in self._ready:
             if message.receipt in gone:
                 message.receipt.put_aside(1)
         self._ready = deque(each for each in self._ready if each.receipt not in gone)
-        self._later = sorted(each for each in self._later if each[2].receipt not in gone)
+        self._retries.drop(gone)
         for consumer in self._consumers:
             consumer.give_up(frozenset(tracker.partition for tracker in gone))
 
@@ -169,14 +191,12 @@ class Member:
 
     def due(self) -> float | None:
         """Loop time of the next retry."""
-        return self._later[0][0] if self._later else None
+        return self._retries.next_due()
 
     def collect(self, maximum: int) -> list[Received]:
         """Return up to `maximum` available messages."""
         found: list[Received] = []
-        now = self._loop.time()
-        while self._later and self._later[0][0] <= now:
-            self._ready.append(heapq.heappop(self._later)[2])
+        self._ready += self._retries.take_due(maximum - len(self._ready))
         while self._ready and len(found) < maximum:
             message = self._ready.popleft()
             if message.receipt.leaving or message.receipt.lost:
@@ -189,10 +209,54 @@ class Member:
                 break
             if self._in_order:
                 fresh = [each for each in fresh if self._key_order[each.receipt].arrive(each)]
-            found += fresh
+            found += self._without_waiting(fresh)
         if self._ready_since is None:
             self._note_readiness()
         return found
+
+    def _without_waiting(self, fresh: list[Received]) -> list[Received]:
+        """Keep back the retries that the previous owner of their partition has postponed, and return the rest."""
+        if not any(tracker.dues for tracker in self._feed.used):
+            return fresh
+
+        now = time.time()
+        available: list[Received] = []
+        for message in cast("list[Fetched]", fresh):
+            delay = message.receipt.dues.get(message.offset, now) - now
+            if delay > 0:
+                self._retries.add(message, delay)
+            else:
+                available.append(message)
+        return available
+
+    async def reserve(self, messages: list[Received]) -> list[Received]:
+        """Commit that jobs are delivered, so that the next owner checks their records whatever becomes of this process.
+
+        Returns those that may be handed out, and puts the others back. Raises the error of a commit that was refused.
+        """
+        if not self._has_records or not isinstance(self.group, Membership):
+            return messages
+
+        first_deliveries = by_partition(each for each in messages if each.attempt == 1)
+        versions = {tracker: tracker.reserve(offsets) for tracker, offsets in first_deliveries.items()}
+        failure = await asyncio.wrap_future(self.group.commit()) if versions else None
+        if failure is not None and not is_passing(failure):
+            self.nack(messages, _RESERVE_AGAIN, counted=False)
+            raise self.failure or translate_error(failure)
+
+        withheld = {tracker for tracker, version in versions.items() if tracker.stored < version}
+        withheld.update(each.receipt for each in messages if each.receipt.leaving or each.receipt.lost)
+        self.nack([each for each in messages if each.receipt in withheld], _RESERVE_AGAIN, counted=False)
+        return [each for each in messages if each.receipt not in withheld]
+
+    async def _read_again(self, partition: int, offset: int, maximum: int) -> dict[int, Record]:
+        return await self._reader.records(self.topic, partition, offset, maximum)
+
+    def _settle_deleted(self, message: Fetched) -> None:
+        text = "Kafka has deleted the message at offset %d of %s [%d] while it waited for a retry"
+        logger.warning(text, message.offset, self.topic.native, message.partition)
+        message.receipt.settle([message.offset])
+        self.let_keys_go([message])
 
     def listen(self) -> None:
         """Have the consumers woken when the next message arrives."""
@@ -229,23 +293,39 @@ class Member:
 
     def nack(self, messages: Sequence[Received], delay: float, counted: bool, was_begun: bool = False) -> None:
         """Schedule a local retry. With `was_begun`, the attempt counts at least for the partition's next owner."""
-        due = self._loop.time() + delay
+        if not messages:
+            return
+
+        due = math.ceil(time.time() + delay) if delay >= _SHORTEST_STORED_DELAY else None
         for each, offset in zip(messages, offsets_of(messages), strict=True):
             tracker = each.receipt
             if counted or not was_begun:
-                tracker.take_back(offset, each.attempt - 1 + counted)
+                tracker.take_back(offset, each.attempt - 1 + counted, due)
             if tracker.leaving or tracker.lost:
                 tracker.put_aside(1)
             else:
                 again = Fetched(each.record, tracker, each.attempt + counted, each.partition, offset=offset)
-                heapq.heappush(self._later, (due, next(self._numbers), again))
+                self._retries.add(again, delay)
         self._wake()
 
     def check(self) -> None:
-        """Replace the clients that stay cut off."""
+        """Replace the clients that stay cut off, and notice if a worker has no partition."""
         self._feed.check()
         if isinstance(self.group, Membership):
             self.group = self.group.checked()
+        if self._is_worker:
+            self._check_standby()
+
+    def _check_standby(self) -> None:
+        if self._feed.trackers or not self.group.joined:
+            self._log_standby_at = None
+        elif self._log_standby_at is None:
+            self._log_standby_at = self._loop.time() + _LOG_STANDBY_AFTER
+        elif self._loop.time() >= self._log_standby_at:
+            self._log_standby_at = math.inf
+            name, partitions = self.topic.native, self.topic.partitions
+            text = "this worker gets no jobs of %s, because other workers have all its partitions (%d). %s"
+            logger.warning(text, name, partitions, how_to_grow(name, partitions))
 
     async def probe(self, topics: Topics) -> None:
         """Raise, or do not return, unless the group's coordinator and the assigned partitions' leaders answer."""
@@ -303,9 +383,15 @@ class KafkaSource:
         until = self._loop.time() + wait
         while True:
             self._waiting = self._loop.create_future()
-            found = self._member.collect(maximum)
+            found = [] if self._closed else self._member.collect(maximum)
+            if found:
+                found = await self._member.reserve(found)
+            if self._closed:  # The member's other consumers get them.
+                self._member.nack(found, 0.0, counted=False)
+                return []
+
             now = self._loop.time()
-            if found or until <= now or self._closed:
+            if found or until <= now:
                 return found
             failure, self._failure = self._failure or self._member.failure, None
             if failure is not None:

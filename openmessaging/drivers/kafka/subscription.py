@@ -10,9 +10,13 @@ from itertools import groupby
 from operator import attrgetter
 
 from openmessaging.drivers.consuming import DeadLetter, ForeignSubscription, Received
-from openmessaging.drivers.kafka.source import KafkaSource, Member, offsets_of
+from openmessaging.drivers.kafka.source import KafkaSource, Member, by_partition, offsets_of, reassigned
 from openmessaging.drivers.kafka.topics import Topics
+from openmessaging.drivers.settling import Lease
 from openmessaging.model.spi import Delivery, SubscriptionSpec
+
+_REMEMBERED = 1_000
+"""For how many lost leases the error names the rebalance. For older ones, it says that they are over."""
 
 
 class KafkaSubscription(ForeignSubscription):
@@ -20,6 +24,7 @@ class KafkaSubscription(ForeignSubscription):
     as delivered after a crash."""
 
     reports_each = False
+    _leases_by_partition = True
 
     def __init__(self, member: Member, topics: Topics, spec: SubscriptionSpec, dead_letter: DeadLetter) -> None:
         self.member = member
@@ -27,8 +32,10 @@ class KafkaSubscription(ForeignSubscription):
         super().__init__(self._kafka, spec, dead_letter, redelivers=False)
         self.in_flight_tracker = self
         self._on_revoke: Callable[[frozenset[int]], object] = lambda _: None
-        self._last_lease: tuple[int, int, list[Received]] | None = None
-        """The id, first number and messages of the last fetch, until its consumer asks for them in `fetched`."""
+        self._last_leases: dict[int, tuple[int, list[Received]]] = {}
+        """The first number and the messages of each lease of the last fetch, until `fetched` is asked for them."""
+        self._reassigned: deque[tuple[int, int]] = deque(maxlen=_REMEMBERED)
+        """The id and the partition of the latest leases that have ended in a rebalance."""
         self._is_told = False
         """Whether the consumer reports which messages it starts processing."""
 
@@ -47,30 +54,46 @@ class KafkaSubscription(ForeignSubscription):
         if leaving := [each for each in self._ready if each.receipt.leaving]:
             self._ready = deque(each for each in self._ready if not each.receipt.leaving)
             self.member.nack(leaving, 0.0, counted=False)
+
+        for lease in self._leases.values():
+            message = next(iter(lease.left.values()), None)
+            if message is not None and message.receipt.lost:
+                self._reassigned.append((lease.id, message.partition))
         self.lose(lambda message: message.receipt.lost)
+
+    def _active_lease(self, lease_id: int) -> Lease:
+        if lease_id not in self._leases and (partition := dict(self._reassigned).get(lease_id)) is not None:
+            raise reassigned([partition])
+        return super()._active_lease(lease_id)
 
     async def fetch(self, max_messages: int, max_bytes: int, wait: float) -> list[Delivery]:
         """Return messages as soon as there are any, or none after `wait` seconds."""
         deliveries = await super().fetch(max_messages, max_bytes, wait)
-        if deliveries:
-            first = deliveries[0]
-            messages = list(self._leases[first.lease_id].left.values())
-            self._last_lease = first.lease_id, first.base_offset, messages
+        if not deliveries:
+            return deliveries
+
+        self._last_leases = {}
+        for lease_id in {each.lease_id for each in deliveries}:
+            left = self._leases[lease_id].left
+            self._last_leases[lease_id] = next(iter(left)), list(left.values())
             if not self._is_told:
-                _begin(messages)
+                _begin(left.values())
         return deliveries
 
     def fetched(self, lease_id: int) -> Callable[[int, int], None] | None:
         """Return the callback by which the consumer reports the messages of a lease that it starts processing.
         Thread-safe."""
-        last, self._last_lease = self._last_lease, None
-        if last is None or last[0] != lease_id:
+        leases = self._last_leases
+        if lease_id not in leases:
             return None
-        _, number, messages = last
+
         if not self._is_told:
             self._is_told = True
-            for message, offset in zip(messages, offsets_of(messages), strict=True):
-                message.receipt.take_back(offset, message.attempt - 1)
+            for _, begun in leases.values():
+                for tracker, offsets in by_partition(begun).items():
+                    tracker.undo_begin(offsets)
+
+        number, messages = leases.pop(lease_id)
         return partial(_begin_up_to, messages, [number])
 
     async def close(self) -> None:

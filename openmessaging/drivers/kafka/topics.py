@@ -54,6 +54,8 @@ _INTERNAL = re.compile(r"__(?![0-9a-f]{2})")
 _LONGEST_NAME = 249
 _REQUEST_TIMEOUT = 3.0
 """The timeout of one admin request before it is retried, in seconds."""
+_GLANCE = 1.0
+"""The timeout of a request whose answer can be done without, in seconds."""
 T = TypeVar("T")
 
 
@@ -103,7 +105,7 @@ class Topics:
         """The client that was replaced, kept so that its requests end with their timeouts."""
         self.brokers = brokers
         self._timeout = timeout
-        self._partitions = partitions
+        self.new_partitions = partitions
         self.creates = partitions is not None
         self._creator = Creator(self._request_creation, brokers, replicas)
         self._refreshing: asyncio.Task[None] | None = None
@@ -131,7 +133,7 @@ class Topics:
 
         Raises `Code.DESTINATION_NOT_FOUND`.
         """
-        count = partitions or self._partitions
+        count = partitions or self.new_partitions
         try:
             return await self.find(name)
         except OMSRuntimeException as failure:
@@ -344,6 +346,16 @@ class Topics:
             self.list_offsets([(TopicPartition(topic.native, each), OffsetSpec.latest()) for each in numbers]),
         )
         return list(zip(first, last, strict=True))
+
+    async def newest_times(self, topic: Topic) -> list[int]:
+        """The timestamp in ms of each partition's newest record; -1 if it has none, or the brokers do not tell."""
+        places = [TopicPartition(topic.native, each) for each in range(topic.partitions)]
+        wanted = {place: OffsetSpec.max_timestamp() for place in places}
+        answers = self.admin.list_offsets(wanted, request_timeout=_GLANCE)
+
+        futures = [asyncio.wrap_future(answers[place]) for place in places]
+        found = await asyncio.gather(*futures, return_exceptions=True)
+        return [-1 if isinstance(each, BaseException) else each.timestamp for each in found]
 
     async def probe(self, topic: Topic, partitions: Sequence[int]) -> None:
         """Return once the leaders of these partitions have answered."""

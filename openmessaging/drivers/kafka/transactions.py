@@ -24,7 +24,7 @@ from openmessaging.drivers.kafka.failures import IF_NO_TRANSACTIONS, REJOINING, 
 from openmessaging.drivers.kafka.login import blame_login
 from openmessaging.drivers.kafka.membership import Membership
 from openmessaging.drivers.kafka.offsets import Commit, OffsetTracker
-from openmessaging.drivers.kafka.sender import PendingBatch, produce, refresh_metadata
+from openmessaging.drivers.kafka.sender import PendingBatch, Target, pending_batch, produce, refresh_metadata
 from openmessaging.drivers.kafka.source import reassigned
 from openmessaging.drivers.kafka.topics import Topic
 from openmessaging.drivers.partial import unexpected
@@ -53,7 +53,7 @@ _STALLED_AFTER = 10.0
 """Seconds after which a transaction that has not ended is logged."""
 _EFFECTS = frozenset((KafkaError._STATE, KafkaError._PURGE_QUEUE, KafkaError._PURGE_INFLIGHT))
 FENCED = frozenset((KafkaError._FENCED, KafkaError.PRODUCER_FENCED, KafkaError.INVALID_PRODUCER_EPOCH))
-Addressed = tuple[Topic, int, OutgoingBatch]
+Addressed = tuple[Topic, Target, OutgoingBatch]
 Settled = dict[Membership, dict[OffsetTracker, list[int]]]
 Outcome = list[Placement] | OMSRuntimeException
 
@@ -163,7 +163,11 @@ class Transactor:
             for group in settled:
                 held.enter_context(group.committing())
             identities = {group: group.identity for group in settled}
-            commits = {each: _snapshot(each, also) for group in settled.values() for each, also in group.items()}
+            commits = {
+                each: _to_commit(group, each, also)
+                for group, trackers in settled.items()
+                for each, also in trackers.items()
+            }
 
             failure: KafkaError | None
             try:
@@ -379,21 +383,33 @@ def _record_committed(settled: Settled, commits: Mapping[OffsetTracker, Commit])
             version = tracker.settle(offsets)
             nothing_else_changed = version == commits[tracker].version + 1
             tracker.stored = version if nothing_else_changed else commits[tracker].version
+            tracker.is_cut_short = commits[tracker].is_cut_short
 
 
-def _snapshot(tracker: OffsetTracker, offsets: list[int]) -> Commit:
-    commit = None if tracker.lost else tracker.to_commit(set(offsets))
+def _to_commit(group: Membership, tracker: OffsetTracker, offsets: list[int]) -> Commit:
+    """Return what a transaction commits in order to settle offsets. Raises `_Aborted`."""
+    try:
+        commit = None if tracker.lost else group.overflow.to_commit(tracker, set(offsets))
+    except KafkaException as cause:
+        raise _Aborted(translate_error(cause), passing=True) from cause
+
     if commit is None:
         raise _Aborted(reassigned([tracker.partition]))
-    if not commit.is_whole:
-        reason = f"partition {tracker.partition} has more gaps of unsettled messages than Kafka can record"
-        raise _Aborted(error(Code.STORAGE_SERVICE_BUSY, reason, next_step="Settle the older messages first"))
-    return commit
+
+    # Results would be doubled if the next owner got their messages again. Only a job's record prevents that.
+    if commit.is_whole or group.has_records:
+        return commit
+
+    reason = f"partition {tracker.partition} has more gaps of unsettled messages than Kafka can record"
+    step = "Acknowledge fewer messages at a time"
+    if group.overflow.obstacle is not None:
+        step = f"Settle the older messages first. A side topic would lift this limit, but {group.overflow.obstacle}"
+    raise _Aborted(error(Code.STORAGE_SERVICE_BUSY, reason, next_step=step))
 
 
-def _produced(producer: Producer, topic: Topic, partition: int, outgoing: OutgoingBatch) -> PendingBatch:
-    pending = PendingBatch(outgoing.batch.count, partition, topic.durability, lambda _: None)
-    refused = produce(producer, topic, partition, outgoing, pending)
+def _produced(producer: Producer, topic: Topic, target: Target, outgoing: OutgoingBatch) -> PendingBatch:
+    pending = pending_batch(outgoing.batch.count, target, topic.durability, lambda _: None)
+    refused = produce(producer, topic, target, outgoing, pending)
     if refused is not None:
         raise KafkaException(refused[0])
     return pending
@@ -425,6 +441,7 @@ def _placement(pending: PendingBatch) -> Placement:
 def _first_offsets(requests: Sequence[_Request], pending: list[list[PendingBatch]]) -> dict[tuple[str, int], int]:
     found: dict[tuple[str, int], int] = {}
     for request, batches in zip(requests, pending, strict=True):
-        for (topic, partition, _), batch in zip(request.batches, batches, strict=True):
-            found.setdefault((topic.id, partition), batch.first_offset)
+        for (topic, _, _), batch in zip(request.batches, batches, strict=True):
+            for partition, offset in batch.first_offsets().items():
+                found.setdefault((topic.id, partition), offset)
     return found

@@ -43,9 +43,6 @@ class Traits(msgspec.Struct, frozen=True, kw_only=True):
     has_current_counts: bool = True
     """Whether the counts of `describe_queue` and `describe_group` include what was just sent. Otherwise only a receive
     that brings nothing shows that a queue is empty."""
-    forgets_nack_delays: bool = False
-    """Whether the delay of a nack lives only in the consumer's memory, even in a group without key order. The message
-    then stays unsettled while it waits, and comes at once after a restart or a rebalance."""
 
     # Limits
 

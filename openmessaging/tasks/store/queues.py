@@ -78,6 +78,16 @@ def driver_for_jobs(access_point: AccessPoint, driver: Driver) -> Driver:
     return adapted(driver)
 
 
+def expect_jobs(driver: Driver, queue: str, *, has_records: bool = False) -> None:
+    """Tell a driver that a queue holds the jobs of tasks, before the queue is used. Only Kafka's needs to know.
+
+    With `has_records`, this process runs the jobs, and compares each redelivered one with its record.
+    """
+    native = getattr(driver, "native", driver)
+    if (expect := getattr(native, "expect_jobs", None)) is not None:
+        expect(queue, has_records)
+
+
 def require_support(access_point: AccessPoint) -> None:
     """Raise OMSUnsupportException if the system cannot keep the state of jobs."""
     if reason := _missing_abilities(access_point.capabilities):

@@ -64,6 +64,17 @@ def run(test: Coroutine[Any, Any, None]) -> None:
     asyncio.run(asyncio.wait_for(test, 250))
 
 
+def idle_overflow() -> Any:
+    """The overflow of a member whose progress always fits into the metadata of its offsets."""
+    from openmessaging.drivers.kafka.census import Census  # They need Kafka's client.
+    from openmessaging.drivers.kafka.overflow import Overflow
+
+    async def create() -> Overflow:
+        return Overflow(None, "default://unused", Census(None))
+
+    return asyncio.run(create())
+
+
 def native(kafka: Kafka, **settings: Any) -> dict[str, Any]:
     """The settings of Kafka's own client; `_` in their names stands for `.`."""
     named = {name.replace("_", "."): value for name, value in settings.items()}

@@ -31,7 +31,7 @@ async def joined(url, queue):
 
 
 async def until_answer(subscription, wanted):
-    while await subscription.member.has_earlier_members() is not wanted:
+    while await subscription.member.group.overflow.census.has_earlier_members() is not wanted:
         await subscription.fetch(1, 1000, 0.1)
 
 
@@ -62,7 +62,9 @@ def test_many_questions_share_one_look_at_the_group(kafka, queue, monkeypatch):
 
             looks = []
             monkeypatch.setattr(groups, "client_ids", lambda *given: looks.append(1) or survey.client_ids(*given))
-            await asyncio.gather(*[subscription.member.has_earlier_members() for _ in range(5000)])
+            await asyncio.gather(
+                *[subscription.member.group.overflow.census.has_earlier_members() for _ in range(5000)]
+            )
             await until_answer(subscription, False)
             assert len(looks) == 1
 
@@ -75,6 +77,6 @@ def test_a_group_that_cannot_be_read_may_have_earlier_members(kafka, queue, monk
 
     async def test():
         async with joined(kafka.url, queue) as subscription:
-            assert await subscription.member.has_earlier_members()
+            assert await subscription.member.group.overflow.census.has_earlier_members()
 
     run(test())

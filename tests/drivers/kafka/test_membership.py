@@ -10,7 +10,7 @@ import openmessaging as oms
 from openmessaging.drivers.kafka.feed import Feed
 from openmessaging.drivers.kafka.groups import committed
 from openmessaging.drivers.kafka.membership import Broadcast, Membership, instance_id
-from tests.drivers.kafka.conftest import opened, run, send
+from tests.drivers.kafka.conftest import idle_overflow, opened, run, send
 from tests.waiting import PATIENCE, until
 
 
@@ -26,7 +26,9 @@ class GroupMember:
             "heartbeat.interval.ms": 500,
         }
         self.feed = Feed(settings, queue, lambda *_: None)
-        self.group = Membership({**settings, "group.id": queue}, queue, {0: 3}, self.feed, lambda *_: None, 30.0)
+        self.group = Membership(
+            {**settings, "group.id": queue}, queue, {0: 3}, self.feed, lambda *_: None, 30.0, idle_overflow()
+        )
 
     def close(self) -> None:
         """Leave."""

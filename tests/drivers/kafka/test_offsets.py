@@ -5,12 +5,25 @@ import random
 from hypothesis import given
 from hypothesis import strategies as st
 
-from openmessaging.drivers.kafka.offsets import METADATA_BYTES, NOTHING_OPEN, OffsetTracker, Progress, decode_metadata
+from openmessaging.drivers.kafka.offsets import OffsetTracker
+from openmessaging.drivers.kafka.progress import (
+    METADATA_BYTES,
+    NOTHING_OPEN,
+    Pointer,
+    Progress,
+    decode_metadata,
+    decode_snapshot,
+    encode_snapshot,
+)
 
 
 def kept(tracker, *also):
     commit = tracker.to_commit(also)
     return commit.offset, commit.metadata
+
+
+def resumed(offset, text):
+    return OffsetTracker(0, offset, decode_metadata(offset, text))
 
 
 def test_the_oldest_that_is_not_settled_is_kept():
@@ -39,11 +52,11 @@ def test_the_next_owner_goes_on_from_there():
     tracker.begin([10, 11, 12, 13])
     tracker.settle([11, 13])
     tracker.take_back(12, 3)
-    following = OffsetTracker(0, *kept(tracker))
+    following = resumed(*kept(tracker))
     assert kept(following) == kept(tracker)
     assert following.take([10, 11, 12, 13, 14]) == [2, 0, 4, 0, 1]
     following.begin([10])
-    assert OffsetTracker(0, *kept(following)).take([10, 11, 12, 13, 14]) == [3, 0, 4, 0, 1]
+    assert resumed(*kept(following)).take([10, 11, 12, 13, 14]) == [3, 0, 4, 0, 1]
     following.settle([10, 12])
     assert kept(following) == (14, NOTHING_OPEN)
 
@@ -53,7 +66,7 @@ def test_what_was_only_fetched_or_was_given_back_does_not_count():
     tracker.take(range(4))
     tracker.begin([0, 1])
     tracker.take_back(1, 0)
-    assert OffsetTracker(0, *kept(tracker)).take(range(4)) == [2, 1, 1, 1]
+    assert resumed(*kept(tracker)).take(range(4)) == [2, 1, 1, 1]
 
 
 def test_a_snapshot_for_a_transaction_changes_nothing():
@@ -75,7 +88,7 @@ def test_an_unknown_position_is_not_committed():
 
 
 def test_a_topic_that_was_made_anew_is_read_whole():
-    assert OffsetTracker(0, 2, "oms1 d3 s1 a0:4").take(range(5)) == [1] * 5
+    assert resumed(2, "oms1 d3 s1 a0:4").take(range(5)) == [1] * 5
 
 
 def test_a_partition_that_leaves_is_idle_when_all_is_settled_or_put_aside():
@@ -115,7 +128,7 @@ def test_exactly_what_is_settled_is_passed_over_by_any_later_owner(steps):
     for step in steps:
         offset, text = kept(tracker)
         if step is None and offset < 30:
-            tracker = OffsetTracker(0, offset, text)
+            tracker = resumed(offset, text)
             for at in range(offset, 30):
                 assert (tracker.take([at]) == [0]) == (at in settled)
                 assert passed_over(tracker) == settled
@@ -131,10 +144,68 @@ def passed_over(tracker):
 
 
 def test_a_member_that_regains_its_partition_does_not_count_what_it_had_in_work():
-    lost = OffsetTracker(0, 10, "oms1 d1 s a0:1")
+    lost = resumed(10, "oms1 d1 s a0:1")
     assert lost.take([10, 11]) == [2, 1]
     lost.begin([10, 11])
-    assert OffsetTracker(0, *kept(lost)).take([10, 11]) == [3, 2]
-    again = OffsetTracker(0, *kept(lost))
+    assert resumed(*kept(lost)).take([10, 11]) == [3, 2]
+    again = resumed(*kept(lost))
     again.follow(lost)
     assert again.take([10, 11, 12]) == [2, 1, 1]
+
+
+def test_a_due_time_comes_before_the_attempts_of_its_message():
+    tracker = OffsetTracker(0, 10, None)
+    tracker.take([10, 11])
+    tracker.take_back(11, 3, 1_799_124_619)
+    assert kept(tracker) == (10, "oms1 d0 s a1:1799124619,1:3")
+    assert resumed(*kept(tracker)).dues == {11: 1_799_124_619}
+
+
+def test_fetched_jobs_count_as_delivered_unless_they_are_released():
+    tracker = OffsetTracker(0, 0, None, counts_fetched=True)
+    tracker.take(range(3))
+    tracker.take_back(1, 0)
+    assert resumed(*kept(tracker)).take(range(4)) == [2, 1, 2, 1]
+
+    tracker.reserve([1])
+    assert resumed(*kept(tracker)).take(range(4)) == [2, 2, 2, 1]
+
+
+STEPS = st.tuples(st.sampled_from(["settle", "fail", "fail", "snapshot", "restart"]), st.integers(0, 11))
+
+
+@given(st.lists(STEPS, min_size=10))
+def test_a_commit_and_its_snapshot_together_have_the_whole_state(steps):
+    stored, settled, attempts, dues = [], set(), {}, {}
+
+    def store(progress):
+        stored.append(encode_snapshot(progress))
+        return Pointer(0, (len(stored) - 1,))
+
+    def whole_state():
+        offset, text = kept(tracker)
+        progress = decode_metadata(offset, text)
+        if progress.snapshot is not None:
+            progress = progress.after(decode_snapshot(stored[progress.snapshot.offsets[0]]))
+        return offset, progress
+
+    tracker = OffsetTracker(0, 0, None)
+    tracker.take(range(13))
+    for time, (action, at) in enumerate(steps, 1):
+        if action == "snapshot":
+            tracker.store_snapshot(store)
+        elif action == "restart":
+            offset, progress = whole_state()
+            tracker = OffsetTracker(0, offset, progress)
+            tracker.take(range(offset, 13))
+        elif at not in settled and action == "settle":
+            tracker.settle([at])
+            settled.add(at)
+        elif at not in settled:
+            attempts[at], dues[at] = attempts.get(at, 0) + 1, time
+            tracker.take_back(at, attempts[at], time)
+
+        offset, progress = whole_state()
+        assert {*range(offset), *filter(progress.is_settled, range(13))} == settled
+        for waiting in attempts.keys() - settled:
+            assert (progress.attempts[waiting], progress.dues[waiting]) == (attempts[waiting], dues[waiting])

@@ -20,6 +20,7 @@ from openmessaging.drivers.kafka.feed import Feed
 from openmessaging.drivers.kafka.groups import committed
 from openmessaging.drivers.kafka.offsets import OffsetTracker
 from openmessaging.testing.servers.plugin import oms_kafka  # noqa: F401
+from tests.drivers.kafka.conftest import idle_overflow
 from tests.waiting import ENDLESS, PATIENCE, until
 
 TOPIC = "orders"
@@ -28,7 +29,9 @@ TOPIC = "orders"
 def join(servers, signal=lambda *_: None, **more):
     settings = {"bootstrap.servers": servers, "enable.auto.commit": False, "heartbeat.interval.ms": 200}
     feed = Feed(settings, TOPIC, lambda *_: None)
-    return feed, membership.Membership({**settings, "group.id": "g", **more}, TOPIC, {}, feed, signal, ENDLESS)
+    return feed, membership.Membership(
+        {**settings, "group.id": "g", **more}, TOPIC, {}, feed, signal, ENDLESS, idle_overflow()
+    )
 
 
 def leave(*members):

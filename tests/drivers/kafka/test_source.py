@@ -12,6 +12,7 @@ from confluent_kafka.admin import AdminClient
 
 import openmessaging as oms
 from openmessaging.drivers.kafka.offsets import OffsetTracker
+from openmessaging.drivers.kafka.progress import decode_metadata
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.spi import Backoff
 from tests.drivers.kafka.conftest import opened, receive, run, send
@@ -23,7 +24,7 @@ async def until_committed(kafka: Any, queue: str, attempts: dict[int, int]) -> N
 
     def stored() -> list[int]:
         (found,) = client.committed([TopicPartition(queue, 0)], PATIENCE)
-        return OffsetTracker(0, found.offset, found.metadata).take(list(attempts))
+        return OffsetTracker(0, found.offset, decode_metadata(found.offset, found.metadata)).take(list(attempts))
 
     with contextlib.closing(Consumer({"bootstrap.servers": f"127.0.0.1:{kafka.port}", "group.id": queue})) as client:
         await asyncio.to_thread(until, stored, lambda found: found == list(attempts.values()))

@@ -32,6 +32,7 @@ _AUXILIARY_SUFFIXES = (
     ".job-states",
     ".job-notes",
     ".job-cancellations",
+    ".oms-progress",
     ".schedule-owners",
     "app.task-queues",
 )

@@ -46,7 +46,7 @@ from openmessaging.tasks.store.emulated.runs import Runs
 from openmessaging.tasks.store.emulated.streams import add_streams
 from openmessaging.tasks.store.groups import GroupReader
 from openmessaging.tasks.store.interface import SCAN, JobFilter, JobQueue, JobSubscription
-from openmessaging.tasks.store.queues import driver_for_jobs, needs_job_store
+from openmessaging.tasks.store.queues import driver_for_jobs, expect_jobs, needs_job_store
 
 if TYPE_CHECKING:
     from openmessaging.runtime.aio.access_point import AccessPoint
@@ -87,6 +87,8 @@ class EmulatedJobStore(QueueJobStore):
 
     async def subscribe(self, queue: JobQueue, spec: SubscriptionSpec) -> JobSubscription:
         """See `JobStore.subscribe`."""
+        if queue.has_tasks:
+            expect_jobs(self._driver, queue.name, has_records=bool(queue.retention))
         await self._adapt_producer()  # A worker sends later steps with the delays and priorities of their sender.
 
         writer = await self._writer(queue)
@@ -120,6 +122,11 @@ class EmulatedJobStore(QueueJobStore):
 
     def _new_lookup(self, queue: JobQueue) -> JobLookup:
         return JobLookup(self._driver, self._state, queue)
+
+    async def _checked_messages(self, queue: JobQueue, changes: Changes) -> list[Message]:
+        for name in {job.queue for job in changes.jobs}:
+            expect_jobs(self._driver, name)
+        return await super()._checked_messages(queue, changes)
 
     async def _send(self, messages: list[Message]) -> None:
         await send_in_order(self._job_producer(), self._driver.capabilities, messages)
