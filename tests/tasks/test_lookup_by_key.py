@@ -3,10 +3,14 @@
 import asyncio
 
 import pytest
+import redis
 
+import openmessaging as oms
 from openmessaging.jobs import group
 from openmessaging.model.jobs.records import Report, new_record, unique_lock_key
 from openmessaging.model.jobs.types import JobState
+from openmessaging.runtime.aio.access_point import AccessPoint
+from openmessaging.runtime.intervals import Intervals
 from openmessaging.tasks.store.base import state_message
 from openmessaging.tasks.store.emulated.cancellations import Cancellations
 from openmessaging.tasks.store.emulated.index import Index
@@ -14,12 +18,15 @@ from openmessaging.tasks.store.emulated.locks import take_unique_lock
 from openmessaging.tasks.store.external.sweeper import Sweeper
 from tests.tasks.test_systems import queue as queue
 from tests.tasks.test_systems import shop_on
-from tests.waiting import PATIENCE
+from tests.waiting import PATIENCE, until_async
 
 pytestmark = pytest.mark.system("nats")
+SYSTEMS = [pytest.param(name, marks=pytest.mark.system(name)) for name in ("redis", "postgresql")]
+DERIVED = ("index", "newest", "tombstones")
+"""The kinds of keys that Redis has beside a stream."""
 
 
-@pytest.fixture(params=[pytest.param(name, marks=pytest.mark.system(name)) for name in ("redis", "postgresql")])
+@pytest.fixture(params=["directory", *SYSTEMS])
 def new_shop(request, nats_server, queue, tmp_path):
     is_directory = request.param == "directory"
     state_url = tmp_path if is_directory else request.getfixturevalue(f"{request.param}_server").url
@@ -130,3 +137,28 @@ async def test_a_sweep_keeps_a_job_that_is_not_due_and_finds_it_later(new_shop, 
         assert await sweep_at(due_ms + 1000) == ["unknown", "unknown"]
         assert await sweep_at(due_ms + 2000) == ["unknown", "unknown"]
         assert await sweeper._unswept() == {}
+
+
+async def test_an_idle_worker_frees_all_that_has_expired_on_redis(nats_server, redis_server, queue, monkeypatch):
+    attributes = {"STATE_URL": redis_server.url}
+    busy = shop_on(nats_server.url, queue, attributes)
+    async with busy.app:
+        handles = [await busy.double.using(unique=number % 2 == 0).aenqueue(number) for number in range(20)]
+        for handle in handles:
+            await handle.aresult(PATIENCE)
+
+    monkeypatch.setattr(AccessPoint, "intervals", Intervals(sweep=0.02))
+    idle = shop_on(nats_server.url, queue, attributes)
+    stem = f"{queue}.{queue}"
+    async with idle.app, oms.connect(redis_server.url) as state:
+        driver = await state.get_driver()
+        await driver.update_queue(f"default://{stem}.job-states.external", {"retention_age": 0.05})
+        await driver.update_queue(f"default://{stem}.job-notes.external", {"tombstone_age": 0.05})
+
+        with redis.Redis.from_url(redis_server.url) as client:
+
+            def leftovers():
+                entries = [key for key in client.keys(f"{stem}.*") if client.xlen(key)]
+                return entries + [key for kind in DERIVED for key in client.keys(f"__oms:{kind}/{stem}.*")]
+
+            await until_async(leftovers, lambda keys: not keys)

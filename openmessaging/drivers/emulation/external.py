@@ -25,6 +25,7 @@ from openmessaging.model.spi import Capability, Done, Driver, OutgoingBatch, Pla
 _CAPABILITIES = frozenset((Capability.ADMIN, Capability.BROWSE, Capability.KEEP, Capability.TABLE))
 _BY_QUEUE = frozenset(
     (
+        "apply_retention",
         "find_time",
         "list_keys",
         "partition_count",

@@ -31,6 +31,8 @@ TRIM_INTERVAL = 1.0
 """Seconds between trims of an active stream."""
 _POLL_INTERVAL = 0.2
 """The polling interval at the end of a stream, in seconds."""
+_TOMBSTONES_AT_ONCE = 1_000
+"""How many tombstones one call deletes. That blocks the server for a few ms."""
 
 
 class Reader(SchedulingDriver):
@@ -85,6 +87,30 @@ class Reader(SchedulingDriver):
         except OMSRuntimeException as failure:
             text = "the consumed messages of %s could not be deleted, which is tried again after its next message: %s"
             logger.warning(text, keys.queue, failure)
+
+    async def apply_retention(self, name: str) -> None:
+        """Delete a queue's expired entries and tombstones, which otherwise stay until its next message.
+
+        Raises `Code.DESTINATION_NOT_FOUND`.
+        """
+        if not self._catalog.scripted:
+            return
+
+        queue = await self._catalog.get(name)
+        for stream in queue.streams:
+            if queue.options.compact:
+                await self._drop_tombstones(queue, stream)
+            await self._trim(queue, stream)
+
+    async def _drop_tombstones(self, queue: Queue, stream: str) -> None:
+        keys = [stream, queue.keys.of("newest"), queue.keys.tombstones(stream)]
+        age_ms = int(queue.options.tombstone_age * 1000)
+        command = script(scripts.DROP_TOMBSTONES, keys, age_ms, _TOMBSTONES_AT_ONCE)
+
+        while True:
+            (dropped,) = await self.connection.execute(command)
+            if dropped < _TOMBSTONES_AT_ONCE:
+                return
 
     async def trim_before(self, queue: str, offset: int) -> None:
         """Delete the messages of a queue's first partition that lie before an offset.

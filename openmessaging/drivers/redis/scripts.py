@@ -8,7 +8,30 @@ from __future__ import annotations
 EVEN_IF_FULL = "#!lua flags=allow-oom\n"
 """The first line of a script that may write on a server at `maxmemory`."""
 
-PUT = """
+_TOMBSTONES = """
+local function now()
+  local time = redis.call('TIME')
+  return time[1] * 1000 + math.floor(time[2] / 1000)
+end
+
+-- Delete up to `limit` tombstones that are older than `age` ms, and return how many.
+local function drop_tombstones(stream, newest, tombstones, age, limit)
+  local keys = redis.call('ZRANGE', tombstones, '-inf', now() - age - 1, 'BYSCORE', 'LIMIT', 0, limit)
+  for _, key in ipairs(keys) do
+    redis.call('XDEL', stream, redis.call('HGET', newest, key) or '0-1')
+    redis.call('HDEL', newest, key)
+    redis.call('ZREM', tombstones, key)
+  end
+  return #keys
+end
+"""
+
+DROP_TOMBSTONES = f"""{_TOMBSTONES}
+-- KEYS: a stream, the newest entries of its queue, its tombstones. ARGV: their age in ms, and the most to delete.
+return drop_tombstones(KEYS[1], KEYS[2], KEYS[3], tonumber(ARGV[1]), ARGV[2])
+"""
+
+_PUT = """
 -- Run steps, each atomically. A step adds batches to streams and acknowledges entries.
 -- KEYS: this client's marker, then the keys that the steps refer to by index.
 -- ARGV: the call's number; the steps as JSON (see `sender.py`); then for each message the number of its arguments,
@@ -45,11 +68,6 @@ local function number_stored(by, place)
     redis.call('ZREM', batches, oldest)
     redis.call('HSET', KEYS[by.producers], by.id .. '/floor', string.match(oldest, '^%d+ %d+ (%d+)'))
   end
-end
-
-local function now()
-  local time = redis.call('TIME')
-  return time[1] * 1000 + math.floor(time[2] / 1000)
 end
 
 local function keyed(once)
@@ -109,16 +127,6 @@ local function replace(batch, arguments, id)
   end
 end
 
-local function drop_tombstones(batch)
-  local newest, tombstones = KEYS[batch.compact.newest], KEYS[batch.compact.tombstones]
-  local due = now() - batch.compact.age - 1
-  for _, key in ipairs(redis.call('ZRANGE', tombstones, '-inf', due, 'BYSCORE', 'LIMIT', 0, batch.arguments)) do
-    redis.call('XDEL', KEYS[batch.stream], redis.call('HGET', newest, key) or '0-1')
-    redis.call('HDEL', newest, key)
-    redis.call('ZREM', tombstones, key)
-  end
-end
-
 local function add(batch)
   local stream, stop, stop_one = KEYS[batch.stream], at + batch.arguments, at + ARGV[at]
   local first = redis.call('XADD', stream, '*', unpack(ARGV, at + 1, stop_one))
@@ -133,7 +141,10 @@ local function add(batch)
       next = stop_one + 1
     end
   end
-  if batch.compact then drop_tombstones(batch) end
+  if batch.compact then
+    local compact = batch.compact
+    drop_tombstones(stream, KEYS[compact.newest], KEYS[compact.tombstones], compact.age, batch.arguments)
+  end
   if batch.maxlen then redis.call('XTRIM', stream, 'MAXLEN', batch.maxlen) end
   if batch.numbers then number_stored(batch.numbers, first .. ' ' .. batch.origin) end
   if batch.once then key_stored(batch.once, first .. ' ' .. batch.origin) end
@@ -168,6 +179,7 @@ redis.call('HSET', KEYS[1], 'number', ARGV[1], 'answer', answer)
 redis.call('EXPIRE', KEYS[1], 600)
 return answer
 """
+PUT = _TOMBSTONES + _PUT
 
 OPEN_PRODUCER = """
 -- Increment a named producer's epoch. KEYS: the producer's hash. ARGV: the id to use if the producer is new, and a

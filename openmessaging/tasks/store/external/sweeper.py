@@ -1,7 +1,7 @@
 """Forgets the jobs whose messages have left their queue without reaching a worker.
 
 A purge, the queue's retention, or a sender that died after writing its note leaves such a job. It would seem to wait
-for ever, and keep its unique key.
+for ever, and keep its unique key. The sweeper also has expired records deleted, on a system that would wait for a write.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from functools import cache
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.formats.stored import JOB_STATES
 from openmessaging.model.jobs.call import GROUP, MAX_AFTER, read_call, stored_ms, task_name_of
-from openmessaging.model.jobs.records import NOTES, waiting_job_of
+from openmessaging.model.jobs.records import CANCELLATIONS, NOTES, STATES, waiting_job_of
 from openmessaging.model.jobs.types import ENDED, JobState
 from openmessaging.model.message import Message
 from openmessaging.model.spi import Driver
@@ -73,6 +73,21 @@ class Sweeper:
             except OMSRuntimeException as failure:  # The worker's own calls report an outage.
                 logger.debug("cannot search for lost jobs of %s now: %s", self._queue.name, failure)
                 self._empty_at_ms = 0
+
+            await self._free_space()
+
+    async def _free_space(self) -> None:
+        """Have what has expired deleted. Only Redis needs that, since it would keep all of an idle queue."""
+        apply_retention = getattr(self._state.driver, "apply_retention", None)
+        if apply_retention is None:
+            return
+
+        for suffix in (STATES, NOTES, CANCELLATIONS):
+            name = stem_of(self._queue) + suffix
+            try:
+                await apply_retention(name)
+            except OMSRuntimeException as failure:
+                logger.debug("cannot delete what has expired in %s now: %s", name, failure)
 
     async def _look(self) -> None:
         if self._looks_to_skip:
