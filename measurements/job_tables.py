@@ -5,8 +5,8 @@ import random
 import statistics
 import time
 import uuid
-from collections.abc import Awaitable, Callable
-from typing import Any
+from collections.abc import Awaitable, Callable, Iterable
+from typing import NamedTuple
 
 import openmessaging as oms
 from measurements.common import Table, log_row, main, run, scaled
@@ -18,17 +18,35 @@ NAMES = {"postgresql": "PostgreSQL", "redis": "Redis"}
 FEW = 1_000
 AT_ONCE = 250
 REPEATS = 50
+CAPTION = (
+    f"Milliseconds of an app's first call, as the median of {REPEATS} new apps. That includes opening the "
+    "connection on which it runs. Half of the jobs are done, and half wait."
+)
 
 
 async def greet(user: int) -> dict[str, int]:
     return {"greeted": user}
 
 
+class Urls(NamedTuple):
+    """Where an app keeps its jobs."""
+
+    broker: str
+    state: str | None = None
+
+
+class Cost(NamedTuple):
+    """The time that a call takes, and the CPU time of the caller's process meanwhile."""
+
+    ms: float
+    cpu_ms: float
+
+
 class Shop:
     """An app as a process has it that has just started."""
 
-    def __init__(self, url: str) -> None:
-        self.app = oms.App(url, concurrency=64)
+    def __init__(self, urls: Urls) -> None:
+        self.app = oms.App(urls.broker, state_url=urls.state, concurrency=64)
         self.greet = self.app.task(name="greet")(greet)
 
     def catalog(self) -> Catalog:
@@ -43,9 +61,9 @@ QUESTIONS: dict[str, Callable[[Shop, str], Awaitable[object]]] = {
 }
 
 
-async def fill(url: str, jobs: int) -> list[str]:
+async def fill(urls: Urls, jobs: int) -> list[str]:
     """Run half of the jobs, and leave the others waiting. Returns one id of each batch."""
-    shop = Shop(url)
+    shop = Shop(urls)
     samples = []
     for is_run in (True, False):
         async with shop.app if is_run else shop.app.sending():
@@ -57,29 +75,32 @@ async def fill(url: str, jobs: int) -> list[str]:
     return samples
 
 
-async def first_call_ms(url: str, question: str, job_id: str) -> float:
-    """The time of an app's first call after it has connected."""
-    shop = Shop(url)
+async def first_call(urls: Urls, question: str, job_id: str) -> Cost:
+    """The cost of an app's first call after it has connected."""
+    shop = Shop(urls)
     async with shop.app.sending():
-        began = time.perf_counter()
+        began, cpu_before = time.perf_counter(), time.process_time()
         await QUESTIONS[question](shop, job_id)
-        return (time.perf_counter() - began) * 1000
+        return Cost((time.perf_counter() - began) * 1000, (time.process_time() - cpu_before) * 1000)
 
 
-async def compare(name: str, few_url: str, many_url: str, jobs: int) -> list[tuple[Any, ...]]:
-    """Ask both servers in turn, so that both meet the same load of the machine."""
-    ids = {few_url: await fill(few_url, FEW), many_url: await fill(many_url, jobs)}
+async def compare(few: Urls, many: Urls, jobs: int, questions: Iterable[str]) -> dict[str, list[Cost]]:
+    """Return each question's median cost with few jobs and with many. They take turns, to meet the same load."""
+    ids = {few: await fill(few, FEW), many: await fill(many, jobs)}
 
     chance = random.Random(0)
-    rows = []
-    for question in QUESTIONS:
-        times: dict[str, list[float]] = {url: [] for url in ids}
-        for url in list(ids) * REPEATS:
-            times[url].append(await first_call_ms(url, question, chance.choice(ids[url])))
+    medians = {}
+    for question in questions:
+        costs: dict[Urls, list[Cost]] = {urls: [] for urls in ids}
+        for urls in list(ids) * REPEATS:
+            costs[urls].append(await first_call(urls, question, chance.choice(ids[urls])))
 
-        rows.append((f"{name}: {question}", *map(statistics.median, times.values())))
-        log_row(rows[-1])
-    return rows
+        medians[question] = [_median(each) for each in costs.values()]
+    return medians
+
+
+def _median(costs: list[Cost]) -> Cost:
+    return Cost(statistics.median(each.ms for each in costs), statistics.median(each.cpu_ms for each in costs))
 
 
 def measure(scale: float) -> list[Table]:
@@ -87,13 +108,13 @@ def measure(scale: float) -> list[Table]:
     rows = []
     for system, name in NAMES.items():
         with SYSTEMS[system]() as few, SYSTEMS[system]() as many:
-            rows += run(compare(name, few.url, many.url, jobs))
+            costs = run(compare(Urls(few.url), Urls(many.url), jobs, QUESTIONS))
 
-    caption = (
-        f"Milliseconds of an app's first call, as the median of {REPEATS} new apps. That includes opening the "
-        "connection on which it runs. Half of the jobs are done, and half wait."
-    )
-    return [Table(caption, ("what", f"{FEW:,} jobs", f"{jobs:,} jobs"), rows)]
+        for question, (with_few, with_many) in costs.items():
+            rows.append((f"{name}: {question}", with_few.ms, with_many.ms))
+            log_row(rows[-1])
+
+    return [Table(CAPTION, ("what", f"{FEW:,} jobs", f"{jobs:,} jobs"), rows)]
 
 
 if __name__ == "__main__":

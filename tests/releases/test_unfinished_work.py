@@ -67,7 +67,7 @@ def test_a_release_finishes_what_todays_code_has_begun(deploy, url):
 
 @pytest.mark.system("sqs-moto")
 @deploys(FIFTH)
-@on("directory", "redis")
+@on("directory", "redis", "postgresql")
 def test_states_unique_keys_groups_and_schedules_at_a_state_url_go_on(deploy, url):
     with SqsMoto() as broker:
         check_work_is_finished(deploy, broker.url, state_url=url)
