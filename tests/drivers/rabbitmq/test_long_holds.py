@@ -7,6 +7,7 @@ import pytest
 
 import openmessaging as oms
 from openmessaging.drivers.rabbitmq.delivery_limits import COUNTS_ITSELF
+from openmessaging.jobs import current_job
 from openmessaging.model.spi import GroupConfig, SubscriptionSpec
 from openmessaging.tasks.definition import GROUP_RETRY
 from tests.drivers.rabbitmq.test_losses import through_proxy
@@ -132,3 +133,52 @@ async def test_a_retired_channel_settles_its_messages_and_closes(rabbit, name):
         assert (await fetch_one(subscription)).attempt == 2
         assert await subscription.fetch(1, 1 << 20, 0.0) == []
         await subscription.close()
+
+
+@pytest.mark.parametrize("is_visible", [False, True])
+async def test_long_jobs_outlast_the_delivery_limit_and_leave_room_for_others(rabbit, redis_server, name, is_visible):
+    rabbit.manage("PUT", "policies", "/", name, body={"pattern": f"^{name}$", "definition": {"delivery-limit": 5}})
+    may_end = asyncio.Event()
+    attempts = []
+
+    def new_app(concurrency):
+        url = f"rabbitmq://127.0.0.1:{rabbit.port}"
+        if is_visible:
+            url += f"?management={rabbit.attributes['management']}"
+        retry = oms.Backoff(initial=0.1, max_delivery=2)
+        app = oms.App(url, state_url=redis_server.url, tasks={"queue": name, "concurrency": concurrency, "retry": retry})
+
+        @app.task(name="long")
+        async def long():
+            attempts.append(current_job().attempt)
+            await may_end.wait()
+            if current_job().attempt == 1:  # Its retry needs the message that RabbitMQ could have dropped.
+                raise ValueError("failed")
+
+        @app.task(name="quick")
+        async def quick():
+            return "done"
+
+        return app, long, quick
+
+    def timeouts():
+        log = (rabbit.folder / "logs" / f"{rabbit.node}.log").read_text()
+        return log.count("has timed out waiting for")
+
+    web, long, quick = new_app(1)
+    worker, _, _ = new_app(21)
+    async with consumer_timeout(rabbit, 1), web.sending():
+        handles = [await long.aenqueue() for _ in range(20)]
+        await until_async(lambda: rabbit.manage("GET", "queues", "/", name).get("effective_policy_definition"))
+
+        async with worker:
+            await until_async(lambda: len(attempts) == 20)
+            before = timeouts()
+            await until_async(lambda: timeouts() >= before + 10)
+            assert await (await quick.aenqueue()).aresult(PATIENCE) == "done"
+
+            may_end.set()
+            for handle in handles:
+                await handle.aresult(PATIENCE)
+
+    assert attempts == [1] * 20 + [2] * 20
