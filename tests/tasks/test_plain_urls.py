@@ -52,8 +52,8 @@ async def exists(url, queue):
         return True
 
 
-async def command(*arguments):
-    return await asyncio.to_thread(released.oms, released.ROOT, *arguments)
+async def command(*arguments, directory=None):
+    return await asyncio.to_thread(released.oms, released.ROOT, *arguments, directory=directory)
 
 
 @on([*PLAIN, ("redis", {})])
@@ -120,6 +120,24 @@ async def test_an_http_route_enqueues_with_a_delay(url, queue, short_periods):
         await until_async(lambda: worker.times)
 
     assert worker.times[1] - sent > 2.99
+
+
+@on([*PLAIN, ("nats", {})])
+@pytest.mark.parametrize("has_state_url", [False, True])
+async def test_a_job_that_was_parked_before_its_time_keeps_it(url, queue, has_state_url, tmp_path):
+    attributes, options = ({"STATE_URL": tmp_path}, {}) if has_state_url else (None, {"keep_results": None})
+    worker = timed_shop(url, queue, attributes, **options)
+    async with worker.app:
+        await worker.stamp.aenqueue("first")
+        await until_async(lambda: worker.times)
+
+        due = time.time() + 3
+        call = {"args": ["late"], "due_ms": round(due * 1000), "version": 2}
+        parked = {"task.name": "stamp", "task.id": "late", "task.requeues": 1}  # as a worker of 0.4.0 leaves it
+        await worker.app.producer.send(queue, call, properties=parked)
+        await until_async(lambda: "late" in worker.times)
+
+    assert worker.times["late"] > due - 0.01
 
 
 @on([OLD_NATS, ("kafka", {})])

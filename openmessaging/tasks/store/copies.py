@@ -13,6 +13,7 @@ from openmessaging.model.jobs.call import (
     JOB_ID,
     KEY,
     REQUEUES,
+    TaskCall,
     due_ms_of,
     is_parked,
     priority_of,
@@ -20,6 +21,7 @@ from openmessaging.model.jobs.call import (
     requeues_of,
 )
 from openmessaging.model.message import Message
+from openmessaging.runtime.clock import now_ms
 from openmessaging.tasks.store.interface import JobQueue
 
 if TYPE_CHECKING:
@@ -38,9 +40,10 @@ def requeued_copy(producer: Producer, queue: JobQueue, message: Message, job_id:
     properties = {**message.properties, JOB_ID: job_id, REQUEUES: requeues}
     properties |= only_for(queue.name, queue.group_name)
 
-    body = message.data
+    body, delay_ms = message.data, 0
     with suppress(ValueError):  # A call of a later format is left as it is.
         call = read_call(body)
+        delay_ms = _lost_delay_ms(message, call)
         if call.key:
             properties[KEY] = call.key
         if call.ttl and call.version == 1:
@@ -48,4 +51,17 @@ def requeued_copy(producer: Producer, queue: JobQueue, message: Message, job_id:
 
     copy = producer.create_message(queue.name, body, properties=properties)
     copy.set_header("priority", priority_of(message))
+    if delay_ms:
+        copy.set_header("delayTime", delay_ms)
     return copy
+
+
+def _lost_delay_ms(message: Message, call: TaskCall) -> int:
+    """Return what is left of a job's delay, if its message has come early.
+
+    A worker of 0.4.0 does not wait for an emulated delay, and parks the job as a copy that has none. Any other message
+    was held until its time, whatever this machine's clock says. A debounced job waits by its own rule.
+    """
+    if not is_parked(message) or call.burst is not None:
+        return 0
+    return max(call.due_ms - now_ms(), 0)
