@@ -25,7 +25,7 @@ from openmessaging.app.run.health import Health
 from openmessaging.app.run.limits import Limits
 from openmessaging.app.run.providing import allow_ordered_runs, create_queues, provide
 from openmessaging.app.sender import Connection, StandaloneConnection
-from openmessaging.model.access_point import UPGRADE_AT, UpgradeTime, UrlLike
+from openmessaging.model.access_point import UrlLike
 from openmessaging.model.arguments.conversion import convert
 from openmessaging.model.arguments.other_words import explains_attributes, explains_keywords
 from openmessaging.model.destination import DEFAULT_NAMESPACE
@@ -349,20 +349,18 @@ class App(Declared, Declarations):
 
         Returns:
             The problems. A check that could not be made is listed with a reason that begins with `not checked:`.
+            If options of the URL would help, the last one names the URL that has them all.
         """
-        from openmessaging.app.describe import checking
+        from openmessaging.app.describe.checking import problems_on
+        from openmessaging.app.describe.working_url import with_working_url
 
         chosen, url = select(self), self.url
         point = resolve(url, self.attributes)
         if point.driver == "embedded" and _can_be_created(point.path or ""):  # which opening it would do
             url = f"oms:memory:check-{os.urandom(8).hex()}"
 
-        attributes = {**(self.attributes or {}), UPGRADE_AT: UpgradeTime.FIRST_WRITE}
-        access_point = connect(url, attributes, namespace=self.namespace, emulate=self.emulate)
-        async with allow_ordered_runs(self, allow_schedules(access_point)):
-            missing = await checking.missing_features(self, chosen, access_point, is_asked=True)
-            asked = await checking.asked_of_system(self, chosen, access_point, is_asked=True)
-            return missing + list(dict.fromkeys(asked + await checking.of_patterns(chosen, access_point)))
+        check = partial(problems_on, self, chosen, is_asked=True)
+        return await with_working_url(url, await check(url), check)
 
     async def launch(self, access_point: AccessPoint, watch: Watch) -> None:
         """Start the app on a given access point. This is for test kits; applications call `start`.

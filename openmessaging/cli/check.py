@@ -24,10 +24,11 @@ def command(target: str, url: str | None, strict: bool, as_json: bool) -> int:
 
     An error means that the app cannot work on this system. A warning means a weaker guarantee, or a call in the app's
     modules that seems to need a missing feature. A check that timed out or could not run is listed as `not checked`.
-    The exit code is 1 if there is an error. Advice never changes the exit code.
+    The exit code is 1 if there is an error. Advice never changes the exit code. If options of the URL would
+    help, the app is also checked with them, and the last advice is the URL that has them all.
 
     \b
-    oms check shop:app --url 'kafka://a,b,c?emulate=all'
+    oms check shop:app --url kafka://a,b,c
     """
     from openmessaging.model.driver.checking import Advice, NotChecked, Problem
     from openmessaging.tasks.restriction import restriction_advice
@@ -37,7 +38,7 @@ def command(target: str, url: str | None, strict: bool, as_json: bool) -> int:
 
     advice: list[Problem] = [each for each in found if isinstance(each, Advice)]
     if restriction := restriction_advice(app.tasks):
-        advice.append(restriction)
+        advice.insert(0, restriction)  # The URL that would work stays last.
 
     problems = [each for each in found if each not in advice]
     problems.sort(key=lambda each: (not each.fatal, isinstance(each, NotChecked)))
@@ -56,8 +57,8 @@ def command(target: str, url: str | None, strict: bool, as_json: bool) -> int:
             print(f"{kind:7}  {escape_controls(each.reason)}")
             print(f"         {escape_controls(each.next_step)}")
         for each in advice:
-            print(f"advice   {each.reason}")
-            print(f"         {each.next_step}")
+            print(f"advice   {escape_controls(each.reason)}")
+            print(f"         {escape_controls(each.next_step)}")
 
         verdict = {True: "can run", False: "cannot run", None: "was not fully checked"}[runs]
         counts = f"{errors} error(s), {len(problems) - errors - unchecked} warning(s)"

@@ -11,6 +11,7 @@ from django.tasks import task_backends
 
 from openmessaging.app.django_alias import set_up_schemas
 from openmessaging.django.backend import app_of, is_ours
+from openmessaging.model.driver.checking import Advice
 from openmessaging.model.errors import OMSRuntimeException
 
 
@@ -39,6 +40,8 @@ def check_systems(**_: Any) -> Iterator[checks.CheckMessage]:
         try:
             for each in asyncio.run(app_of(alias).check()):
                 kind, number = (checks.Error, "E001") if each.fatal else (checks.Warning, "W001")
+                if isinstance(each, Advice):
+                    kind, number = checks.Info, "I001"
                 yield kind(each.reason, each.next_step, where, f"openmessaging.{number}")
         except OMSRuntimeException as failure:
             yield checks.Error(failure.reason, failure.next_step, where, "openmessaging.E002")

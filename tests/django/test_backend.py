@@ -293,6 +293,12 @@ def test_a_plain_redis_url_has_delays_and_priorities(django_project, redis_serve
         assert task_backends["plain"].supports_priority
 
 
+def test_a_broker_without_delays_defers_tasks_without_an_option(django_project, nats_server):
+    url = f"{nats_server.url}?native_delays=false"
+    with override_settings(TASKS={"plain": {"BACKEND": BACKEND, "OPTIONS": {"url": url}}}):
+        assert task_backends["plain"].supports_defer
+
+
 @pytest.mark.parametrize("name", ["echo", "aecho"])
 def test_an_eager_backend_returns_the_finished_result(name, shop, heard):
     with override_settings(TASKS={"default": entry(eager=True)}):

@@ -10,11 +10,13 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from openmessaging.app.declare.listener import Listener
-from openmessaging.app.describe.feature_calls import STEPS, feature_calls
+from openmessaging.app.describe.feature_calls import STEPS, Hint, feature_calls
 from openmessaging.app.describe.own_queues import of_schedule_owners, of_shared_state, uses_of_relays, uses_of_state
+from openmessaging.app.run.providing import allow_ordered_runs
 from openmessaging.app.run.results import has_messages
 from openmessaging.app.run.state import lack_of_support
 from openmessaging.drivers.checking import not_checked
+from openmessaging.model.access_point import UPGRADE_AT, UpgradeTime
 from openmessaging.model.arguments.keywords import settings_for
 from openmessaging.model.destination import is_pattern, split_name
 from openmessaging.model.driver.checking import NotChecked, Problem, Unanswered, Use
@@ -28,15 +30,16 @@ from openmessaging.model.formats.window_checkpoint import has_exact_windows
 from openmessaging.model.headers import DEFAULT_PRIORITY
 from openmessaging.model.spi import Capability, Driver, GroupConfig, Traits, capabilities_of, next_step_for
 from openmessaging.runtime.advice import advice_for, can_emulate
+from openmessaging.runtime.aio.access_point import AccessPoint, connect
 from openmessaging.runtime.aio.consuming.consumer import matches
 from openmessaging.runtime.aio.requesting import mailboxes
+from openmessaging.runtime.requirements import allow_schedules
 from openmessaging.runtime.timing import check_backoff, check_max_delay
 from openmessaging.tasks.store import queues as job_queues
 
 if TYPE_CHECKING:
     from openmessaging.app.declare.declared import Declared
     from openmessaging.app.declare.selection import Selection
-    from openmessaging.runtime.aio.access_point import AccessPoint
     from openmessaging.tasks.definition import TaskDefinition
 
 logger = logging.getLogger("openmessaging.app")
@@ -44,6 +47,17 @@ SEE_ALL = "`oms check MODULE:APP --url URL` shows this list without starting any
 _REPEAT_SAFELY = "If you use steps, make their tasks safe to repeat"
 _OF_SERVICE, _OF_REQUESTER = "0" * 16, "1" * 16
 """Stand-ins for the random numbers in the names of mailboxes."""
+
+
+async def problems_on(app: Declared, chosen: Selection, url: str, *, is_asked: bool = False) -> list[Problem]:
+    """Connect as an app would, but to a certain URL, and list its problems there. Raises the errors of connecting."""
+    attributes = {**(app.attributes or {}), UPGRADE_AT: UpgradeTime.FIRST_WRITE}
+    access_point = allow_schedules(connect(url, attributes, namespace=app.namespace, emulate=app.emulate))
+
+    async with allow_ordered_runs(app, access_point):
+        missing = await missing_features(app, chosen, access_point, is_asked=is_asked)
+        asked = await asked_of_system(app, chosen, access_point, is_asked=is_asked)
+        return missing + list(dict.fromkeys(asked + await of_patterns(chosen, access_point)))
 
 
 async def missing_features(
@@ -75,7 +89,7 @@ async def missing_features(
             may_use_steps = True
         else:
             text = f"{call.place} seems to use {call.what}, which needs the feature {call.capability.value!r}"
-            found.append(Problem(text, _how_to_enable(call.capability, driver), fatal=False))
+            found.append(Hint(text, _how_to_enable(call.capability, driver)))
 
     if app.tasks.by_name and may_use_steps and not has_job_table:  # A job table stores each step once.
         found += _of_steps(access_point, _how_to_enable(Capability.TRANSACTIONS, driver))
@@ -253,7 +267,7 @@ async def asked_of_system(
     else:
         found += await _ask(state_uses, state_point)
 
-    found += await _of_stored_queues(chosen, access_point, is_asked)
+    found += await _of_other_systems(app, chosen, access_point, is_asked)
     targets = [each.queue for each in app.publishers] + [queue for queue, _, _ in app.schedules.values()]
     targets += [queue for route in app.routes for queue in route.targets]
     targets += [queue for each in chosen.windows for queue in (each.sends_to, each.late_queue, each.invalid_queue)]
@@ -282,15 +296,23 @@ async def of_patterns(chosen: Selection, access_point: AccessPoint) -> list[Prob
     return found
 
 
-async def _of_stored_queues(chosen: Selection, access_point: AccessPoint, is_asked: bool) -> list[Problem]:
+async def _of_other_systems(
+    app: Declared, chosen: Selection, access_point: AccessPoint, is_asked: bool
+) -> list[Problem]:
+    """List the problems that our own broker cannot have."""
     if access_point.is_own:
         return []
 
-    from openmessaging.app.describe.stored_queues import problems_of  # Our own broker needs none of it.
+    from openmessaging.app.describe import delays, stored_queues  # Our own broker needs none of it.
 
     found = []
     for listener in chosen.listeners:
-        found += await problems_of(listener, access_point, is_asked=is_asked)
+        found += await stored_queues.problems_of(listener, access_point, is_asked=is_asked)
+
+    if tasks := _tasks(app, chosen):
+        found += await delays.problems_of(tasks, access_point, is_asked=is_asked)
+    if is_asked and any(each.keep_results is not None for each in chosen.listeners):
+        found += await stored_queues.of_results_in_streams(await access_point.get_driver())
     return found
 
 

@@ -12,6 +12,7 @@ import sys
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NamedTuple
 
+from openmessaging.model.driver.checking import Problem
 from openmessaging.model.headers import DEFAULT_PRIORITY
 from openmessaging.model.spi import Capability
 
@@ -35,6 +36,12 @@ STEPS = "steps"
 """`FeatureCall.what` of the calls that put tasks together."""
 
 
+class Hint(Problem, frozen=True):
+    """The warning about a `FeatureCall`. Unlike other warnings, it means that a call will probably be refused."""
+
+    fatal: bool = False
+
+
 class FeatureCall(NamedTuple):
     """A call that needs a capability."""
 
@@ -54,6 +61,28 @@ def feature_calls(
     if has >= {*_KEYWORDS.values(), *_METHODS.values()}:
         return []
     found: dict[tuple[str, str], FeatureCall] = {}
+    for name, file, tree in _modules_of(functions):
+        for line, what, capability in sorted(_calls(tree, tasks_have)):
+            if capability not in has:
+                found.setdefault((name, what), FeatureCall(f"{file}:{line}", what, capability))
+    return list(found.values())
+
+
+def job_delays(functions: Iterable[Callable[..., Any]]) -> Iterator[tuple[str, float | None]]:
+    """Yield each place in the modules of some functions that delays a job, with the seconds if they are a number."""
+    for _, file, tree in _modules_of(functions):
+        for node in ast.walk(tree):
+            if not isinstance(node, ast.Call) or getattr(node.func, "attr", "") != "using":
+                continue
+
+            for keyword in node.keywords:
+                if _KEYWORDS.get(keyword.arg or "") is Capability.DELAY and not _is_neutral(keyword):
+                    value = keyword.value.value if isinstance(keyword.value, ast.Constant) else None
+                    yield f"{file}:{node.lineno}", value if isinstance(value, int | float) else None
+
+
+def _modules_of(functions: Iterable[Callable[..., Any]]) -> Iterator[tuple[str, str, ast.AST]]:
+    """Yield the name, the file name and the syntax tree of each module of some functions."""
     for name in dict.fromkeys(getattr(function, "__module__", "") for function in functions):
         if name == "openmessaging.django.calling":  # it only passes on what a send has asked for
             continue
@@ -62,10 +91,7 @@ def feature_calls(
             file, tree = os.path.basename(inspect.getfile(module)), ast.parse(inspect.getsource(module))
         except (KeyError, OSError, TypeError, SyntaxError):  # no source, or it was edited since
             continue
-        for line, what, capability in sorted(_calls(tree, tasks_have)):
-            if capability not in has:
-                found.setdefault((name, what), FeatureCall(f"{file}:{line}", what, capability))
-    return list(found.values())
+        yield name, file, tree
 
 
 def _calls(tree: ast.AST, tasks_have: frozenset[Capability]) -> Iterator[tuple[int, str, Capability]]:

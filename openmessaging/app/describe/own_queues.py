@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
@@ -92,11 +93,11 @@ async def _uses_of(needed: _QueuePlans, access_point: AccessPoint) -> tuple[list
 async def _with_fallback(use: Use, driver: Driver) -> tuple[Use, list[Problem]]:
     """Return the use of a missing queue with the settings that it will get, and a warning if those are its fallback."""
     fallback = job_queues.fallback_for(use.queue, use.settings or {})
-    if fallback is None or not (refusals := await _refusals(use, driver)):
+    if fallback is None or not (refusals := await refusals_of([use], driver)):
         return use, []
 
     modest = replace(use, settings=fallback.settings)
-    if await _refusals(modest, driver):
+    if await refusals_of([modest], driver):
         return use, []
 
     step = "If that matters, use a system that accepts the setting"
@@ -112,7 +113,7 @@ async def of_schedule_owners(app: Declared, access_point: AccessPoint) -> list[P
 
     state_point = access_point._for_state()
     use = Use(state_point.full(OWNERS), sends=True, settings={})
-    refusals = await _refusals(use, await state_point.get_driver())
+    refusals = await refusals_of([use], await state_point.get_driver())
     effect = "a schedule that is renamed or removed will not be noticed"
     return [Problem(f"{effect}: {each.reason}", each.next_step, fatal=False) for each in refusals]
 
@@ -144,8 +145,9 @@ async def of_shared_state(app: Declared, chosen: Selection, access_point: Access
     return found
 
 
-async def _refusals(use: Use, driver: Driver) -> list[Problem]:
+async def refusals_of(uses: Sequence[Use], driver: Driver) -> list[Problem]:
+    """Return the problems with which some uses certainly fail."""
     try:
-        return [each for each in await driver.check_uses([use]) if each.fatal]
+        return [each for each in await driver.check_uses(uses) if each.fatal]
     except OMSRuntimeException:  # The check of the app's other uses reports an outage.
         return []

@@ -6,10 +6,11 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from openmessaging.app.declare.listener import Listener
+from openmessaging.drivers.checking import not_checked
 from openmessaging.drivers.emulation.adapting import missing_emulations
 from openmessaging.model.destination import is_pattern
-from openmessaging.model.driver.checking import Problem
-from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.model.driver.checking import Advice, Problem
+from openmessaging.model.errors import OMSRuntimeException, OMSUnsupportException
 from openmessaging.model.spi import Capability, Driver
 from openmessaging.tasks.store.emulated.streams import has_optional_streams, missing_stream
 from openmessaging.tasks.store.native.upgrading import FINISH, old_state_queues
@@ -36,6 +37,28 @@ async def problems_of(listener: Listener, access_point: AccessPoint, *, is_asked
             elif is_asked and listener.keep_results is not None:
                 found += await _of_stream(queue, driver)
                 found += await _of_leftovers(queue, driver)
+    return found
+
+
+async def of_results_in_streams(driver: Driver) -> list[Problem]:
+    """List what follows if the results of jobs are kept in RabbitMQ's streams."""
+    uses_streams = has_optional_streams(driver) and Capability.BROWSE in driver.capabilities
+    if not uses_streams or driver.state_driver is not None:
+        return []
+
+    text = (
+        "during a memory or disk alarm of RabbitMQ no job starts, since its state cannot be written to a stream, "
+        "so workers cannot work off the backlog that has raised the alarm"
+    )
+    step = 'Keep the results in another system, with App(…, state_url="redis://…"), and leave out streams=true'
+    found = [Problem(text, step, fatal=False)]
+
+    try:
+        await driver.list_namespaces()
+    except OMSUnsupportException as refusal:
+        found.append(Advice("`oms job` without --app, and the dashboard, cannot find the queues", refusal.next_step))
+    except OMSRuntimeException as failure:
+        found.append(not_checked(["whether `oms job` can find the queues"], failure))
     return found
 
 

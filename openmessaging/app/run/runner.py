@@ -17,6 +17,7 @@ from openmessaging.app.declare.listener import Listener, job_queue
 from openmessaging.app.declare.selection import Selection
 from openmessaging.app.declare.service import Service
 from openmessaging.app.describe import checking
+from openmessaging.app.describe.working_url import with_working_url
 from openmessaging.app.run import announcement
 from openmessaging.app.run.cron import CronRunner
 from openmessaging.app.run.cron_reports import CronReports
@@ -36,6 +37,7 @@ from openmessaging.app.run.tracker import Tracker
 from openmessaging.app.run.windows import have_caught_up, open_job
 from openmessaging.app.sender import Connection
 from openmessaging.model.arguments.rate import rate_text
+from openmessaging.model.driver.checking import Problem
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.message import Message
 from openmessaging.model.spi import Capability, GroupInfo
@@ -134,7 +136,7 @@ class AppResources(Connection):
         asked = await checking.asked_of_system(self._app, chosen, self.access_point)
         problems = missing + checking.without_unchecked(asked)
         if (len(problems) > 1 or self._app.tasks.by_name) and any(each.fatal for each in missing):
-            raise checking.refusal(self._app.url, problems)
+            raise checking.refusal(self._app.url, await self._with_working_url(chosen, problems))
         with checking.naming_all(self._app.url, problems):
             await self._provide(chosen)
         # Each message would be worked on, and then fail. Asked again, since the lifespan may have created a queue.
@@ -143,6 +145,15 @@ class AppResources(Connection):
         with checking.naming_all(self._app.url, problems):
             await self._start(chosen)
         checking.log(problems)
+
+    async def _with_working_url(self, chosen: Selection, problems: list[Problem]) -> list[Problem]:
+        if self._is_test:  # A test must not reach the app's own system.
+            return problems
+
+        async def check(url: str) -> list[Problem]:
+            return checking.without_unchecked(await checking.problems_on(self._app, chosen, url))
+
+        return await with_working_url(self._app.url, problems, check)
 
     async def _provide(self, chosen: Selection) -> None:
         """Create what the app declares, and enter its lifespan."""

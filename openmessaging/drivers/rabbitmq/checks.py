@@ -6,6 +6,7 @@ import secrets
 from collections.abc import Sequence
 
 from aiormq.exceptions import ChannelAccessRefused, ConnectionClosed
+from msgspec.structs import replace
 
 from openmessaging.drivers.checking import Problems, declared_in, run_checks
 from openmessaging.drivers.rabbitmq import amazon_mq, probes
@@ -241,6 +242,17 @@ class RabbitmqChecks(RabbitmqAdmin):
         """The first missing permission for creating a native queue and using it, if any."""
         if not probes.fits(native):
             return NotChecked.of(f"{what} (the name is too long for RabbitMQ)", "Use a shorter name")
+
+        lacking = await self._first_lack(native, what)
+        if lacking is None:
+            return None
+
+        # One refusal hides the next, and the names of its streams, groups and dead letters begin like its own.
+        pattern = "^" + native.replace(".", r"\.") + ".*"
+        step = f"Grant `configure`, `write` and `read` on {pattern} (rabbitmqctl set_permissions)"
+        return replace(lacking, next_step=step)
+
+    async def _first_lack(self, native: str, what: str) -> Problem | None:
         if not await probes.may_configure(self._link, native):
             return self._lacks("configure", native, f"create {what}")
         if not await probes.may_write(self._link, native):

@@ -20,7 +20,7 @@ logger = logging.getLogger("openmessaging.app")
 
 async def add_streams(driver: Driver, queue: JobQueue) -> None:
     """Add streams to the queues in which jobs wait. A refusal is only logged, since jobs can run without them."""
-    add_stream = getattr(native_of(driver), "add_stream", None)
+    add_stream = getattr(_own_driver(driver), "add_stream", None)
     if add_stream is None:
         return
 
@@ -37,7 +37,13 @@ async def add_streams(driver: Driver, queue: JobQueue) -> None:
 
 def has_optional_streams(driver: Driver) -> bool:
     """Return whether some queues of a system cannot be read."""
-    return hasattr(native_of(driver), "add_stream")
+    return hasattr(_own_driver(driver), "add_stream")
+
+
+def _own_driver(driver: Driver) -> object:
+    """Return a driver with the system's optional methods, which the layers of `emulate=` hide from the runtime."""
+    runtime = native_of(driver)
+    return getattr(runtime, "native", runtime)
 
 
 def missing_stream(driver: Driver, queue: QueueInfo) -> OMSUnsupportException | None:
