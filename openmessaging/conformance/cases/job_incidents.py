@@ -32,6 +32,12 @@ async def _(kit: Kit) -> None:
     proxy.cut()
     await deployment.wait_until_working("cut off")
 
+    # A worker knows which jobs it runs itself. Another can only learn that from their records.
+    await deployment.start_worker("other")
+    await deployment.wait_until_working("other")
+    proxy.cut()
+    await deployment.wait_until_working("other")
+
     await deployment.expect_one_end("cut off")
 
 
@@ -42,13 +48,15 @@ async def _(kit: Kit) -> None:
         raise Skip("the kit cannot restart this system's server")
 
     deployment = await deploy(kit)
-    await deployment.start_worker("only")
+    await deployment.start_worker("busy", slots=len(HELD))
     await deployment.start_held_jobs()
+    await deployment.start_worker("idle")
+    await deployment.wait_until_working("idle")
 
     await kit.system.restart()
-    await deployment.wait_until_working("only")
+    await deployment.wait_until_working("idle")
 
-    await deployment.expect_one_end("only")
+    await deployment.expect_one_end("busy")
 
 
 @case("jobs.worker-added", RULE, waits=True, seconds=TIME_LIMIT)
