@@ -56,6 +56,7 @@ PROGRAMS = (
     Section("lone_send", "A lone send"),
     Section("kafka_perf_test", "Kafka's protocol beside Kafka"),
     Section("tasks", "Tasks beside other task queues"),
+    Section("tasks_rabbitmq", "Tasks on RabbitMQ"),
     Section("jobs", "Asking about one job in a million"),
     Section("job_tables", "Asking PostgreSQL and Redis about jobs"),
     Section("state_url", "Asking about jobs at a state URL"),

@@ -17,6 +17,7 @@ import psutil
 
 from measurements.common import folder
 from openmessaging.testing.servers.oms import OmsServer
+from openmessaging.testing.servers.rabbitmq import Rabbitmq
 from openmessaging.testing.servers.redis import Redis
 
 PYTHON = os.environ.get("PEERS_PYTHON", sys.executable)
@@ -29,6 +30,9 @@ WORKERS = {
     "huey": f"huey.bin.huey_consumer {APP}.app -w {SLOTS} -q -n",
 }
 STALL_TIMEOUT = 60
+CLASSIC_QUEUE = "a classic queue"
+QUORUM_QUEUE = "a quorum queue"
+"""The two stores that are RabbitMQ, with the results in Redis."""
 
 
 class Contender(NamedTuple):
@@ -50,6 +54,7 @@ class Deployment:
         self._jobs_sent = 0
         (self._folder / "count").touch()
 
+        self._results_url: str | None = None
         self._url = self._start_broker()
         has_broker = bool(self._roots)
         self._start_python("-m", *WORKERS[contender.library].split())
@@ -110,7 +115,14 @@ class Deployment:
 
     def _start_broker(self) -> str:
         """Start the broker if there is one, and return the URL or path of the store."""
-        if self._contender.store == "Redis":
+        if self._contender.store in (CLASSIC_QUEUE, QUORUM_QUEUE):
+            redis = self._stack.enter_context(Redis())
+            self._roots += redis.processes
+            self._results_url = f"redis://127.0.0.1:{redis.port}"
+
+            server = self._stack.enter_context(Rabbitmq())
+            scheme = "rabbitmq" if self._contender.library == "openmessaging" else "amqp"
+        elif self._contender.store == "Redis":
             server = self._stack.enter_context(Redis())
             scheme = "redis"
         elif self._contender.store == "`oms serve`":
@@ -123,9 +135,17 @@ class Deployment:
         return f"{scheme}://127.0.0.1:{server.port}"
 
     def _start_python(self, *arguments: str, piped: bool = False) -> subprocess.Popen[bytes]:
-        library, _, run_in = self._contender
+        library, store, run_in = self._contender
         python = sys.executable if library == "openmessaging" else PYTHON
-        settings = json.dumps({"library": library, "url": self._url, "run_in": run_in})
+        settings = json.dumps(
+            {
+                "library": library,
+                "url": self._url,
+                "run_in": run_in,
+                "results_url": self._results_url,
+                "has_quorum_queue": store == QUORUM_QUEUE,
+            }
+        )
         environment = {**os.environ, "TASKS_CONTENDER": settings, "PYTHONPATH": str(Path(__file__).parent.parent)}
 
         with (self._folder / "log").open("a") as log:

@@ -36,27 +36,33 @@ def job(number: int, text: str) -> int:
     return number
 
 
-def build(library: str, url: str, run_in: str) -> Library:
-    """Declare the job in a library, with results."""
+def build(library: str, url: str, run_in: str, results_url: str | None, has_quorum_queue: bool) -> Library:
+    """Declare the job in a library, with results. On RabbitMQ, those are kept at `results_url`."""
+    is_rabbitmq = results_url is not None
     if library == "openmessaging":
         import openmessaging as oms
 
-        app = oms.App(url)
+        app = oms.App(url, state_url=results_url)
+        if is_rabbitmq and not has_quorum_queue:
+            app.queue("tasks", rabbitmq={"x-queue-type": "classic"})
         return Library(app, app.task(job, run_in=run_in).enqueue, lambda handle: handle.result(TIMEOUT))
 
     if library == "celery":
         from celery import Celery
 
-        app = Celery(broker=url, backend=url)
+        app = Celery(broker=url, backend=results_url or url)
+        if is_rabbitmq:
+            app.conf.broker_transport_options = {"confirm_publish": True}
         return Library(app, app.task(job, acks_late=True).delay, lambda handle: handle.get(TIMEOUT))
 
     if library == "dramatiq":
         import dramatiq
+        from dramatiq.brokers.rabbitmq import RabbitmqBroker
         from dramatiq.brokers.redis import RedisBroker
         from dramatiq.results import Results, backends
 
-        app = RedisBroker(url=url)
-        app.add_middleware(Results(backend=backends.RedisBackend(url=url), store_results=True))
+        app = RabbitmqBroker(url=url, confirm_delivery=True) if is_rabbitmq else RedisBroker(url=url)
+        app.add_middleware(Results(backend=backends.RedisBackend(url=results_url or url), store_results=True))
         dramatiq.set_broker(app)
         actor = dramatiq.actor(job)
         return Library(app, actor.send, lambda message: message.get_result(block=True, timeout=TIMEOUT * 1000))

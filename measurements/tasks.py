@@ -1,14 +1,14 @@
 """The CPU time of a job that does nothing, and the time to its result, beside Huey, Dramatiq and Celery.
 
-`PEERS_PYTHON` names a Python of the same version that has `huey dramatiq[redis] celery[redis] hiredis`. Without it,
-only this package is measured.
+`PEERS_PYTHON` names a Python of the same version that has `huey dramatiq[redis,rabbitmq] celery[redis] hiredis`.
+Without it, only this package is measured.
 """
 
 import os
 import subprocess
 import time
 from collections import defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from statistics import median
 
@@ -49,6 +49,7 @@ STEADY = f"CPU at {STEADY_RATE} a second, µs"
 LATENCY = "enqueue to result, ms"
 THROUGHPUT = "jobs a second, back to back"
 COLUMNS = (BACK_TO_BACK, DRAINING, STEADY, LATENCY, THROUGHPUT)
+HEADINGS = ("library", "on", "a job runs in a", *COLUMNS)
 
 Figures = dict[str, float]
 Workload = Callable[[Deployment, float], Figures]
@@ -183,9 +184,10 @@ def caption(scale: float) -> str:
     )
 
 
-def measure(scale: float) -> list[Table]:
+def rows_of(contenders: Sequence[Contender], baseline: Contender, scale: float) -> list[tuple[str, ...]]:
+    """Measure those of the contenders that are installed, and return a row for each, with ratios to `baseline`."""
     has_peers = "PEERS_PYTHON" in os.environ
-    chosen = [each for each in (*CONTENDERS, *VARIANTS) if has_peers or each.library == "openmessaging"]
+    chosen = [each for each in contenders if has_peers or each.library == "openmessaging"]
     # A missing peer fails here, before any run.
     names = {each.library: version(each.library) for each in chosen}
 
@@ -202,10 +204,13 @@ def measure(scale: float) -> list[Table]:
 
     rows = []
     for each in chosen:
-        cells = [with_ratio(results[each].get(column), results[HUEY].get(column)) for column in COLUMNS]
+        cells = [with_ratio(results[each].get(column), results[baseline].get(column)) for column in COLUMNS]
         rows.append((names[each.library], each.store, each.run_in, *cells))
+    return rows
 
-    return [Table(caption(scale), ("library", "on", "a job runs in a", *COLUMNS), rows)]
+
+def measure(scale: float) -> list[Table]:
+    return [Table(caption(scale), HEADINGS, rows_of((*CONTENDERS, *VARIANTS), HUEY, scale))]
 
 
 if __name__ == "__main__":
