@@ -1,7 +1,7 @@
 """Forgets the jobs whose messages have left their queue without reaching a worker.
 
 A purge, the queue's retention, or a sender that died after writing its note leaves such a job. It would seem to wait
-for ever, and keep its unique key. The sweeper also has expired records deleted, on a system that would wait for a write.
+for ever, and keep its unique key. The sweeper also frees expired records on a system that would keep them.
 """
 
 from __future__ import annotations
