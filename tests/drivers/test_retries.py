@@ -17,6 +17,7 @@ from openmessaging.model.spi import Durability, OutgoingBatch, Placement
 from openmessaging.system.caller import Caller
 from openmessaging.testing.servers.plugin import serve
 from tests.drivers.clock import elapse, hurried
+from tests.drivers.emulation.simulated_system import simulate
 from tests.waiting import ENDLESS, PATIENCE
 
 REFUSED = error(Code.SERVICE_NOT_AVAILABLE, "connection refused")
@@ -75,7 +76,7 @@ async def test_a_send_outlasts_an_outage_for_as_long_as_its_timeout_allows(serve
 
         sending = asyncio.create_task(mq.send("orders", "during"))
         for _ in range(4):
-            await asyncio.sleep(0.1)
+            await asyncio.sleep(0.1)  # The driver gets time to fail again, which the test does not depend on.
             await elapse(RECONNECT_TIMEOUT)
 
         await asyncio.to_thread(server.start)
@@ -166,21 +167,21 @@ class Interrupted(PartialDriver):
         return [Placement(0, -1, 0, Durability.MEMORY)] * len(batches)
 
 
-async def test_a_send_that_shares_a_request_with_an_earlier_one_keeps_its_own_time():
-    driver = Interrupted()
+def test_a_send_that_shares_a_request_with_an_earlier_one_keeps_its_own_time():
     batches = [OutgoingBatch("q", 0, encode_own([Record(b"%d" % number)], 0)) for number in range(4)]
-    sends = []
-    for batch, pause in zip(batches, (10, 50, 10, 30), strict=True):
-        sends.append(asyncio.create_task(driver.send([batch])))
-        await asyncio.sleep(0.01)
-        await elapse(pause)
 
-    await asyncio.wait(sends[:1])  # The other three now share a request.
-    await asyncio.sleep(0.01)
-    await elapse(10)
-    await asyncio.wait(sends[1:2])
+    async def send_in_an_outage():
+        driver = Interrupted()
+        sends = []
+        for batch, pause in zip(batches, (10, 50, 10, 30), strict=True):
+            sends.append(asyncio.create_task(driver.send([batch])))
+            await asyncio.sleep(pause)
 
-    driver.is_up = True
-    outcomes = await asyncio.gather(*sends, return_exceptions=True)
+        await asyncio.wait(sends[:2])  # Since the first has failed, the other three have shared a request.
+        driver.is_up = True
+        return driver.stored, await asyncio.gather(*sends, return_exceptions=True)
+
+    stored, outcomes = simulate(send_in_an_outage())
+
     assert outcomes[:2] == [REFUSED, REFUSED]
-    assert driver.stored == batches[2:]
+    assert stored == batches[2:]

@@ -237,7 +237,12 @@ def test_no_test_defines_a_function_that_it_never_runs() -> None:
     assert not idle
 
 
-SIMULATED = ("tests/simulation/", "tests/drivers/emulation/test_commits.py", "tests/drivers/emulation/test_routes.py")
+SIMULATED = (
+    "tests/simulation/",
+    "tests/drivers/emulation/test_commits.py",
+    "tests/drivers/emulation/test_routes.py",
+    "tests/tasks/test_redeliveries.py",
+)
 """Tests whose event loop has a virtual clock."""
 REAL_CLOCK = re.compile(r"(?<!clock\.)\b(?:monotonic|perf_counter|time)(?:_ns)?\(\)")
 

@@ -15,6 +15,7 @@ from openmessaging.interceptors import ConsumerInterceptor
 from openmessaging.jobs import current_job, group
 from openmessaging.model.errors import Code, error
 from openmessaging.model.jobs.types import LOST
+from openmessaging.model.spi import Capability
 from tests.tasks import simulated_broker
 from tests.tasks.simulated_broker import now
 
@@ -181,6 +182,27 @@ async def test_a_run_goes_on_without_its_delivery(fleet, tells, failures):
     for letter in letters:
         assert letter["dead-letter.reason"] == "ValueError: tea has failed"
         assert "Traceback" in letter["dead-letter.traceback"]
+
+
+@simulated()
+async def test_a_broker_that_forgets_its_counts_doubles_no_run_and_shortens_no_back_off(fleet, monkeypatch):
+    driver = simulated_broker.Driver
+    monkeypatch.setattr(driver, "capabilities", driver.capabilities - {Capability.COUNT})
+    await fleet.start("a")
+    running = await fleet.web.work.aenqueue("running", 600)
+    waiting = await fleet.web.work.using(retry=oms.Backoff(900, maximum=900, jitter=0)).aenqueue("waiting", 0, 1)
+    await asyncio.sleep(400)
+
+    await fleet.start("b")
+    fleet.broker.cut_off("a", 2)
+    for message in fleet.broker.queue("tasks").unsettled.values():
+        message.deliveries, message.visible_at, message.holder = 0, 0.0, None
+    fleet.broker.queue("tasks").wake()
+
+    assert (await running.aresult(2000), await waiting.aresult(2000)) == ("running", "waiting")
+    assert sorted(fleet.ran()) == [("running", 1, "done"), ("waiting", 1, "failed"), ("waiting", 2, "done")]
+    failed, retry = (call for call in fleet.calls if call.name == "waiting")
+    assert retry.began >= failed.ended + 900
 
 
 @simulated()

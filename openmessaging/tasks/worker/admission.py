@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.jobs.ownership import Owner
 from openmessaging.model.jobs.types import ENDED, JobOutcome, JobState
+from openmessaging.model.spi import Capability
 from openmessaging.runtime.aio.consuming.message import release
 from openmessaging.runtime.clock import now_ms
 from openmessaging.runtime.sending import is_pending
@@ -59,8 +60,7 @@ class Admission:
         if job.keep is None or not self._runs.is_readable:
             return True
 
-        has_come_before = job.attempt > 1 or job.redrives > 0 or self._runs.has(job.id)
-        if not has_come_before:
+        if self._is_first_delivery(job):
             # If it is a duplicate after all, its first record does not count, and it comes back as a later delivery.
             is_step_or_unique = bool(job.call.then or job.call.notes or job.call.is_handler)
             self._begin_run(job, is_suspect=is_step_or_unique)
@@ -88,6 +88,12 @@ class Admission:
         if has_lost_job and is_pending(message):
             with suppress(OMSRuntimeException):  # It is lost, and so comes back anyway.
                 message.lease.nack([message.leased_offset], _RETURN_DELAY, "another worker has the job")
+
+    def _is_first_delivery(self, job: ClaimedJob) -> bool:
+        """Whether a message has never come before. Pulsar and MQTT cannot tell, as their counts end with a consumer."""
+        if Capability.COUNT not in self._services.client.capabilities:
+            return False
+        return job.attempt == 1 and job.redrives == 0 and not self._runs.has(job.id)
 
     def _begin_run(self, job: ClaimedJob, *, is_suspect: bool) -> None:
         self._run = self._runs.begin(job.message, job.id, job.attempt, is_suspect=is_suspect)

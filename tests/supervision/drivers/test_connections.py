@@ -181,3 +181,18 @@ async def test_a_rotated_kafka_key_is_still_read(faults, kafka_server):
 
             service.key = "rotated"
             assert (await mq.send("rotation", "after")).offset == before.offset + 1
+
+
+@pytest.mark.system("kafka")
+async def test_a_large_retry_is_still_read_again_from_kafka(faults, mq, queue, monkeypatch):
+    monkeypatch.setattr("openmessaging.drivers.kafka.source.MAX_BYTES", 0)
+    body = "large" * 1000
+
+    async with mq, mq.create_pull_consumer(queue, group=queue) as consumer:
+        await mq.send(queue, body)
+        fault = faults.inject("kafka-retry-reader", at="records")
+        await (await take(consumer)).nack(0.1)
+
+        again = await take(consumer)
+        await fault.struck_async()
+        assert (again.text, again.delivery_count) == (body, 2)
