@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from openmessaging.app.declare.listener import Listener
 from openmessaging.app.describe.feature_calls import STEPS, Hint, feature_calls
 from openmessaging.app.describe.own_queues import of_schedule_owners, of_shared_state, uses_of_relays, uses_of_state
-from openmessaging.app.run.providing import allow_ordered_runs
+from openmessaging.app.run.providing import allow_ordered_runs, name_task_queues
 from openmessaging.app.run.results import has_messages
 from openmessaging.app.run.state import lack_of_support
 from openmessaging.drivers.checking import not_checked
@@ -55,6 +55,7 @@ async def problems_on(app: Declared, chosen: Selection, url: str, *, is_asked: b
     access_point = allow_schedules(connect(url, attributes, namespace=app.namespace, emulate=app.emulate))
 
     async with allow_ordered_runs(app, access_point):
+        await name_task_queues(app, access_point)
         missing = await missing_features(app, chosen, access_point, is_asked=is_asked)
         asked = await asked_of_system(app, chosen, access_point, is_asked=is_asked)
         return missing + list(dict.fromkeys(asked + await of_patterns(chosen, access_point)))
@@ -173,11 +174,14 @@ def _of_steps(access_point: AccessPoint, for_transactions: str) -> list[Problem]
     if job_queues.obstacle_to_tasks(access_point):
         text = "steps (then, group, on_failure) are refused, as tasks cannot keep results here"
         return [Problem(text, "If you need them, let each task enqueue the next", fatal=False)]
-    twice = "the next step, also the one after a group, may be enqueued twice"
+
     has_state_url = access_point._for_state() is not access_point
-    if has_state_url or Capability.TRANSACTIONS not in access_point.capabilities:
-        step = _REPEAT_SAFELY if has_state_url else for_transactions
-        return [Problem(f"if a worker dies between two steps, none is lost, but {twice}", step, False)]
+    if has_state_url:  # Every start is checked there, so a step that is enqueued twice runs once.
+        return []
+
+    twice = "the next step, also the one after a group, may be enqueued twice"
+    if Capability.TRANSACTIONS not in access_point.capabilities:
+        return [Problem(f"if a worker dies between two steps, none is lost, but {twice}", for_transactions, False)]
     if Capability.TRANSACTIONS in access_point.emulated:
         text = f"if a worker dies within an emulated transaction, no step is lost, but {twice}"
         return [Problem(text, _REPEAT_SAFELY, fatal=False)]
