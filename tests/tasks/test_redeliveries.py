@@ -206,6 +206,27 @@ async def test_a_broker_that_forgets_its_counts_doubles_no_run_and_shortens_no_b
 
 
 @simulated()
+async def test_a_second_delivery_that_has_waited_for_a_slot_does_not_stop_the_first(fleet):
+    await fleet.start("a", concurrency=2)
+    handle = await fleet.web.work.aenqueue("tea", 10, 1)
+    await asyncio.sleep(10 + BACKOFF - 3)
+
+    # Both deliveries are held until the retry is due. By then, other jobs have the slots.
+    queue = fleet.broker.queue("tasks")
+    for _ in range(2):
+        queue.unsettled[0].visible_at = 0.0
+        queue.wake()
+        await asyncio.sleep(0.5)
+    for seconds in (5, 8):
+        await fleet.web.work.aenqueue("other", seconds)
+
+    assert await handle.aresult(100) == "tea"
+    await asyncio.sleep(100)
+    assert [call for call in fleet.ran() if call[0] == "tea"] == [("tea", 1, "failed"), ("tea", 2, "done")]
+    assert fleet.unsettled() == 0
+
+
+@simulated()
 async def test_a_held_delivery_takes_no_slot(fleet):
     await fleet.start("a", concurrency=1)
     await fleet.web.work.aenqueue("long", 600)

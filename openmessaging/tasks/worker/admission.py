@@ -18,7 +18,7 @@ from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.jobs.ownership import Owner
 from openmessaging.model.jobs.types import ENDED, JobOutcome, JobState
 from openmessaging.model.spi import Capability
-from openmessaging.runtime.aio.consuming.message import release
+from openmessaging.runtime.aio.consuming.message import ReceivedMessage, release
 from openmessaging.runtime.clock import now_ms
 from openmessaging.runtime.sending import is_pending
 from openmessaging.tasks.worker import policy
@@ -84,10 +84,8 @@ class Admission:
             return
 
         self._runs.end(self._run)
-        message = self._run.message
-        if has_lost_job and is_pending(message):
-            with suppress(OMSRuntimeException):  # It is lost, and so comes back anyway.
-                message.lease.nack([message.leased_offset], _RETURN_DELAY, "another worker has the job")
+        if has_lost_job:
+            _return_for_later(self._run.message)
 
     def _is_first_delivery(self, job: ClaimedJob) -> bool:
         """Whether a message has never come before. Pulsar and MQTT cannot tell, as their counts end with a consumer."""
@@ -148,6 +146,10 @@ class Admission:
             release([job.message])
             return False
 
+        if self._runs.has(job.id):  # Another delivery was quicker, and a second start here would stop its run.
+            _return_for_later(job.message)
+            return False
+
         if self._runs.is_readable:
             job.attempt = policy.next_attempt(job, owner, now_ms() - self._services.queue.retention * 1000)
             self._begin_run(job, is_suspect=True)
@@ -183,3 +185,10 @@ class Admission:
             release([job.message])
         else:
             await self._finisher.settle(replace(job, attempt=owner.attempt), outcome)
+
+
+def _return_for_later(message: ReceivedMessage) -> None:
+    """Have a delivery come again shortly, to be compared with its job's record once more."""
+    if is_pending(message):
+        with suppress(OMSRuntimeException):  # It is lost, and so comes back anyway.
+            message.lease.nack([message.leased_offset], _RETURN_DELAY, "another worker has the job")
