@@ -74,12 +74,12 @@ class Retries:
 
         return Outage(self, Attempts(within, first=0.02, longest=longest), caller)
 
-    def warn(self, failure: OMSRuntimeException, left: float) -> None:
+    def warn(self, failure: OMSRuntimeException) -> None:
         """Log why requests are failing, unless that was done recently."""
         now = time.monotonic()
         if now - self._warned_at > _WARN_EVERY:
             self._warned_at = now
-            self._logger.warning("retrying for up to %.0f s more: %s", left, failure)
+            self._logger.warning("a request has failed, and is being repeated: %s", failure)
 
 
 class Outage:
@@ -122,7 +122,7 @@ class Outage:
 
         self._paused += pause
         if self._paused > _WARN_AFTER:
-            self._retries.warn(failure, self.left)
+            self._retries.warn(failure)
         return pause
 
     def error(self, failure: OMSRuntimeException) -> OMSRuntimeException:

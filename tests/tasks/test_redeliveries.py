@@ -15,6 +15,7 @@ from openmessaging.interceptors import ConsumerInterceptor
 from openmessaging.jobs import current_job, group
 from openmessaging.model.errors import Code, error
 from openmessaging.model.jobs.types import LOST
+from openmessaging.model.message import Record
 from openmessaging.model.spi import Capability
 from tests.tasks import simulated_broker
 from tests.tasks.simulated_broker import now
@@ -224,6 +225,36 @@ async def test_a_second_delivery_that_has_waited_for_a_slot_does_not_stop_the_fi
     await asyncio.sleep(100)
     assert [call for call in fleet.ran() if call[0] == "tea"] == [("tea", 1, "failed"), ("tea", 2, "done")]
     assert fleet.unsettled() == 0
+
+
+@simulated(state_urls=[False])
+async def test_a_first_delivery_is_checked_while_its_broker_may_have_forgotten_an_earlier_one(fleet, monkeypatch):
+    monkeypatch.setattr(simulated_broker.Driver, "may_repeat_first_deliveries", lambda _: True, raising=False)
+    await fleet.start("a", concurrency=1)
+    handle = await fleet.web.work.aenqueue("tea", 60)
+    await asyncio.sleep(5)
+
+    await fleet.start("b")
+    fleet.broker.take_back("a", tells=False, counts=False)
+
+    assert await handle.aresult(600) == "tea"
+    assert fleet.ran() == [("tea", 1, "done")]
+
+
+@simulated(state_urls=[True])
+async def test_a_group_that_the_state_url_has_lost_is_reported(fleet, caplog):
+    await fleet.start("a")
+    work = fleet.web.work
+    await group([work.step("tea", 1), work.step("cake", 20)]).then(fleet.web.ship).aenqueue()
+    await asyncio.sleep(10)
+
+    notes = fleet.records.queue("tasks.default.job-notes.external")
+    for key in fleet.notes():
+        notes.append(Record(b"", key))
+    await asyncio.sleep(100)
+
+    assert fleet.ran("ship") == []
+    assert "the store has lost or forgotten that group" in caplog.text
 
 
 @simulated()

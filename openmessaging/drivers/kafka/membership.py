@@ -461,6 +461,10 @@ class Membership:
         with contextlib.suppress(KafkaException, RuntimeError):
             with self._committing:
                 self._commit(self._feed.trackers.values(), is_last=True)
+
+            # Without partitions, a client that closes does not leave. The whole group would wait for its session's end.
+            if not self._feed.trackers:
+                self._consumer.unsubscribe()
             self._consumer.close()
         self._answer_all(self._final_result())
         self._gone.set_result(None)

@@ -99,6 +99,7 @@ class Transactor:
         self._producer: Producer | None = None
         self._waiting: list[_Request] = []
         self._running: asyncio.Task[None] | None = None
+        self._has_committed = False
         self.unmarked: dict[tuple[str, int], int] = {}
         """The last transaction's first offset, by topic id and partition, until its commit marker is seen there."""
 
@@ -114,7 +115,7 @@ class Transactor:
         try:
             while self._waiting:
                 requests, self._waiting = self._waiting, []
-                stalled = asyncio.get_running_loop().call_later(_STALLED_AFTER, _log_stalled)
+                stalled = asyncio.get_running_loop().call_later(_STALLED_AFTER, _log_stalled, self._has_committed)
                 try:
                     outcomes = await in_thread(self._serve, requests)
                 except Exception as cause:
@@ -127,6 +128,7 @@ class Transactor:
                     if request.answer.done():
                         continue
                     if isinstance(outcome, list):
+                        self._has_committed = True
                         request.answer.set_result(outcome)
                     else:
                         request.answer.set_exception(outcome)
@@ -361,9 +363,9 @@ def fenced(name: str) -> OMSRuntimeException:
     )
 
 
-def _log_stalled() -> None:
+def _log_stalled(has_committed: bool) -> None:
     text = "a transaction has waited %g s for Kafka, and delays atomic sends, results and the completion of jobs. %s"
-    logger.warning(text, _STALLED_AFTER, IF_NO_TRANSACTIONS)
+    logger.warning(text, _STALLED_AFTER, "Check the brokers' health" if has_committed else IF_NO_TRANSACTIONS)
 
 
 def _merge_settled(requests: Sequence[_Request]) -> Settled:

@@ -103,6 +103,8 @@ class Connection:
         """Called on each publish permissions violation, with its subject in `comparable` form."""
         self.down_since: float | None = None
         """Loop time at which the connection broke; None while it is up."""
+        self.up_since = self._loop.time()
+        """Loop time at which the connection was last made."""
         self._last_failure = ""
         """Why the client last failed to read or to connect."""
         self.ended: OMSRuntimeException | None = None
@@ -136,6 +138,7 @@ class Connection:
         """Notify the watchers of a reconnect."""
         self.connected.set()
         self.down_since = None
+        self.up_since = self._loop.time()
         self._last_failure = ""
         self._notify()
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -44,6 +45,8 @@ _ALWAYS = frozenset(
         Capability.ADMIN,
     )
 )
+_REPEATS_WITHIN = 120.0
+"""Seconds after connecting in which a server that has crashed is expected to repeat the deliveries it has forgotten."""
 
 
 class NatsDriver(Admin):
@@ -82,6 +85,13 @@ class NatsDriver(Admin):
         self.capabilities = _ALWAYS | {each for each, since in newer.items() if version >= since}
         if not native_delays:
             self.capabilities -= {Capability.DELAY, Capability.RECALL}
+
+    def may_repeat_first_deliveries(self) -> bool:
+        """Whether a message that arrives now as a first delivery may have been delivered before.
+
+        A server that is killed forgets its last deliveries, and makes them again once its clients are back.
+        """
+        return asyncio.get_running_loop().time() < self._connection.up_since + _REPEATS_WITHIN
 
     # ---- sending ---------------------------------------------------------------------------------------------------
 

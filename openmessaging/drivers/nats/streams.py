@@ -349,7 +349,9 @@ def _dotted(queue: str) -> str | None:
 def may_hide(queue: str) -> str | None:
     """The warning for auto-creating a stream for a queue whose name looks like a subject; None for other names."""
     subject = _dotted(queue)
-    return subject and f"no stream takes the subject {subject}, so it gets its own, which other clients will not use"
+    if subject is None or subject.startswith("cron."):  # An app gives each cron function such a queue.
+        return None
+    return f"no stream takes the subject {subject}, so it gets its own, which other clients will not use"
 
 
 def _queues(names: list[str]) -> set[str]:

@@ -540,7 +540,8 @@ class RabbitmqSource(PushedSource):
 
         self._close_retired()
         if done < len(messages):
-            reason = f"{len(messages) - done} messages were not settled: their connection was lost"
+            cause = "their connection was lost, or RabbitMQ has closed their channel, as after its consumer_timeout"
+            reason = f"{len(messages) - done} messages were not settled: {cause}"
             raise error(Code.SERVICE_NOT_AVAILABLE, reason, next_step="They are delivered again")
 
     async def _settle_on(self, deliveries: Deliveries, messages: Sequence[Received], rejected: bool) -> int:

@@ -44,7 +44,7 @@ class ConnectionLost(Exception):
 
     def error(self) -> OMSRuntimeException:
         """Build the error for a caller: `Code.REQUEST_TIMEOUT` if `sent`, or else `Code.SERVICE_NOT_AVAILABLE`."""
-        text = f"Redis is unavailable: {self}"
+        text = f"Redis is unavailable: {self}".removesuffix(".")
         if self.sent:
             return error(Code.REQUEST_TIMEOUT, f"{text}; the call may have taken effect", next_step=self.next_step)
         return error(Code.SERVICE_NOT_AVAILABLE, text, next_step=self.next_step)

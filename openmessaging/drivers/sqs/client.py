@@ -177,7 +177,7 @@ class Client:
         self.is_failing = True
         pause = outage.next_pause(failure)
         if failure.code == Code.STORAGE_SERVICE_BUSY:  # A quota slows every request without failing any for long.
-            self._retries.warn(failure, outage.left)
+            self._retries.warn(failure)
 
         time.sleep(pause)
         if self._is_closed:

@@ -6,6 +6,9 @@ another queue.
 
 from __future__ import annotations
 
+import logging
+from contextlib import suppress
+
 from msgspec.structs import replace
 
 from openmessaging.model.errors import OMSMessageFormatException, OMSRuntimeException, OMSUnsupportException
@@ -32,6 +35,8 @@ from openmessaging.tasks.worker.bursts import end_burst, seconds_until_due, take
 from openmessaging.tasks.worker.claimed import ClaimedJob
 from openmessaging.tasks.worker.finisher import Finisher
 from openmessaging.tasks.worker.services import WorkerServices
+
+logger = logging.getLogger("openmessaging.app")
 
 
 class Triage:
@@ -200,6 +205,8 @@ class Triage:
         """Handle the message that follows each member of a group: end the group if that member has completed it."""
         group = await self._services.outages.retry(self._store.completed_group, self._queue, job.call.notes[0])
         if group is None or group.plan is None:
+            if group is not None and group.keys:
+                await self._report_if_forgotten(group.id)
             await self._end_group(job, group)
             return
 
@@ -219,6 +226,14 @@ class Triage:
             if not policy.is_refusal(failure):
                 raise
             await self._end_group(job, group, f"the step after it was refused: {failure.reason}")
+
+    async def _report_if_forgotten(self, group_id: str) -> None:
+        """Log that a member has ended whose group is not stored, unless that is because the group has ended before."""
+        with suppress(OMSRuntimeException):
+            records = await self._store.get([self._queue], group_id)
+            if all(record.state is JobState.UNKNOWN for record in records.values()):
+                text = "a member of the group %s has ended, but the store has lost or forgotten that group. %s"
+                logger.warning(text, group_id, "Its later steps do not run, so enqueue them yourself if you need them")
 
     async def _end_group(self, job: ClaimedJob, group: CompletedGroup | None, error: str = "") -> None:
         """Acknowledge a join message, and store the end of its group with it if the group is complete."""

@@ -5,6 +5,7 @@ from collections import Counter
 from contextlib import asynccontextmanager
 
 import pytest
+from confluent_kafka.admin import AdminClient
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -14,7 +15,7 @@ from openmessaging.drivers.kafka.task_queues import PARTITIONS, first_turn, orde
 from openmessaging.model.errors import ErrorKind, OMSRuntimeException
 from openmessaging.model.spi import GroupConfig, SubscriptionSpec
 from openmessaging.tasks.store.queues import expect_jobs
-from tests.drivers.kafka.conftest import opened, send
+from tests.drivers.kafka.conftest import native, opened, send
 from tests.drivers.kafka.test_overflow import committed
 from tests.tasks.test_systems import shop_on
 from tests.waiting import ENDLESS, PATIENCE, until_async
@@ -172,3 +173,16 @@ async def test_only_the_deliveries_of_a_revoked_partition_are_reported_lost(kafk
 
             first.ack(leases[1 - again.partition], None)
             await first.flush()
+
+
+async def test_a_worker_without_partitions_leaves_its_group_when_it_stops(kafka, queue):
+    """Otherwise the next deploy would wait for the end of its session."""
+    one, two = shop_on(kafka.url, queue), shop_on(kafka.url, queue)
+    async with opened(kafka, queue), one.app:
+        await until_async(lambda: partitions_of(one) == 1)
+        async with two.app:
+            await until_async(lambda: members_of(two)[0].group.joined)
+            assert partitions_of(two) == 0
+
+    admin = AdminClient(native(kafka))
+    assert admin.describe_consumer_groups([queue])[queue].result(PATIENCE).members == []

@@ -42,6 +42,11 @@ async def test_all_problems_are_listed_at_once(mq, js, queue) -> None:
 
 
 @connected
+async def test_the_queue_of_a_cron_function_is_not_taken_for_a_subject(server, mq, js, queue) -> None:
+    assert await (await mq.get_driver()).check_uses([Use(f"default://cron.{queue}", sends=True)]) == []
+
+
+@connected
 async def test_a_stream_that_can_hide_a_subject_is_named_before_and_after(server, mq, js, queue, caplog) -> None:
     name = f"default://{queue}.paid"
 

@@ -11,7 +11,7 @@ import logging
 import math
 import os
 from collections import Counter
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
@@ -114,10 +114,10 @@ def _shows(owner: Owner, report: Report) -> bool:
 class Runs:
     """The runs of one queue's jobs in this process.
 
-    With `checks_every_start`, even a first delivery reads its record back. That is cheap only with a state URL.
+    While `checks_every_start()`, even a first delivery reads its record back. That is cheap only with a state URL.
     """
 
-    def __init__(self, records: Records, *, checks_every_start: bool) -> None:
+    def __init__(self, records: Records, *, checks_every_start: Callable[[], bool]) -> None:
         self.is_readable = True
         """False once the account has turned out to lack the right to read the records."""
         self._records = records
@@ -132,7 +132,7 @@ class Runs:
 
     def begin(self, message: ReceivedMessage, job_id: str, attempt: int, *, is_suspect: bool) -> Run:
         """Return a new run for a delivery. If it `is_suspect`, another run may have the job."""
-        is_trusted = not is_suspect and not self._checks_every_start
+        is_trusted = not is_suspect and not self._checks_every_start()
         run = Run(self, message, job_id, attempt, is_trusted=is_trusted)
 
         self._by_message[id(message)] = run

@@ -221,8 +221,17 @@ class EmulatedJobStore(QueueJobStore):
         lookup = await self._lookup(queue) if queue.retention else self._new_lookup(queue)
         has_transactions = not self.has_state_url and Capability.TRANSACTIONS in self._driver.capabilities
         sending = Sending(self._send, self._send_and_ack if has_transactions else None)
-        runs = Runs(lookup.records, checks_every_start=self.has_state_url)
+        runs = Runs(lookup.records, checks_every_start=self._checks_every_start)
         return self._writers.setdefault(queue, AttemptWriter(self._state, sending, lookup, runs))
+
+    def _checks_every_start(self) -> bool:
+        """Whether even first deliveries are checked now. Without a state URL, only NATS needs that, after a crash."""
+        if self.has_state_url:
+            return True
+
+        native = getattr(self._driver, "native", self._driver)
+        may_repeat = getattr(native, "may_repeat_first_deliveries", None)
+        return may_repeat is not None and bool(may_repeat())
 
     async def _send_and_ack(self, message: ReceivedMessage, messages: list[Message]) -> None:
         await send_and_ack(self._job_producer(), [message], messages)
