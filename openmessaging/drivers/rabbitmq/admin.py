@@ -36,6 +36,7 @@ from openmessaging.model.errors import (
     unsupported,
 )
 from openmessaging.model.spi import GroupConfig, GroupInfo, QueueInfo
+from openmessaging.system.batching import Batcher
 
 _FROM_POLICIES = ("dead-letter-exchange", "delivery-limit", "expires")
 _DECLARE_AS_IT_IS = "Declare it as it is, or use another name"
@@ -71,6 +72,8 @@ class RabbitmqAdmin(PartialDriver):
         self._topology = Topology(link, self._locks)
         self._reader = Reader(link, self._locks, self._copier)
         self._groups = Groups(link, self._locks, self._reader)
+        self._outlines: dict[str, Batcher[str, QueueInfo]] = {}
+        """For each queue that is known to have streams."""
         self._sources: dict[RabbitmqSource, tuple[str, str]] = {}
         """The sources that were opened, each with its queue and group."""
 
@@ -196,6 +199,31 @@ class RabbitmqAdmin(PartialDriver):
         if name.endswith(DEAD_LETTER_SUFFIX) and retention == "keep":
             groups = sorted({*groups, REDRIVE})
         return QueueInfo(name, layout.partitions, ready, offsets, groups, {"retention": retention})
+
+    async def outline_queue(self, name: str) -> QueueInfo:
+        """Describe a queue, without its groups if it has streams.
+
+        Workers do that for each job that they look up, and a whole description opens some ten channels. RabbitMQ keeps
+        the statistics of a closed channel for minutes, so that would fill its memory.
+        """
+        if name in self._outlines:
+            try:
+                return await self._outlines[name].submit(name, 0)
+            except (OMSDestinationException, OMSUnsupportException):  # It was deleted, and perhaps made anew.
+                self._outlines.pop(name, None)
+
+        info = await self.describe_queue(name)
+        if info.config["retention"] == "keep":
+            self._outlines.setdefault(name, Batcher(self._outline_for_all))
+        return info
+
+    async def _outline_for_all(self, names: list[str]) -> list[QueueInfo]:
+        """Outline a queue with streams once for several callers, who have all named it."""
+        name = names[0]
+        layout = await self._topology.get(name)
+        ready = await self._ready(name, layout.queues)
+        offsets = [await self._reader.ends(layout, partition) for partition in range(layout.partitions)]
+        return [QueueInfo(name, layout.partitions, ready, list(offsets), [], {"retention": "keep"}) for _ in names]
 
     async def _ready(self, name: str, natives: list[str]) -> int:
         found = [await probes.counts(self._link, native) for native in natives]

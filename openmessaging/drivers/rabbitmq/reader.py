@@ -7,10 +7,11 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
-from typing import Any
+from functools import partial
+from typing import Any, TypeVar
 
 from openmessaging.drivers.mapping import packed
 from openmessaging.drivers.partial import check_partition
@@ -30,6 +31,7 @@ _MAX_PREFETCH = 1_000
 _MAX_LATENCY_MS = 500
 """The assumed maximum latency from producer to server, and from the exchange into the stream, in ms."""
 Start = int | str | datetime
+T = TypeVar("T")
 
 
 class Reader:
@@ -72,15 +74,7 @@ class Reader:
 
     async def ends(self, layout: Layout, partition: int) -> tuple[int, int]:
         """The first offset, and the one that comes next."""
-        first = await self._read(layout, partition, "first", 1)
-        if not first:
-            return 0, 0
-        last = await self._read(layout, partition, "last", _MAX_PREFETCH) or first
-        while more := await self._read(layout, partition, _offset(last[-1]) + 1, _MAX_PREFETCH):
-            last = more
-            if len(more) < _MAX_PREFETCH // 10:  # it is being written
-                break
-        return _offset(first[0]), _offset(last[-1]) + 1
+        return await self._call(layout, partition, _ends_on)
 
     async def fill(self, layout: Layout, queues: Sequence[str]) -> None:
         """Replace the messages of native queues, one per partition, with all that the streams keep, and bind them."""
@@ -133,41 +127,60 @@ class Reader:
     async def _read(
         self, layout: Layout, partition: int, start: Start, maximum: int, wait: float = 0.0
     ) -> Sequence[Message]:
+        return await self._call(layout, partition, partial(_read_on, start=start, maximum=maximum, wait=wait))
+
+    async def _call(self, layout: Layout, partition: int, act: Callable[[Channel, str], Coroutine[Any, Any, T]]) -> T:
+        """Run `act` with a temporary channel and the name of a partition's stream."""
         check_partition(layout.name, partition, layout.partitions)
         if not layout.queues:
             raise _no_stream(self._link, layout)
         stream = layout.queues[partition] + (STREAM if layout.is_whole else "")  # another team's stream has no suffix
-        found: list[Message] = []
-        came = asyncio.Event()
-
-        def take(message: Message) -> None:
-            found.append(message)
-            came.set()
-
-        async def read(channel: Channel) -> list[Message]:
-            found.clear()
-            await channel.basic_qos(prefetch_count=maximum)
-            await channel.consume(stream, take, arguments={"x-stream-offset": start})
-            await channel.basic_qos(prefetch_count=maximum)  # a round trip: pending deliveries arrive before its reply
-            if not found:
-                # A busy stream notifies the channel late. Adding a consumer is a call to the stream itself, and so
-                # waits for that.
-                await channel.consume(stream, probes.ignore, arguments={"x-stream-offset": "next"})
-                await channel.basic_qos(prefetch_count=maximum)
-            if not found and wait > 0:
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(wait):
-                        await came.wait()
-            return found[:maximum]
 
         try:
-            return await self._link.call(f"stream {stream}", read)
+            return await self._link.call(f"stream {stream}", lambda channel: act(channel, stream))
         except OMSRuntimeException as failure:
             if failure.code != Code.DESTINATION_NOT_FOUND and "x-stream-offset" not in str(failure):
                 raise
             if not await probes.has_queue(self._link, layout.queues[partition]):
                 raise no_queue(layout.name) from failure
             raise _no_stream(self._link, layout) from failure
+
+
+async def _read_on(channel: Channel, stream: str, start: Start, maximum: int, wait: float = 0.0) -> list[Message]:
+    """Read up to `maximum` messages. The consumers stay until the channel is closed."""
+    found: list[Message] = []
+    came = asyncio.Event()
+
+    def take(message: Message) -> None:
+        found.append(message)
+        came.set()
+
+    await channel.basic_qos(prefetch_count=maximum)
+    await channel.consume(stream, take, arguments={"x-stream-offset": start})
+    await channel.basic_qos(prefetch_count=maximum)  # a round trip: pending deliveries arrive before its reply
+    if not found:
+        # A busy stream notifies the channel late. Adding a consumer is a call to the stream itself, and so waits for
+        # that.
+        await channel.consume(stream, probes.ignore, arguments={"x-stream-offset": "next"})
+        await channel.basic_qos(prefetch_count=maximum)
+    if not found and wait > 0:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(wait):
+                await came.wait()
+    return found[:maximum]
+
+
+async def _ends_on(channel: Channel, stream: str) -> tuple[int, int]:
+    first = await _read_on(channel, stream, "first", 1)
+    if not first:
+        return 0, 0
+
+    last = await _read_on(channel, stream, "last", _MAX_PREFETCH) or first
+    while more := await _read_on(channel, stream, _offset(last[-1]) + 1, _MAX_PREFETCH):
+        last = more
+        if len(more) < _MAX_PREFETCH // 10:  # it is being written
+            break
+    return _offset(first[0]), _offset(last[-1]) + 1
 
 
 def _no_stream(link: Link, layout: Layout) -> OMSUnsupportException:
