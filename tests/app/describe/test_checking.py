@@ -59,7 +59,8 @@ def fatal(problems):
     return [each.reason for each in problems if each.fatal]
 
 
-async def test_the_check_and_the_start_name_everything(app):
+async def test_the_check_and_the_start_name_everything(app, monkeypatch):
+    monkeypatch.setattr(f"{__name__}.LACKING", LACKING | {"browse"})  # With that, apps would keep schedules themselves.
     app.schedule("nightly", "secret", b"", every=60)
 
     @app.listener("orders", order="key", filter="total > 5", sends_to="invoices")
@@ -176,7 +177,8 @@ async def test_the_queues_of_request_and_reply_are_checked(app, monkeypatch):
     ]
 
 
-async def test_the_options_of_tasks_are_checked_in_declarations_and_in_the_source_of_all(app):
+async def test_the_options_of_tasks_are_checked_in_declarations_and_in_the_source_of_all(app, monkeypatch):
+    monkeypatch.setattr(f"{__name__}.LACKING", LACKING | {"extend-lease"})  # With that, jobs could wait in side queues.
     app.task(name="elsewhere")(uuid.uuid4)
     for number in range(5):
         app.task(name=f"t{number}", delay=5, ttl=5)(lambda: None)
