@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 import openmessaging as oms
 from openmessaging.app.asgi import Endpoints
-from openmessaging.app.run import channel, probes, providing
+from openmessaging.app.run import channel, probes, providing, restarting
 from openmessaging.model.errors import Code, error
 from openmessaging.runtime.aio.access_point import AccessPoint
 from openmessaging.streaming.windows.job import Job
@@ -207,7 +207,7 @@ async def test_run_tells_a_deleted_schedule_from_a_lost_store(faults, app):
     await faults.inject("schedule-check", at="sleep").struck_async()
 
     await manager.delete_schedule("nightly")
-    with calls_of(type(manager), "browse") as checks:
+    with calls_of(restarting.RestartCheck, "_has_lost_schedules") as checks:
         await until_async(lambda: checks.call_count >= 2)
     assert app.health().ready
 
