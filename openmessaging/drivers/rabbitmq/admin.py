@@ -203,8 +203,7 @@ class RabbitmqAdmin(PartialDriver):
     async def outline_queue(self, name: str) -> QueueInfo:
         """Describe a queue, without its groups if it has streams.
 
-        Workers do that for each job that they look up, and a whole description opens some ten channels. RabbitMQ keeps
-        the statistics of a closed channel for minutes, so that would fill its memory.
+        Workers do that for each job that they look up, and a whole description opens some ten channels.
         """
         if name in self._outlines:
             try:

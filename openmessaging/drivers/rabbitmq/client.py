@@ -115,6 +115,12 @@ class Channel(aiormq.Channel):
         await self._consume(queue, tag, **options)
         return tag
 
+    def finish_consumers(self) -> None:
+        """Cancel all consumers and acknowledge all deliveries, without waiting for a reply. Raises like `write`."""
+        cancellations = [Basic.Cancel(tag, nowait=True) for tag in self.consumers]
+        self.consumers.clear()
+        self.write_methods([*cancellations, Basic.Ack(0, multiple=True)])
+
     async def _Channel__close_after_failure(self, _: object) -> None:  # noqa: N802 - aiormq's private method
         """Close the channel after a cancelled request, as aiormq does, but without its warning."""
         if not self._Channel__open_sent:

@@ -25,6 +25,8 @@ _HEARTBEAT = 10
 T = TypeVar("T")
 _CLOSE_GRACE = 1.0
 """How long a call may take to raise its own error after its channel closed, in seconds."""
+_STREAMS_SINCE = (3, 9)
+_MAX_IDLE_CHANNELS = 16
 
 
 class Link:
@@ -40,6 +42,8 @@ class Link:
         unreachable = partial(translate_error, what="RabbitMQ cannot be reached")
         self._redial = Redial(Retries("rabbitmq", timeout), self._connect, unreachable)
         self._closed = False
+        self._idle_channels: list[Channel] = []
+        """Channels that have read streams, and wait for the next read."""
         self.user = servers.user
         self.is_cluster = len(servers.addresses) > 1
         """Whether the URL names several nodes. AMQP does not tell how many there are."""
@@ -159,6 +163,36 @@ class Link:
             raise
         await asyncio.wait([self.end(channel)])
 
+    @asynccontextmanager
+    async def _stream_channel(self) -> AsyncIterator[Channel]:
+        """Lend a channel for consumers of streams, and cancel those afterwards.
+
+        RabbitMQ 3.10.8 never frees some 5 kB for each channel that has read a stream, so the channels are used again.
+        """
+        channel = self._take_idle_channel() or await self.channel()
+        try:
+            yield channel
+        except BaseException:
+            self.end(channel)
+            raise
+
+        # An older server would take an ordinary queue for a stream, and delete the messages that are acknowledged.
+        is_reusable = channel.is_writable and self.version >= _STREAMS_SINCE
+        if is_reusable:
+            channel.finish_consumers()
+
+        if is_reusable and len(self._idle_channels) < _MAX_IDLE_CHANNELS:
+            self._idle_channels.append(channel)
+        else:
+            self.end(channel)
+
+    def _take_idle_channel(self) -> Channel | None:
+        while self._idle_channels:
+            channel = self._idle_channels.pop()
+            if channel.is_writable and channel.connection is self._connection and self._is_open():
+                return channel
+        return None
+
     def end(self, channel: Channel) -> asyncio.Task[None]:
         """Close a channel in a task of its own. aiormq would swallow a cancellation of the task that calls it."""
 
@@ -168,12 +202,18 @@ class Link:
 
         return detach("rabbitmq-channel-close", close())
 
-    async def call(self, what: str, act: Callable[[Channel], Coroutine[Any, Any, T]]) -> T:
+    async def call(
+        self, what: str, act: Callable[[Channel], Coroutine[Any, Any, T]], *, reads_streams: bool = False
+    ) -> T:
         """Run `act` on a temporary channel, because a failed declaration closes its channel. Retries if the connection
-        is lost; errors pass through `translate_error`."""
+        is lost; errors pass through `translate_error`.
+
+        With `reads_streams`, `act` may only consume from streams, and its channel serves later reads too.
+        """
+        lend_channel = self._stream_channel if reads_streams else self._temporary_channel
         for last in (False, False, True):
             try:
-                async with self._temporary_channel() as channel:
+                async with lend_channel() as channel:
                     return await while_open(channel, act(channel))
             except OMSRuntimeException:
                 raise

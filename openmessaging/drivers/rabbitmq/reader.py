@@ -130,14 +130,14 @@ class Reader:
         return await self._call(layout, partition, partial(_read_on, start=start, maximum=maximum, wait=wait))
 
     async def _call(self, layout: Layout, partition: int, act: Callable[[Channel, str], Coroutine[Any, Any, T]]) -> T:
-        """Run `act` with a temporary channel and the name of a partition's stream."""
+        """Run `act` with a channel and the name of a partition's stream."""
         check_partition(layout.name, partition, layout.partitions)
         if not layout.queues:
             raise _no_stream(self._link, layout)
         stream = layout.queues[partition] + (STREAM if layout.is_whole else "")  # another team's stream has no suffix
 
         try:
-            return await self._link.call(f"stream {stream}", lambda channel: act(channel, stream))
+            return await self._link.call(f"stream {stream}", lambda channel: act(channel, stream), reads_streams=True)
         except OMSRuntimeException as failure:
             if failure.code != Code.DESTINATION_NOT_FOUND and "x-stream-offset" not in str(failure):
                 raise
@@ -147,7 +147,7 @@ class Reader:
 
 
 async def _read_on(channel: Channel, stream: str, start: Start, maximum: int, wait: float = 0.0) -> list[Message]:
-    """Read up to `maximum` messages. The consumers stay until the channel is closed."""
+    """Read up to `maximum` messages. The consumers stay until the channel is given back."""
     found: list[Message] = []
     came = asyncio.Event()
 

@@ -8,9 +8,12 @@ import aio_pika
 import pytest
 
 import openmessaging as oms
+from openmessaging.drivers.rabbitmq.client import Channel
 from openmessaging.runtime import clock
+from openmessaging.runtime.positions import messages_of
 from openmessaging.testing.servers.rabbitmq import Rabbitmq
 from tests.drivers.rabbitmq.test_driver import connected, queue, send, take
+from tests.waiting import until_async
 
 __all__ = ["queue"]
 
@@ -110,3 +113,44 @@ async def test_a_stream_that_is_being_written_never_seems_empty(rabbit: Rabbitmq
             while not reading.done():
                 await producer.send(producer.create_message(queue, b"more"))
         await reading
+
+
+async def test_reads_share_a_channel_and_leave_no_consumer_behind(rabbit, queue, monkeypatch):
+    """RabbitMQ 3.10.8 loses memory for each channel that has read a stream."""
+    async with connected(rabbit, streams=True) as access_point:
+        await send(access_point, queue, b"a", b"b", b"c")
+        driver = await access_point.get_driver()
+        assert await driver.read(f"default://{queue}", 0, 0, 1)
+
+        channels = set()
+        consume = Channel.consume
+
+        async def note_channel(channel, *arguments, **options):
+            channels.add(channel)
+            return await consume(channel, *arguments, **options)
+
+        monkeypatch.setattr(Channel, "consume", note_channel)
+        for offset in [0, 1, 2, 3] * 10:
+            found = await driver.read(f"default://{queue}", 0, offset, 1)
+            assert [message.offset for message in messages_of(found)] == ([offset] if offset < 3 else [])
+
+        [channel] = channels
+        assert not channel.consumers
+
+        def count_on_server():
+            listed = rabbit.manage("GET", "channels")
+            return [
+                (each.get("consumer_count"), each.get("messages_unacknowledged"))
+                for each in listed
+                if each["number"] == channel.number and each.get("message_stats", {}).get("deliver", 0) >= 30
+            ]
+
+        await until_async(lambda: count_on_server() == [(0, 0)])
+
+
+async def test_a_reader_follows_a_queue_that_was_made_anew(rabbit, queue):
+    async with connected(rabbit, streams=True) as reading, connected(rabbit, streams=True) as writing:
+        for body in ("old", "new", "newest"):
+            await send(writing, queue, body.encode())
+            assert await texts(reading, queue) == [body]
+            await writing.resource_manager().delete_queue(queue)
