@@ -96,10 +96,11 @@ class KafkaSubscription(ForeignSubscription):
         number, messages = leases.pop(lease_id)
         return partial(_begin_up_to, messages, [number])
 
-    async def close(self) -> None:
-        """Leave the group. Messages that the application still has count as delivered."""
+    async def _release_all(self) -> None:
+        """Give back all messages. Those that the application still has count as delivered."""
+        await self._settled()  # What it has just released does not.
         self._kafka.is_closing = True
-        await super().close()
+        await super()._release_all()
 
 
 def _begin_up_to(waiting: list[Received], number: list[int], first: int, behind: int) -> None:

@@ -9,6 +9,7 @@ import pytest
 
 import openmessaging as oms
 from openmessaging.drivers.kafka import groups, survey
+from openmessaging.drivers.kafka.subscription import KafkaSubscription
 from openmessaging.model.spi import GroupConfig, SubscriptionSpec
 from tests import released
 from tests.drivers.kafka.conftest import run
@@ -25,9 +26,15 @@ async def joined(url, queue):
     async with oms.connect(url) as mq:
         subscription = await mq._opened().subscribe(SubscriptionSpec(f"default://{queue}", queue, GroupConfig()))
         try:
-            yield subscription
+            yield without_layers(subscription)
         finally:
             await subscription.close()
+
+
+def without_layers(subscription):
+    while not isinstance(subscription, KafkaSubscription):
+        subscription = subscription.inner
+    return subscription
 
 
 async def until_answer(subscription, wanted):

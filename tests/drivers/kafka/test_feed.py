@@ -9,6 +9,7 @@ from confluent_kafka import KafkaError, Message
 
 from openmessaging.drivers.consuming import Received
 from openmessaging.drivers.kafka.feed import Feed
+from openmessaging.drivers.kafka.progress import decode_metadata
 from tests.drivers.kafka.conftest import opened, run, send
 
 
@@ -72,6 +73,6 @@ def test_rights_on_a_group_that_is_never_joined_are_not_needed(kafka: Any, queue
 
 def test_what_was_settled_before_is_passed_over(kafka: Any, queue: str) -> None:
     with reading(kafka, queue) as (feed, arrived):
-        feed.begin(0, 1, "oms1 d3 s1 a0:2")
+        feed.begin(0, 1, decode_metadata(1, "oms1 d3 s1 a0:2"))
         found = taken(feed, arrived, 3)
         assert [(each.record.data, each.attempt) for each in found] == [(b"1", 3), (b"3", 2), (b"4", 1)]

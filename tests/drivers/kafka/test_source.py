@@ -47,9 +47,9 @@ async def settling(kafka: Any, queue: str) -> None:
             await consumer.flush()
             await until_committed(kafka, queue, {1: 3, 3: 2, 4: 2})
         async with point.create_pull_consumer(queue, group=queue) as consumer:
-            # What was out of order is known, and how often the others came.
-            left = {message.data: message.delivery_count for message in await receive(consumer, 3)}
-            assert left == {b"1": 3, b"3": 2, b"4": 2}
+            # What was out of order is known, how often the others came, and that the retry is not due.
+            left = {message.data: message.delivery_count for message in await receive(consumer, 2)}
+            assert left == {b"3": 2, b"4": 2}
             assert await consumer.receive(timeout=0.5) is None
 
 
