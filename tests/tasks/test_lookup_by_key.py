@@ -155,7 +155,7 @@ async def test_an_idle_worker_frees_all_that_has_expired_on_redis(nats_server, r
         await driver.update_queue(f"default://{stem}.job-states.external", {"retention_age": 0.05})
         await driver.update_queue(f"default://{stem}.job-notes.external", {"tombstone_age": 0.05})
 
-        with redis.Redis.from_url(redis_server.url) as client:
+        with redis.Redis("127.0.0.1", redis_server.port) as client:
 
             def leftovers():
                 entries = [key for key in client.keys(f"{stem}.*") if client.xlen(key)]

@@ -68,9 +68,10 @@ async def test_all_that_is_missing_is_listed_and_nothing_is_changed(rabbit, name
 
 
 async def test_the_check_of_an_app_with_priorities_names_the_attribute(rabbit):
-    (problem,) = await oms.App(with_options(rabbit.url, {"emulate": "all"}), requires=["priority"]).check()
+    problem, advice = await oms.App(with_options(rabbit.url, {"emulate": "all"}), requires=["priority"]).check()
     assert "priorities=true" in problem.next_step
-    url = with_options(rabbit.url, {"emulate": "all", "priorities": True})
+
+    url = advice.next_step.removeprefix("Use ")
     assert await oms.App(url, requires=["priority"]).check() == []
 
 

@@ -146,9 +146,7 @@ async def test_long_jobs_outlast_the_delivery_limit_and_leave_room_for_others(ra
         if is_visible:
             url += f"?management={rabbit.attributes['management']}"
         retry = oms.Backoff(initial=0.1, max_delivery=2)
-        app = oms.App(
-            url, state_url=redis_server.url, tasks={"queue": name, "concurrency": concurrency, "retry": retry}
-        )
+        app = oms.App(url, state_url=redis_server.url, concurrency=concurrency, tasks={"queue": name, "retry": retry})
 
         @app.task(name="long")
         async def long():
