@@ -5,10 +5,19 @@ from contextlib import AbstractContextManager, ExitStack
 
 from openmessaging.chaos.proxy import Proxy
 from openmessaging.model.arguments.url_options import with_options
-from openmessaging.testing.servers import SETUPS, Cluster, Redis
+from openmessaging.testing.servers import SETUPS, Cluster, Rabbitmq, Redis
 
 OUTAGE = 10.0
 """Seconds for which a broker that cannot be restarted is taken away instead."""
+
+
+class _RoomyRabbitmq(Rabbitmq):
+    """A node with 1 GB, instead of the little that other tests need. An alarm would stop workers that use streams.
+
+    RabbitMQ keeps its Raft logs in memory until their files are full, and each read of a stream adds an entry.
+    """
+
+    configuration = Rabbitmq.configuration.replace("400MiB", "1GiB")
 
 
 class Site(AbstractContextManager):
@@ -18,7 +27,7 @@ class Site(AbstractContextManager):
     """
 
     def __init__(self, name, options, *, has_state_url):
-        self._broker = SETUPS[name]()
+        self._broker = _RoomyRabbitmq() if name == "rabbitmq" else SETUPS[name]()
         self._options = options
         self._state = Redis() if has_state_url else None
         self._broker_proxy = None
