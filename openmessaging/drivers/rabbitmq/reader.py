@@ -1,6 +1,7 @@
 """Reading by offset: a queue may have a RabbitMQ stream per partition, which retains a copy of all its messages.
 
 Reading needs no group. A stream has no end marker: the reply to a later request on the same channel serves as one.
+Offsets have gaps, since RabbitMQ stores records of its own in a stream, such as one at the start of each segment.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from datetime import UTC, datetime
 from functools import partial
 from typing import Any, TypeVar
 
-from openmessaging.drivers.mapping import packed
+from openmessaging.drivers.mapping import consecutive, packed
 from openmessaging.drivers.partial import check_partition
 from openmessaging.drivers.rabbitmq import probes
 from openmessaging.drivers.rabbitmq.client import Channel
@@ -51,13 +52,22 @@ class Reader:
     ) -> list[Delivery]:
         """Read messages from an offset on; waits for one at the end."""
         found = await self._read(layout, partition, max(offset, 0), min(max(maximum, 1), _MAX_PREFETCH), wait)
-        return [_delivery(name, layout, partition, found)] if found else []
+        runs = consecutive([_offset(message) for message in found])
+        return [_delivery(name, layout, partition, found[run]) for run in runs]
 
     async def read_before(self, name: str, layout: Layout, partition: int, offset: int) -> Delivery | None:
         """The message before an offset; None at the beginning."""
-        found = await self._read(layout, partition, max(offset - 1, 0), 1)
-        found = found or (await self._read(layout, partition, "last", _MAX_PREFETCH))[-1:]
-        return _delivery(name, layout, partition, found) if found and _offset(found[0]) < offset else None
+        reach = 1
+        while True:
+            start = max(offset - reach, 0)
+            found = await self._read(layout, partition, start, reach)
+            found = found or await self._read(layout, partition, "last", _MAX_PREFETCH)
+            if earlier := [message for message in found if _offset(message) < offset]:
+                return _delivery(name, layout, partition, earlier[-1:])
+
+            if not found or start == 0 or reach >= _MAX_PREFETCH:
+                return None
+            reach *= 4  # The offset follows a gap, or is the first.
 
     async def find_time(self, layout: Layout, partition: int, timestamp_ms: int) -> int:
         """The first offset at or after a time. RabbitMQ resolves store times to the second; within that second the

@@ -2,6 +2,7 @@
 
 import asyncio
 import time
+from itertools import pairwise
 from typing import Any
 
 import aio_pika
@@ -154,3 +155,26 @@ async def test_a_reader_follows_a_queue_that_was_made_anew(rabbit, queue):
             await send(writing, queue, body.encode())
             assert await texts(reading, queue) == [body]
             await writing.resource_manager().delete_queue(queue)
+
+
+async def test_offsets_stay_right_across_the_gap_between_two_segments(rabbit, queue):
+    """RabbitMQ begins a segment with a record of its own, which takes an offset."""
+    async with connected(rabbit, streams=True) as access_point:
+        await access_point.resource_manager().create_queue(queue, retention="keep", retention_bytes=400_000)
+        for number in range(24):
+            await send(access_point, queue, bytes([number]) * 10_000)
+        driver = await access_point.get_driver()
+        name = f"default://{queue}"
+
+        singly = [messages_of(await driver.read(name, 0, 0, 1))[0]]
+        while found := await driver.read(name, 0, singly[-1].offset + 1, 1):
+            singly += messages_of(found)
+        offsets = [message.offset for message in singly]
+        assert len(offsets) == 24 < offsets[-1] + 1
+
+        together = messages_of(await driver.read(name, 0, 0, 24))
+        assert [(each.offset, each.data[0]) for each in together] == list(zip(offsets, range(24), strict=True))
+
+        for earlier, later in pairwise(offsets):
+            assert (await driver.read_before(name, 0, later)).base_offset == earlier
+        assert await driver.read_before(name, 0, 0) is None
