@@ -158,7 +158,7 @@ async def test_the_first_call_waits_for_the_server_and_logs_why(url, proxy, capl
     proxy.refuse()
     mq = oms.connect(through(url, proxy.port))
     sending = asyncio.create_task(mq.send("orders", b""))
-    await until_async(lambda: "retrying" in caplog.text)
+    await until_async(lambda: "is being repeated" in caplog.text)
 
     proxy.accept()
     assert (await sending).offset == 0
