@@ -97,8 +97,8 @@ class KafkaSubscription(ForeignSubscription):
         return partial(_begin_up_to, messages, [number])
 
     async def _release_all(self) -> None:
-        """Give back all messages. Those that the application still has count as delivered."""
-        await self._settled()  # What it has just released does not.
+        """Return all messages to the group. One that the application is still processing counts as an attempt."""
+        await self._settled()  # A message that the application has just released must not count.
         self._kafka.is_closing = True
         await super()._release_all()
 

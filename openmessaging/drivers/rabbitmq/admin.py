@@ -73,7 +73,7 @@ class RabbitmqAdmin(PartialDriver):
         self._reader = Reader(link, self._locks, self._copier)
         self._groups = Groups(link, self._locks, self._reader)
         self._outlines: dict[str, Batcher[str, QueueInfo]] = {}
-        """For each queue that is known to have streams."""
+        """The batcher of `outline_queue` calls for each queue that is known to have streams."""
         self._sources: dict[RabbitmqSource, tuple[str, str]] = {}
         """The sources that were opened, each with its queue and group."""
 
@@ -201,7 +201,7 @@ class RabbitmqAdmin(PartialDriver):
         return QueueInfo(name, layout.partitions, ready, offsets, groups, {"retention": retention})
 
     async def outline_queue(self, name: str) -> QueueInfo:
-        """Describe a queue, without its groups if it has streams.
+        """Describe a queue. If it has streams, its consumer groups are left out to save requests.
 
         Workers do that for each job that they look up, and a whole description opens some ten channels.
         """
@@ -217,7 +217,7 @@ class RabbitmqAdmin(PartialDriver):
         return info
 
     async def _outline_for_all(self, names: list[str]) -> list[QueueInfo]:
-        """Outline a queue with streams once for several callers, who have all named it."""
+        """Read a queue's size and offsets once, and answer all callers that have asked for them."""
         name = names[0]
         layout = await self._topology.get(name)
         ready = await self._ready(name, layout.queues)

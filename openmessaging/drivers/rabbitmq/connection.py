@@ -43,7 +43,7 @@ class Link:
         self._redial = Redial(Retries("rabbitmq", timeout), self._connect, unreachable)
         self._closed = False
         self._idle_channels: list[Channel] = []
-        """Channels that have read streams, and wait for the next read."""
+        """The open channels that the next reads of streams can use again."""
         self.user = servers.user
         self.is_cluster = len(servers.addresses) > 1
         """Whether the URL names several nodes. AMQP does not tell how many there are."""
@@ -165,7 +165,7 @@ class Link:
 
     @asynccontextmanager
     async def _stream_channel(self) -> AsyncIterator[Channel]:
-        """Lend a channel for consumers of streams, and cancel those afterwards.
+        """Provide a channel for reading a stream, and cancel its consumers when the read is over.
 
         RabbitMQ 3.10.8 never frees some 5 kB for each channel that has read a stream, so the channels are used again.
         """

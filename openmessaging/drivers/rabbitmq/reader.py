@@ -140,7 +140,7 @@ class Reader:
         return await self._call(layout, partition, partial(_read_on, start=start, maximum=maximum, wait=wait))
 
     async def _call(self, layout: Layout, partition: int, act: Callable[[Channel, str], Coroutine[Any, Any, T]]) -> T:
-        """Run `act` with a channel and the name of a partition's stream."""
+        """Call `act` with an open channel and the name of the stream that stores a partition."""
         check_partition(layout.name, partition, layout.partitions)
         if not layout.queues:
             raise _no_stream(self._link, layout)
@@ -157,7 +157,7 @@ class Reader:
 
 
 async def _read_on(channel: Channel, stream: str, start: Start, maximum: int, wait: float = 0.0) -> list[Message]:
-    """Read up to `maximum` messages. The consumers stay until the channel is given back."""
+    """Read up to `maximum` messages from a stream. The caller must cancel the consumers that this starts."""
     found: list[Message] = []
     came = asyncio.Event()
 

@@ -117,7 +117,7 @@ async def test_a_stream_that_is_being_written_never_seems_empty(rabbit: Rabbitmq
 
 
 async def test_reads_share_a_channel_and_leave_no_consumer_behind(rabbit, queue, monkeypatch):
-    """RabbitMQ 3.10.8 loses memory for each channel that has read a stream."""
+    """RabbitMQ 3.10.8 leaks memory for each channel that reads a stream, so reads must reuse their channels."""
     async with connected(rabbit, streams=True) as access_point:
         await send(access_point, queue, b"a", b"b", b"c")
         driver = await access_point.get_driver()
@@ -158,7 +158,7 @@ async def test_a_reader_follows_a_queue_that_was_made_anew(rabbit, queue):
 
 
 async def test_offsets_stay_right_across_the_gap_between_two_segments(rabbit, queue):
-    """RabbitMQ begins a segment with a record of its own, which takes an offset."""
+    """Each new file of a stream starts with an internal record, so the offsets of messages skip a number."""
     async with connected(rabbit, streams=True) as access_point:
         await access_point.resource_manager().create_queue(queue, retention="keep", retention_bytes=400_000)
         for number in range(24):

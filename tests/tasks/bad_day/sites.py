@@ -12,7 +12,7 @@ OUTAGE = 10.0
 
 
 class _RoomyRabbitmq(Rabbitmq):
-    """A node with 1 GB, instead of the little that other tests need. An alarm would stop workers that use streams.
+    """A RabbitMQ node with 1 GB of memory, because a memory alarm would stop the workers that use streams.
 
     RabbitMQ keeps its Raft logs in memory until their files are full, and each read of a stream adds an entry.
     """
