@@ -78,7 +78,10 @@ class Deployment:
             await self.wait_for_run(label)
 
     async def wait_until_working(self, worker: str) -> None:
-        """Enqueue short jobs until a worker has run one. What the system delivers again comes before these."""
+        """Enqueue jobs until a worker has started one. What the system delivers again comes before these.
+
+        A system may always prefer the same idle worker. So these jobs hold their slots, until the others are full.
+        """
         labels = set()
         deadline = _now() + RECOVERY
         while not any(run.label in labels and run.worker == worker for run in await self.runs()):
@@ -86,8 +89,10 @@ class Deployment:
 
             label = f"probe {next(self._probes)}"
             labels.add(label)
-            await self.enqueue(label)
+            await self.enqueue(label, hold=True)
             await asyncio.sleep(_PROBE_INTERVAL)
+
+        await self._do("endRuns", labels=sorted(labels))
 
     # ---- checking ----------------------------------------------------------------------------------------------------
 
@@ -121,7 +126,7 @@ class Deployment:
         `worker` names a worker that still runs, and `outcomes` says how each of a job's runs must have ended.
         """
         await asyncio.sleep(QUIET)
-        await self._do("endRuns")
+        await self._do("endRuns", labels=list(HELD))
         for label in (*HELD, NEXT_STEP):
             await self.expect_done(label, attempt=1)
 

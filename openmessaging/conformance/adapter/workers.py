@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections import defaultdict
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from typing import Any
@@ -20,7 +21,8 @@ class Project:
 
     def __init__(self, queue: str, group: str, target: Target) -> None:
         self.runs: list[dict[str, Any]] = []
-        self.may_end = asyncio.Event()
+        self.may_end: defaultdict[str, asyncio.Event] = defaultdict(asyncio.Event)
+        """By label, the event for which a job that holds waits."""
         self.sender = Program(self, queue, group, target)
         self._queue = queue
         self._group = group
@@ -64,7 +66,7 @@ class Program:
         outcome = "stopped"
         try:
             if holds:
-                await self._project.may_end.wait()
+                await self._project.may_end[label].wait()
             if fails_first and job.attempt == 1:
                 outcome = "raised"
                 raise RuntimeError("the kit has asked for this failure")
@@ -129,10 +131,11 @@ class Deploying(Core):
         project: Project = self.get(tasks)
         return [dict(run) for run in project.runs]
 
-    async def do_end_runs(self, tasks: str) -> None:
-        """Let the jobs that hold end, now and from now on."""
+    async def do_end_runs(self, tasks: str, labels: list[str]) -> None:
+        """Let the jobs with these labels end, now and from now on."""
         project: Project = self.get(tasks)
-        project.may_end.set()
+        for label in labels:
+            project.may_end[label].set()
 
     async def do_task_job(self, tasks: str, job_id: str, wait: float) -> dict[str, Any]:
         """Look a job up, after waiting for its end."""
