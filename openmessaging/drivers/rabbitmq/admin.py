@@ -192,7 +192,7 @@ class RabbitmqAdmin(PartialDriver):
         offsets, retention = [(0, 0)] * layout.partitions, "consumed"
         with suppress(OMSUnsupportException, OMSSecurityException):
             if await self._keeps(layout):
-                offsets = [await self._reader.ends(layout, partition) for partition in range(layout.partitions)]
+                offsets = await self._stream_offsets(layout)
                 retention = "keep"
         groups = await self._group_names(layout)
         # Only that group knows which dead letters are left.
@@ -221,8 +221,11 @@ class RabbitmqAdmin(PartialDriver):
         name = names[0]
         layout = await self._topology.get(name)
         ready = await self._ready(name, layout.queues)
-        offsets = [await self._reader.ends(layout, partition) for partition in range(layout.partitions)]
+        offsets = await self._stream_offsets(layout)
         return [QueueInfo(name, layout.partitions, ready, list(offsets), [], {"retention": "keep"}) for _ in names]
+
+    async def _stream_offsets(self, layout: Layout) -> list[tuple[int, int]]:
+        return [await self._reader.ends(layout, partition) for partition in range(layout.partitions)]
 
     async def _ready(self, name: str, natives: list[str]) -> int:
         found = [await probes.counts(self._link, native) for native in natives]

@@ -151,8 +151,9 @@ class Link:
                 return made
 
     @asynccontextmanager
-    async def _temporary_channel(self) -> AsyncIterator[Channel]:
-        channel = await self.channel()
+    async def _lend_channel(self, reads_streams: bool) -> AsyncIterator[Channel]:
+        idle = self._take_idle_channel() if reads_streams else None
+        channel = idle or await self.channel()
         try:
             yield channel
         except asyncio.CancelledError:
@@ -161,30 +162,26 @@ class Link:
         except Exception:
             await asyncio.wait([self.end(channel)])
             raise
-        await asyncio.wait([self.end(channel)])
 
-    @asynccontextmanager
-    async def _stream_channel(self) -> AsyncIterator[Channel]:
-        """Provide a channel for reading a stream, and cancel its consumers when the read is over.
+        is_kept = reads_streams and self._keep_idle_channel(channel)
+        if not is_kept:
+            await asyncio.wait([self.end(channel)])
+
+    def _keep_idle_channel(self, channel: Channel) -> bool:
+        """Cancel the consumers of a channel that has read a stream, and return whether it is kept for later reads.
 
         RabbitMQ 3.10.8 never frees some 5 kB for each channel that has read a stream, so the channels are used again.
         """
-        channel = self._take_idle_channel() or await self.channel()
-        try:
-            yield channel
-        except BaseException:
-            self.end(channel)
-            raise
-
         # An older server would take an ordinary queue for a stream, and delete the messages that are acknowledged.
-        is_reusable = channel.is_writable and self.version >= _STREAMS_SINCE
-        if is_reusable:
-            channel.finish_consumers()
+        if not channel.is_writable or self.version < _STREAMS_SINCE:
+            return False
 
-        if is_reusable and len(self._idle_channels) < _MAX_IDLE_CHANNELS:
-            self._idle_channels.append(channel)
-        else:
-            self.end(channel)
+        channel.finish_consumers()
+        if len(self._idle_channels) >= _MAX_IDLE_CHANNELS:
+            return False
+
+        self._idle_channels.append(channel)
+        return True
 
     def _take_idle_channel(self) -> Channel | None:
         while self._idle_channels:
@@ -210,10 +207,9 @@ class Link:
 
         With `reads_streams`, `act` may only consume from streams, and its channel serves later reads too.
         """
-        lend_channel = self._stream_channel if reads_streams else self._temporary_channel
         for last in (False, False, True):
             try:
-                async with lend_channel() as channel:
+                async with self._lend_channel(reads_streams) as channel:
                     return await while_open(channel, act(channel))
             except OMSRuntimeException:
                 raise
