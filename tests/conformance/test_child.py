@@ -72,7 +72,10 @@ async def _run(name: str, adapter: list[str], sections: set[str]) -> Report:
 def test_this_library_over_stdio() -> None:
     report = asyncio.run(_run("embedded", ADAPTER, {"model", "settlement", "push", "jobs", "shutdown"}))
     assert [(each.case, each.text) for each in report.failed + report.retried] == []
-    assert report.counts()[Status.PASS] == len(report.outcomes)
+
+    need_a_server = ["jobs.connection-cut", "jobs.server-restart"]
+    others = {each.case: each.status for each in report.outcomes if each.status is not Status.PASS}
+    assert others == dict.fromkeys(need_a_server, Status.SKIPPED)
 
 
 @pytest.mark.system("node")
