@@ -78,9 +78,10 @@ class Deployment:
             await self.wait_for_run(label)
 
     async def wait_until_working(self, worker: str) -> None:
-        """Enqueue jobs until a worker has started one. What the system delivers again comes before these.
+        """Check that the named worker takes new jobs, by enqueueing jobs until it has started one of them.
 
-        A system may always prefer the same idle worker. So these jobs hold their slots, until the others are full.
+        A broker may give every job to the same idle worker. These jobs therefore keep running until the check is over,
+        so that the other workers run out of slots. Any redelivered messages are ahead of them in the queue.
         """
         labels = set()
         deadline = _now() + RECOVERY

@@ -22,7 +22,7 @@ class Project:
     def __init__(self, queue: str, group: str, target: Target) -> None:
         self.runs: list[dict[str, Any]] = []
         self.may_end: defaultdict[str, asyncio.Event] = defaultdict(asyncio.Event)
-        """By label, the event for which a job that holds waits."""
+        """A job that was enqueued with `hold` keeps running until the event for its label is set."""
         self.sender = Program(self, queue, group, target)
         self._queue = queue
         self._group = group
@@ -132,7 +132,7 @@ class Deploying(Core):
         return [dict(run) for run in project.runs]
 
     async def do_end_runs(self, tasks: str, labels: list[str]) -> None:
-        """Let the jobs with these labels end, now and from now on."""
+        """Allow the jobs with these labels to finish. One that has not started yet will not wait either."""
         project: Project = self.get(tasks)
         for label in labels:
             project.may_end[label].set()

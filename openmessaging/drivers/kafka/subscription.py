@@ -97,7 +97,10 @@ class KafkaSubscription(ForeignSubscription):
         return partial(_begin_up_to, messages, [number])
 
     async def _release_all(self) -> None:
-        """Return all messages to the group. One that the application is still processing counts as an attempt."""
+        """Hand all unacknowledged messages back to the consumer group, which will get them again.
+
+        A message that the application is still processing uses up one of its delivery attempts.
+        """
         await self._settled()  # A message that the application has just released must not count.
         self._kafka.is_closing = True
         await super()._release_all()

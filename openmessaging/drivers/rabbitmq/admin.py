@@ -201,9 +201,9 @@ class RabbitmqAdmin(PartialDriver):
         return QueueInfo(name, layout.partitions, ready, offsets, groups, {"retention": retention})
 
     async def outline_queue(self, name: str) -> QueueInfo:
-        """Describe a queue. If it has streams, its consumer groups are left out to save requests.
+        """Describe a queue like `describe_queue`, but omit the consumer groups if it is stored in RabbitMQ streams.
 
-        Workers do that for each job that they look up, and a whole description opens some ten channels.
+        Workers call this for each job that they look up, and a whole description opens some ten channels.
         """
         if name in self._outlines:
             try:
@@ -217,7 +217,7 @@ class RabbitmqAdmin(PartialDriver):
         return info
 
     async def _outline_for_all(self, names: list[str]) -> list[QueueInfo]:
-        """Read a queue's size and offsets once, and answer all callers that have asked for them."""
+        """Answer several concurrent `outline_queue` calls for one queue with a single read of its size and offsets."""
         name = names[0]
         layout = await self._topology.get(name)
         ready = await self._ready(name, layout.queues)

@@ -43,7 +43,7 @@ class Link:
         self._redial = Redial(Retries("rabbitmq", timeout), self._connect, unreachable)
         self._closed = False
         self._idle_channels: list[Channel] = []
-        """The open channels that the next reads of streams can use again."""
+        """A pool of open channels, which are reused for reading RabbitMQ streams."""
         self.user = servers.user
         self.is_cluster = len(servers.addresses) > 1
         """Whether the URL names several nodes. AMQP does not tell how many there are."""
@@ -168,7 +168,7 @@ class Link:
             await asyncio.wait([self.end(channel)])
 
     def _keep_idle_channel(self, channel: Channel) -> bool:
-        """Cancel the consumers of a channel that has read a stream, and return whether it is kept for later reads.
+        """Put a channel back into the pool after a read of a stream. Returns False if it must be closed instead.
 
         RabbitMQ 3.10.8 never frees some 5 kB for each channel that has read a stream, so the channels are used again.
         """

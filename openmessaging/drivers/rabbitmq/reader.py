@@ -157,7 +157,10 @@ class Reader:
 
 
 async def _read_on(channel: Channel, stream: str, start: Start, maximum: int, wait: float = 0.0) -> list[Message]:
-    """Read up to `maximum` messages from a stream. The caller must cancel the consumers that this starts."""
+    """Read up to `maximum` messages from a stream.
+
+    This leaves consumers open on the channel. `Link.call` cancels them when it takes the channel back.
+    """
     found: list[Message] = []
     came = asyncio.Event()
 

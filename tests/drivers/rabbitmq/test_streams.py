@@ -158,7 +158,7 @@ async def test_a_reader_follows_a_queue_that_was_made_anew(rabbit, queue):
 
 
 async def test_offsets_stay_right_across_the_gap_between_two_segments(rabbit, queue):
-    """Each new file of a stream starts with an internal record, so the offsets of messages skip a number."""
+    """RabbitMQ starts each segment file with a record of its own, which leaves a gap in the messages' offsets."""
     async with connected(rabbit, streams=True) as access_point:
         await access_point.resource_manager().create_queue(queue, retention="keep", retention_bytes=400_000)
         for number in range(24):
