@@ -78,6 +78,8 @@ class Report(msgspec.Struct, frozen=True, omit_defaults=True):
     """The id of the run that has written it, if it counts only while that run owns the job. See `ownership.py`."""
     decided: JobState | None = None
     """With `running`, the state in which the job ends once its next steps are sent. The rest is as in that record."""
+    interrupted: bool = False
+    """With `waiting`, whether a shutdown has cut the run short, which then stays in the job's history."""
 
     def retry_ms(self, at_ms: int) -> int:
         """Return when the next attempt is due, given the time of this record, or 0 if it does not say."""
@@ -144,6 +146,7 @@ def outcome_report(claim: JobClaim, outcome: JobOutcome) -> tuple[Report, bytes]
         body=outcome.result.encoding,
         secrets=outcome.secrets,
         error=outcome.error,
+        interrupted=outcome.interrupted,
         exception=outcome.exception,
         delay_ms=int(outcome.delay * 1000) if outcome.state is JobState.RETRYING else 0,
     )

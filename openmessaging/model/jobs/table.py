@@ -13,7 +13,7 @@ from typing import Any, Protocol
 import msgspec
 
 from openmessaging.model.jobs.call import SecretPaths
-from openmessaging.model.jobs.operations import JobConditions
+from openmessaging.model.jobs.operations import JobConditions, NotePage
 from openmessaging.model.jobs.records import Report
 from openmessaging.model.jobs.types import (
     AttemptRecord,
@@ -24,6 +24,7 @@ from openmessaging.model.jobs.types import (
     JobState,
     LimitUsage,
     TaskLimits,
+    WithdrawalStatus,
 )
 from openmessaging.model.message import Record
 from openmessaging.model.spi import SubscriptionDefaults, SubscriptionSpec
@@ -124,6 +125,17 @@ class JobUpdate(msgspec.Struct, frozen=True):
     """Replaces the job's checkpoint, unless it is empty."""
     skipped: bool = False
     """Whether the lease ends without a call of the task, so that it does not count against the task's rate."""
+
+
+class JobWithdrawal(msgspec.Struct, frozen=True):
+    """The end of a queued job that no worker has. It takes effect as a whole, or else at most cancels the job."""
+
+    job_id: str
+    state: JobState
+    """`cancelled`, or `failed` for a job that has expired."""
+    error: str | None
+    keep_ms: int
+    writes: JobWrites
 
 
 class StoredJob(msgspec.Struct):
@@ -266,6 +278,18 @@ class JobTable(Protocol):
 
         Without a plan, return that entry alone, or no entry if it is gone too. Otherwise return None.
         """
+
+    async def notes(self, queue: str, subject: str, after: int) -> NotePage:
+        """List the notes of a `workflow:` or a `group:`. See `JobStore.notes`."""
+
+    async def expired(self, queue: str, limit: int) -> list[str]:
+        """Return the ids of up to `limit` waiting or retrying jobs whose ttl has passed."""
+
+    async def withdraw(self, queue: str, group: str, withdrawals: Sequence[JobWithdrawal]) -> list[WithdrawalStatus]:
+        """End jobs whose messages no worker has. See `JobStore.withdraw`."""
+
+    async def run_now(self, queue: str, job_id: str) -> bool:
+        """Make a delayed, postponed or retrying job due now. Returns False unless the job has a message and waits."""
 
     async def cancel(self, queue: str, job_id: str) -> bool:
         """Cancel a job. Returns False if it is done, failed or unknown."""

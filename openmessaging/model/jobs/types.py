@@ -10,6 +10,7 @@ from openmessaging.model.jobs.call import SecretPaths
 
 LOST = "its worker has stopped without ending it"
 EXPIRED = "its ttl has ended before the next attempt"
+INTERRUPTED = "its worker was shut down before it ended"
 TAGGED = "tagged"
 """The encoding of a task's result."""
 LISTED_PROGRESS_BYTES = 200
@@ -202,6 +203,19 @@ class ClaimStatus(StrEnum):
     """The lease has ended, so nothing was stored. The worker should stop the job."""
 
 
+class WithdrawalStatus(StrEnum):
+    """A store's answer to a request to end a job that no worker has."""
+
+    WITHDRAWN = "withdrawn"
+    """The job has ended, and no worker will get its message."""
+    DELIVERABLE = "deliverable"
+    """A worker has the job's message or will get it, so that worker ends the job."""
+    PENDING = "pending"
+    """The job is a step that waits for an earlier one, and has no message yet."""
+    OVER = "over"
+    """The job had ended before, or is unknown."""
+
+
 class JobHeartbeat(msgspec.Struct, frozen=True, gc=False):
     """A worker's report that a job runs. The first one of an attempt has `worker` and `call`."""
 
@@ -234,6 +248,8 @@ class JobOutcome(msgspec.Struct, frozen=True, omit_defaults=True):
     """Whether the task was never called, so that the claim does not count against its rate."""
     call: bytes = b""
     """The body of its dead letter, if that is not the body of its message."""
+    interrupted: bool = False
+    """With `waiting`, whether a shutdown has cut the run short. It stays in the job's history, but does not count."""
 
     @property
     def parks(self) -> bool:

@@ -125,12 +125,12 @@ class QueueJobStore(ABC):
 
     def _unchecked_queues(self, queue: JobQueue, changes: Changes) -> list[JobQueue]:
         """Return the queues whose notes must be looked up before `_messages` is called."""
-        if not (changes.pending or changes.group_entries or changes.locks or changes.freed):
+        if not (changes.pending or changes.group_entries or changes.marks or changes.locks or changes.freed):
             return []
 
         names = {job.queue for job in changes.pending}
         names.update(entry.queue for entry in changes.group_entries)
-        names.update(name for name, _ in changes.locks + changes.freed)
+        names.update(name for name, _ in changes.marks + changes.locks + changes.freed)
 
         unchecked = []
         for other in map(queue.sibling, sorted(names)):
@@ -153,7 +153,7 @@ class QueueJobStore(ABC):
     def _messages(self, queue: JobQueue, changes: Changes) -> list[Message]:
         """Return the messages of changes, in an order that loses nothing if a crash comes after any of them."""
         messages = []
-        for name, key in changes.locks:
+        for name, key in changes.locks + changes.marks:
             messages.append(self._note(queue.sibling(name), key, b"{}"))
         for pending in changes.pending:
             key = waiting_key(pending.id)

@@ -61,6 +61,8 @@ class EndedJob(msgspec.Struct, frozen=True):
     outcome: StepOutcome
     keep: float
     """Seconds for which it is kept."""
+    call: TaskCall | None = None
+    """Its call without the later steps, which lookups go on showing."""
 
 
 class GroupEntry(msgspec.Struct, frozen=True):
@@ -78,15 +80,29 @@ class Changes(msgspec.Struct):
     pending: list[PendingJob] = []
     ended: list[EndedJob] = []
     group_entries: list[GroupEntry] = []
+    marks: list[tuple[str, str]] = []
+    """The queues and keys of the notes to add to the records of workflows. Such a note is only a key."""
     locks: list[tuple[str, str]] = []
     """The queues and keys of the unique locks that jobs take back, after a redrive or a move."""
     freed: list[tuple[str, str]] = []
-    """The queues and keys of the unique locks, pending jobs and group entries to remove."""
+    """The queues and keys of the unique locks, pending jobs, group entries and marks to remove."""
     is_for_all: bool = False
     """Whether every consumer group depends on these jobs, because only one group knows of the steps that they begin."""
 
     def __bool__(self) -> bool:
         return any(msgspec.structs.astuple(self))
+
+
+class Withdrawal(msgspec.Struct, frozen=True):
+    """The end of a queued job that will never run, because it is cancelled or its ttl has passed."""
+
+    job_id: str
+    state: JobState
+    """`cancelled`, or `failed` for a job that has expired."""
+    keep: float
+    """Seconds for which the job is kept afterwards."""
+    changes: Changes
+    """What follows from that end. It is stored only if the job is withdrawn."""
 
 
 class CompletedGroup(msgspec.Struct, frozen=True):

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Protocol
 
 import msgspec
 
-from openmessaging.model.jobs.operations import JobConditions
+from openmessaging.model.jobs.operations import JobConditions, NotePage
 from openmessaging.model.jobs.types import (
     ClaimStatus,
     IntervalCount,
@@ -25,10 +25,11 @@ from openmessaging.model.jobs.types import (
     JobState,
     LimitUsage,
     TaskLimits,
+    WithdrawalStatus,
 )
 from openmessaging.model.message import Message
 from openmessaging.model.spi import SubscriptionSpec
-from openmessaging.tasks.store.changes import Changes, CompletedGroup
+from openmessaging.tasks.store.changes import Changes, CompletedGroup, Withdrawal
 
 if TYPE_CHECKING:
     from openmessaging.runtime.aio.consuming.message import ReceivedMessage
@@ -198,6 +199,28 @@ class JobStore(Protocol):
 
     async def limit_usage(self, queue: JobQueue, task: str, key: str) -> LimitUsage | None:
         """Return how much of its task's limit a key uses, or None if the task has no limit."""
+
+    async def notes(self, queue: JobQueue, subject: str, after: int = -1) -> NotePage:
+        """List up to 1,000 of a subject's notes whose offsets are greater than `after`, the oldest first.
+
+        The cost does not depend on how many notes there are. Two subjects give less: the entries of a `group:` may
+        come in any order whatever `after` is, and `workflow:watched` may have a `total` of 0.
+        """
+
+    async def expired(self, queue: JobQueue, limit: int) -> list[str]:
+        """Return the ids of up to `limit` queued jobs whose ttl has passed. A store without an index finds none."""
+
+    async def withdraw(self, queue: JobQueue, withdrawals: Sequence[Withdrawal]) -> list[WithdrawalStatus]:
+        """End up to `LIST_STEP` jobs whose messages no worker has, each together with its changes.
+
+        A job that cannot be withdrawn is left as it is if it has expired, and is otherwise cancelled as by `cancel`.
+        """
+
+    async def run_now(self, queue: JobQueue, job_id: str) -> bool:
+        """Make a delayed, postponed or retrying job due now. Returns False unless the job has a message and waits.
+
+        Raises OMSUnsupportException if the system cannot do that.
+        """
 
     async def cancel(self, queue: JobQueue, job_id: str) -> bool:
         """Cancel a job. Returns False if it is done, failed or unknown."""

@@ -19,7 +19,6 @@ from typing import Any
 from msgspec.structs import replace
 
 from openmessaging.model.jobs.call import DEFAULT_QUEUE, JOIN, Routing
-from openmessaging.model.jobs.operations import JobConditions
 from openmessaging.model.jobs.types import LOST, ClaimStatus, JobHeartbeat, JobOutcome, JobState
 from openmessaging.model.spi import Capability
 from openmessaging.runtime.aio.consuming.message import ReceivedMessage, release, settle_first
@@ -44,6 +43,7 @@ from openmessaging.tasks.worker.finisher import Finisher
 from openmessaging.tasks.worker.link import ExecutionLink
 from openmessaging.tasks.worker.report import REPORT, AttemptReport
 from openmessaging.tasks.worker.services import WorkerServices
+from openmessaging.tasks.worker.steps import revive
 from openmessaging.tasks.worker.triage import Triage
 
 
@@ -205,7 +205,7 @@ class JobAttempt:
         """Record the start of the attempt. If it must not start after all, this stops the execution."""
         services = self._services
         if job.was_redriven and (job.call.then or job.call.notes):
-            await services.outages.retry(self._revive, job)
+            await services.outages.retry(revive, services, job)
 
         was_moved = job.call.routing is Routing.MOVED
         if was_moved and await services.outages.retry(self._was_cancelled_before_move, job):
@@ -222,12 +222,6 @@ class JobAttempt:
         # A message that may run at most once is acknowledged before its task is called.
         if job.message.arrival.at_most_once and not await settle_first([job.message]):
             execution.apply_status(ClaimStatus.LOST)
-
-    async def _revive(self, job: ClaimedJob) -> None:
-        """Restore the unique lock and the later steps of a failed job that was retried by hand."""
-        workflow = self._services.workflow()
-        workflow.revive(self._queue.name, job.id, job.call)
-        await self._store.enqueue(self._queue, workflow.changes, JobConditions())
 
     async def _was_cancelled_before_move(self, job: ClaimedJob) -> bool:
         """Return whether a job was cancelled in the default queue, from which a worker has moved it here."""

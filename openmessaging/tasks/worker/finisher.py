@@ -13,21 +13,19 @@ from contextlib import suppress
 from functools import partial
 from random import SystemRandom
 
-import msgspec
 from msgspec.structs import replace
 
 from openmessaging.model.errors import OMSRuntimeException
-from openmessaging.model.jobs.call import JOIN
-from openmessaging.model.jobs.records import unique_lock_key
 from openmessaging.model.jobs.types import ENDED, TAGGED, ClaimStatus, EncodedValue, JobOutcome, JobState
 from openmessaging.runtime.listener import Refusal, reason_of
 from openmessaging.tasks.arguments.parameters import TaskResult
-from openmessaging.tasks.store.changes import Changes, StepOutcome
+from openmessaging.tasks.store.changes import Changes
 from openmessaging.tasks.worker import policy
 from openmessaging.tasks.worker.bursts import take_newest_call
 from openmessaging.tasks.worker.claimed import ClaimedJob
 from openmessaging.tasks.worker.report import AttemptReport
 from openmessaging.tasks.worker.services import WorkerServices
+from openmessaging.tasks.worker.steps import changes_after
 
 logger = logging.getLogger("openmessaging.app")
 
@@ -116,7 +114,7 @@ class Finisher:
             changes = None
 
         if changes is None:
-            changes = self._next_steps(job, outcome)
+            changes = changes_after(self._services, job, outcome, has_called_task=self.has_called_task)
         changes = await self._services.peers.address(changes)
         if not self.has_called_task:
             outcome = replace(outcome, skipped=True)
@@ -139,23 +137,3 @@ class Finisher:
             return await self._services.outages.retry(finish)
         finally:
             timer.cancel()
-
-    def _next_steps(self, job: ClaimedJob, outcome: JobOutcome) -> Changes:
-        """Return the changes that follow from an outcome: the next steps, and the locks and pending jobs to delete."""
-        has_follow_up = job.call.then or job.call.notes
-        if outcome.state not in ENDED or not has_follow_up or job.task == JOIN:
-            return Changes()
-
-        if outcome.state is JobState.DONE:
-            step_outcome = StepOutcome(outcome.state, msgspec.Raw(outcome.result.data), secrets=outcome.secrets)
-        else:
-            step_outcome = StepOutcome(outcome.state, job_id=job.id, error=outcome.error or "")
-
-        workflow = self._services.workflow()
-        workflow.follow(policy.steps_after(job), step_outcome)
-        workflow.free(self._queue.name, job.call.notes)
-
-        # A debounced job that ends without running may still hold the lock of its open burst.
-        if job.call.burst is not None and not self.has_called_task:
-            workflow.free(self._queue.name, [unique_lock_key(job.call.burst.key, job.id)])
-        return workflow.changes

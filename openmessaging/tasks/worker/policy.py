@@ -5,7 +5,6 @@ These functions only decide. They do no I/O, and get the time and random numbers
 
 from __future__ import annotations
 
-import hashlib
 import math
 from collections.abc import Iterator
 from enum import Enum, auto
@@ -20,11 +19,8 @@ from openmessaging.model.errors import (
     OMSUnsupportException,
 )
 from openmessaging.model.jobs.call import (
-    GroupStep,
-    Steps,
     TaskCall,
     due_ms_of,
-    id_prefix,
     is_parked,
     stored_ms,
     task_name_of,
@@ -145,29 +141,6 @@ def outcome_of_postponing(job: ClaimedJob, reason: str, now_ms: int) -> JobOutco
     # Each delay is as long as the wait so far, so the delays double.
     delay = min(max(waited, 1.0), MAX_POSTPONEMENT)
     return JobOutcome(JobState.WAITING, error=storable(reason), delay=delay)
-
-
-def steps_after(job: ClaimedJob) -> Steps:
-    """Return the steps that follow a job. If it was retried by hand, its failure handlers get new ids.
-
-    They may have run after its first failure, and a job whose id has ended does not run again.
-    """
-    if not job.was_redriven:
-        return job.call.then
-    return _with_new_handlers(job.call.then, f"{job.id}\n{job.redrives}")
-
-
-def _with_new_handlers(steps: Steps, seed: str) -> Steps:
-    renewed: Steps = []
-    for step in steps:
-        if is_failure_handler(step):
-            digest = hashlib.sha256(f"{seed}\n{step.id}".encode()).hexdigest()
-            renewed.append(replace(step, id=id_prefix(step.queue) + digest[:24]))
-        elif isinstance(step, GroupStep):
-            renewed.append(replace(step, members=[_with_new_handlers(member, seed) for member in step.members]))
-        else:
-            renewed.append(step)
-    return renewed
 
 
 def fallbacks_of(job: ClaimedJob) -> Iterator[ClaimedJob]:

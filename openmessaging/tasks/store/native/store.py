@@ -14,18 +14,20 @@ from msgspec.structs import replace
 from openmessaging.model import dead_letter
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.jobs.call import is_parked
-from openmessaging.model.jobs.operations import JobConditions, key_in_use
+from openmessaging.model.jobs.operations import JobConditions, NotePage, key_in_use
 from openmessaging.model.jobs.records import digest_of, unique_locks_of
 from openmessaging.model.jobs.table import (
     BlockingJobTable,
     Conflict,
     JobTable,
+    JobWithdrawal,
     JobWrites,
     MessageWrite,
     NoteWrite,
     StoredJob,
 )
 from openmessaging.model.jobs.types import (
+    EXPIRED,
     ClaimStatus,
     IntervalCount,
     Intervals,
@@ -37,6 +39,7 @@ from openmessaging.model.jobs.types import (
     JobRecord,
     JobState,
     LimitUsage,
+    WithdrawalStatus,
 )
 from openmessaging.model.message import Message, Record, body_too_large
 from openmessaging.model.spi import Capability, Driver, SubscriptionSpec
@@ -52,7 +55,7 @@ from openmessaging.tasks.store.base import (
     job_message,
     wait_for_end,
 )
-from openmessaging.tasks.store.changes import Changes, CompletedGroup
+from openmessaging.tasks.store.changes import Changes, CompletedGroup, Withdrawal
 from openmessaging.tasks.store.copies import requeued_copy
 from openmessaging.tasks.store.groups import GroupReader
 from openmessaging.tasks.store.interface import LIST_STEP, JobFilter, JobQueue, JobStore, JobSubscription
@@ -359,6 +362,37 @@ class NativeJobStore:
     async def limit_usage(self, queue: JobQueue, task: str, key: str) -> LimitUsage | None:
         """See `JobStore.limit_usage`."""
         return await self._table.limit_usage(queue.name, task, key)
+
+    @_emulated_without_rows
+    async def notes(self, queue: JobQueue, subject: str, after: int = -1) -> NotePage:
+        """See `JobStore.notes`."""
+        return await self._table.notes(queue.name, subject, after)
+
+    @_emulated_without_rows
+    async def expired(self, queue: JobQueue, limit: int) -> list[str]:
+        """See `JobStore.expired`."""
+        return await self._table.expired(queue.name, limit)
+
+    @_emulated_without_rows
+    async def withdraw(self, queue: JobQueue, withdrawals: Sequence[Withdrawal]) -> list[WithdrawalStatus]:
+        """See `JobStore.withdraw`."""
+        drafts = [writes_of(queue, each.changes, _NO_CONDITIONS) for each in withdrawals]
+        for name in {note.queue for draft in drafts for note in draft.writes.notes}:
+            await self.prepare(queue.sibling(name))
+
+        with SendHooks(self._producer._interceptors, [message for draft in drafts for message in draft.messages]):
+            requests = []
+            for each, draft in zip(withdrawals, drafts, strict=True):
+                reason = EXPIRED if each.state is JobState.FAILED else None
+                writes = draft.finish(self._driver.max_body_bytes)
+                requests.append(JobWithdrawal(each.job_id, each.state, reason, round(each.keep * 1000), writes))
+
+            return await self._table.withdraw(queue.name, queue.group_name, requests)
+
+    @_emulated_without_rows
+    async def run_now(self, queue: JobQueue, job_id: str) -> bool:
+        """See `JobStore.run_now`."""
+        return await self._table.run_now(queue.name, job_id)
 
     @_emulated_without_rows
     async def cancel(self, queue: JobQueue, job_id: str) -> bool:

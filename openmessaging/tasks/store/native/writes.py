@@ -50,7 +50,7 @@ def writes_of(queue: JobQueue, changes: Changes, conditions: JobConditions) -> D
         lock = unique_lock_key(conditions.unique_key, changes.jobs[0].id or "")
         writes.notes.append(NoteWrite(queue.name, lock, b"{}"))
 
-    for name, key in changes.locks:
+    for name, key in changes.locks + changes.marks:
         writes.notes.append(NoteWrite(name, key, b"{}"))
     for pending in changes.pending:
         writes.notes.append(NoteWrite(pending.queue, waiting_key(pending.id), _encode(pending.call), pending.task))
