@@ -12,7 +12,18 @@ from openmessaging.model.spi import Driver as ClientDriver
 from openmessaging.runtime.aio.producing.producer import Producer
 from openmessaging.server.config import Config, StoreSection
 from openmessaging.server.http import ui
-from openmessaging.server.http.api import browse, cluster, groups, job_selections, jobs, queues, search, sends, timers
+from openmessaging.server.http.api import (
+    browse,
+    cluster,
+    groups,
+    job_enqueuing,
+    job_selections,
+    jobs,
+    queues,
+    search,
+    sends,
+    timers,
+)
 from openmessaging.server.http.app import Application
 from openmessaging.server.http.protocol.request import Request
 from openmessaging.server.http.protocol.router import Route
@@ -68,11 +79,11 @@ class ClientApplication(Application):
         request.identity = Identity("local", "local", peer=request.client, everything=True)
 
     def _routes(self, has_messages: bool) -> list[Route]:
-        modules = [jobs, job_selections, queues, groups, browse, timers, cluster, ui]
+        modules = [job_enqueuing, jobs, job_selections, queues, groups, browse, timers, cluster, ui]
         if has_messages:
             modules += [search, sends]
 
         routes = [_ROOT, *(route for module in modules for route in module.ROUTES)]
         if self.is_mounted:  # A site's staff must not be able to call any task with any arguments.
-            return [route for route in routes if route.handler not in (jobs.enqueue, timers.put_schedule)]
+            return [route for route in routes if route.handler not in (job_enqueuing.enqueue, timers.put_schedule)]
         return routes

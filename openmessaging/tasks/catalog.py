@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple, Protocol, TypeVar
 
@@ -20,7 +20,6 @@ from openmessaging.model.errors import (
     error,
 )
 from openmessaging.model.formats.codec import JsonCodec
-from openmessaging.model.jobs.call import DEFAULT_QUEUE, TaskCall
 from openmessaging.model.jobs.records import STATES
 from openmessaging.model.jobs.types import (
     ENDED,
@@ -35,11 +34,8 @@ from openmessaging.model.jobs.types import (
 from openmessaging.system.attempts import Attempts, no_jitter
 from openmessaging.tasks.arguments.display import short_arguments
 from openmessaging.tasks.client import JobClient
-from openmessaging.tasks.definition import TaskRegistry
-from openmessaging.tasks.directory import TaskDirectory
 from openmessaging.tasks.job import PROGRESS, Job, decode_job, decode_value
-from openmessaging.tasks.options import KEEP_RESULTS, Options
-from openmessaging.tasks.request import request_by_name
+from openmessaging.tasks.options import KEEP_RESULTS
 from openmessaging.tasks.store.interface import JobFilter, JobQueue
 from openmessaging.tasks.store.queues import outline, require_support, stem_of
 
@@ -126,8 +122,7 @@ class Catalog:
         self.scope = scope
         self.access_point = client.access_point
         self.store = client.store
-        self._client = client
-        self._directory: TaskDirectory | None = None
+        self.client = client
 
     async def find(
         self, job_id: str, queue: str | None, group: str | None, wait: float = 0.0
@@ -143,14 +138,14 @@ class Catalog:
         searches = Attempts(wait, first=_LOOK_AGAIN, draw=no_jitter)
         while True:
             queues = await self.queues(queue, group, job_id)
-            found_in, job = await self._client.find(queues, job_id)
+            found_in, job = await self.client.find(queues, job_id)
             if found_in is None and queues != await self.queues(queue, group, job_id):
                 continue  # Its first worker has just run it.
 
             if found_in is None or job.state in ENDED or not searches.left:
                 break
             if found_in.group is not None:
-                found_in, job = await self._client.find([found_in], job_id, searches.left)
+                found_in, job = await self.client.find([found_in], job_id, searches.left)
                 break
             await searches.pause()
 
@@ -196,32 +191,15 @@ class Catalog:
         found = await _from_readable(await self.queues(queue), lambda each: store.timeline(each, intervals))
         return [count for counts in found.values() for count in counts]
 
-    async def enqueue(
-        self, queue: str, group: str | None, task: str, call: TaskCall, options: Mapping[str, Any]
-    ) -> tuple[str, bool]:
-        """Enqueue a task by its name, with options of `Task.using`. Its worker checks the arguments.
-
-        Returns the job's id, and False if that is an earlier job with its unique key. Raises as `Task.enqueue`.
-        """
-        tasks = TaskRegistry(Options(queue=(queue,)))
-        driver = await self.access_point.get_driver()
-        has_notes = driver.state_driver is not None or options.keys() & {"delay", "deliver_at", "unique", "job_id"}
-        if has_notes:  # They are kept with the workers' group.
-            tasks.group = await self._group_of(queue, group)
-
-        request = request_by_name(tasks, task, call, options)
-        holder = await self._client.enqueue(tasks, request)
-        return holder or request.steps[0].id, holder is None
-
     async def cancel(self, job_id: str, queue: str | None, group: str | None) -> bool:
         """Cancel a job, as `App.cancel_job` does. Raises `ErrorKind.BAD_ARGUMENT` if its group is not known."""
         store = await self.store()
         for candidate in await self.queues(queue, group, job_id):
             if candidate.group is None and await store.get([candidate], job_id):
-                name = await self._group_of(candidate.name, group)
+                name = await self.group_of(candidate.name, group)
                 await store.prepare(JobQueue(candidate.name, name, KEEP_RESULTS))  # Its first worker corrects that.
 
-        return await self._client.cancel(await self.queues(queue, group, job_id), job_id)
+        return await self.client.cancel(await self.queues(queue, group, job_id), job_id)
 
     async def retry(self, queue: JobQueue, job_id: str) -> bool:
         """See `JobStore.retry`."""
@@ -230,16 +208,6 @@ class Catalog:
     async def delete(self, queue: JobQueue, job_id: str) -> None:
         """See `JobStore.delete`."""
         await (await self.store()).delete(queue, job_id)
-
-    async def queue_of(self, task: str) -> str:
-        """Return the full name of the queue for a job that names none. Raises as `TaskDirectory.queue_of`."""
-        if self._directory is None:
-            self._directory = TaskDirectory(self.access_point, await self.access_point.get_driver())
-
-        if self.access_point.is_own:
-            with suppress(OMSSecurityException):  # The account of `oms dashboard` may not read the table.
-                return await self._directory.queue_of(task)
-        return self.access_point.full(DEFAULT_QUEUE)
 
     async def queues(self, queue: str | None = None, group: str | None = None, job_id: str = "") -> list[JobQueue]:
         """Return the queues with jobs, or those that may have a certain job.
@@ -272,7 +240,7 @@ class Catalog:
                     queues = [queue for queue in queues if queue.name != name or queue.group in live]
         return queues
 
-    async def _group_of(self, queue: str, group: str | None) -> str:
+    async def group_of(self, queue: str, group: str | None) -> str:
         """Return the group to write to. It is never guessed, since no worker would read a wrong one."""
         try:
             known = [each.group for each in await self.queues(queue) if each.group]
