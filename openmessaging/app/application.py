@@ -474,7 +474,7 @@ class App(Declared, Declarations):
             OMSRuntimeException: The app has stopped because it could not go on, for example after its queue was deleted
                 (`ErrorKind.UNAVAILABLE`). The errors of `start` can occur too.
         """
-        from openmessaging.app.run.restarting import RestartCheck
+        from openmessaging.app.run.supervision.restarting import RestartCheck
         from openmessaging.system.signals import StopSignals
 
         if self.eager:

@@ -153,7 +153,7 @@ def _names(options: tuple[str, ...]) -> list[str]:
 def _supervise(
     arguments: list[str], url: str | None, workers: int, reload: bool, health: tuple[str, int] | None
 ) -> int:
-    from openmessaging.app.run.supervisor import Supervisor
+    from openmessaging.app.run.supervision.supervisor import Supervisor
 
     def say(text: str) -> None:
         click.echo(f"oms run: {escape_for_terminal(text)}", err=True)
@@ -179,11 +179,11 @@ def _work(
     quiet: bool,
 ) -> int:
     from openmessaging.app.declare.selection import select
-    from openmessaging.app.run.channel import Refused, printable
     from openmessaging.app.run.debugger import BreakpointHook
     from openmessaging.app.run.pool import entry
-    from openmessaging.app.run.supervisor_channel import open_channel
-    from openmessaging.app.run.worker import attach, runs_users_code
+    from openmessaging.app.run.supervision.channel import Refused, printable
+    from openmessaging.app.run.supervision.supervisor_channel import open_channel
+    from openmessaging.app.run.supervision.worker import attach, runs_users_code
     from openmessaging.drivers.embedded.ownership import leave_to, serve_in_this_loop
     from openmessaging.model.access_point import UpgradeTime
     from openmessaging.runtime.drivers import resolve

@@ -9,7 +9,8 @@ from msgspec.structs import replace
 
 import openmessaging as oms
 from openmessaging.app.asgi import Endpoints
-from openmessaging.app.run import channel, probes, providing, restarting
+from openmessaging.app.run import providing
+from openmessaging.app.run.supervision import channel, probes, restarting
 from openmessaging.model.errors import Code, error
 from openmessaging.runtime.aio.access_point import AccessPoint
 from openmessaging.streaming.windows.job import Job
@@ -18,9 +19,9 @@ from openmessaging.tasks.worker.metrics import JobTotals
 from openmessaging.testing.servers import SYSTEMS
 from openmessaging.testing.servers.plugin import serve
 from tests.app.outbox.test_relay import Rows
+from tests.app.run.supervision.test_supervisor_channel import Above
+from tests.app.run.supervision.test_supervisor_channel import above as above
 from tests.app.run.test_stuck import Shop
-from tests.app.run.test_supervisor_channel import Above
-from tests.app.run.test_supervisor_channel import above as above
 from tests.platforms import windows_lacks
 from tests.runtime.aio.quick import QUICK
 from tests.servers import memory

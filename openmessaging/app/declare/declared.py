@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from openmessaging.app.declare.route import AppRoute
     from openmessaging.app.eager.history import JobHistory
     from openmessaging.app.outbox.relay import Relay
-    from openmessaging.app.run.channel import ToSupervisor
+    from openmessaging.app.run.supervision.channel import ToSupervisor
     from openmessaging.streaming.windows.definition import Definition as Window
 
 Lifespan = Callable[[Any], AbstractAsyncContextManager[Any]]

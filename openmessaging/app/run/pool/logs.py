@@ -12,8 +12,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from logging.handlers import QueueHandler
 
-from openmessaging.app.run.channel import printable
 from openmessaging.app.run.pool.protocol import Logged
+from openmessaging.app.run.supervision.channel import printable
 
 Settings = dict[str, tuple[int, bool, bool]]
 """For each logger, its level, whether it propagates, and whether it has handlers."""

@@ -12,7 +12,7 @@ from openmessaging.app.declare.listener import Listener
 from openmessaging.app.declare.selection import Selection
 from openmessaging.app.declare.signature import Signature, signature
 from openmessaging.app.run.pool import entry, reach
-from openmessaging.app.run.worker import runs_users_code
+from openmessaging.app.run.supervision.worker import runs_users_code
 from openmessaging.runtime.listener import Reject, Retry
 from openmessaging.system.descriptors import Descriptor
 from openmessaging.tasks.definition import TaskDefinition

@@ -20,9 +20,9 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 import msgspec
 
-from openmessaging.app.run import channel
-from openmessaging.app.run.running_calls import RunningCalls
-from openmessaging.app.run.watchdog import LAST_WORDS
+from openmessaging.app.run.supervision import channel
+from openmessaging.app.run.supervision.running_calls import RunningCalls
+from openmessaging.app.run.supervision.watchdog import LAST_WORDS
 from openmessaging.runtime.calls import Call as Context
 from openmessaging.system.fork import keep_private
 from openmessaging.system.processes import inherited_socket

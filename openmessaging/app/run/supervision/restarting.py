@@ -12,9 +12,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, NoReturn
 
-from openmessaging.app.run import channel
 from openmessaging.app.run.polling import QueuePoller
 from openmessaging.app.run.providing import OWNERS, schedule_owners
+from openmessaging.app.run.supervision import channel
 from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.runtime.state import NEEDS_RESTART, STOPPED_RECEIVING
 from openmessaging.system import supervisor

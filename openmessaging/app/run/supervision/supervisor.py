@@ -17,8 +17,8 @@ from functools import partial
 from pathlib import Path
 from time import monotonic
 
-from openmessaging.app.run import channel
-from openmessaging.app.run.supervised import POLL, Supervised
+from openmessaging.app.run.supervision import channel
+from openmessaging.app.run.supervision.supervised import POLL, Supervised
 from openmessaging.drivers.embedded.kept_stores import KeptStores
 from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.system.signals import Signals, passed_on
@@ -93,7 +93,7 @@ class Supervisor:
                 stack.enter_context(passed_on(self._pass_on))
             if self._health is not None:
                 from openmessaging.app.asgi import served
-                from openmessaging.app.run.probes import get
+                from openmessaging.app.run.supervision.probes import get
 
                 port = await stack.enter_async_context(
                     served(partial(get, self._workers, self._job_totals), *self._health)

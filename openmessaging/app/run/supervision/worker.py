@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING
 from openmessaging.app.declare.declared import Declared, runs_in_child
 from openmessaging.app.declare.listener import Listener
 from openmessaging.app.declare.selection import Selection
-from openmessaging.app.run import channel
 from openmessaging.app.run.pool import entry
-from openmessaging.app.run.supervisor_channel import UNTIMED, SupervisorChannel
+from openmessaging.app.run.supervision import channel
+from openmessaging.app.run.supervision.supervisor_channel import UNTIMED, SupervisorChannel
 from openmessaging.drivers.embedded.ownership import leave_to
 from openmessaging.runtime.drivers import resolve
 from openmessaging.tasks.definition import TaskDefinition

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from openmessaging import blocking
-from openmessaging.app.run.supervisor import Supervisor
+from openmessaging.app.run.supervision.supervisor import Supervisor
 from openmessaging.system.processes import SIGKILL
 from openmessaging.system.signals import SAME
 from tests.platforms import (

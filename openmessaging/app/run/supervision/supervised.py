@@ -15,9 +15,9 @@ from time import monotonic
 
 import msgspec
 
-from openmessaging.app.run import channel
-from openmessaging.app.run.running_calls import RunningCalls
-from openmessaging.app.run.watchdog import LAST_WORDS, Watchdog, cpu_of_threads
+from openmessaging.app.run.supervision import channel
+from openmessaging.app.run.supervision.running_calls import RunningCalls
+from openmessaging.app.run.supervision.watchdog import LAST_WORDS, Watchdog, cpu_of_threads
 from openmessaging.drivers.embedded.endpoint import client_name
 from openmessaging.system.processes import OWN_GROUP, SIGKILL, Tether, signal_group, spawn_with_socket
 from openmessaging.system.signals import BLOCKED

@@ -11,8 +11,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
-from openmessaging.app.run.channel import BEAT, Beat
-from openmessaging.app.run.running_calls import RunningCall
+from openmessaging.app.run.supervision.channel import BEAT, Beat
+from openmessaging.app.run.supervision.running_calls import RunningCall
 
 PATIENCE = 5.0
 """Seconds of a stall, or of calls that cannot be ended, before a worker is given up: the machine may just be busy."""

@@ -9,7 +9,7 @@ import msgspec
 
 from openmessaging.app.asgi import JSON, SCRAPE_SECONDS, Answer, with_process_metrics
 from openmessaging.app.run.health import Health
-from openmessaging.app.run.supervised import Supervised
+from openmessaging.app.run.supervision.supervised import Supervised
 from openmessaging.system import supervisor
 from openmessaging.tasks.worker.metrics import JobTotals
 

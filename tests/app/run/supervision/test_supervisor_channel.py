@@ -11,10 +11,10 @@ import pytest
 
 import openmessaging as oms
 from openmessaging.app.declare.selection import select
-from openmessaging.app.run import channel
-from openmessaging.app.run.running_calls import RunningCalls
-from openmessaging.app.run.supervisor_channel import SupervisorChannel
-from openmessaging.app.run.worker import attach, runs_users_code
+from openmessaging.app.run.supervision import channel
+from openmessaging.app.run.supervision.running_calls import RunningCalls
+from openmessaging.app.run.supervision.supervisor_channel import SupervisorChannel
+from openmessaging.app.run.supervision.worker import attach, runs_users_code
 from openmessaging.drivers.embedded import ownership
 from openmessaging.system.signals import Signals, stop_once
 from tests.waiting import PATIENCE, until, until_async

@@ -7,9 +7,9 @@ import threading
 
 import pytest
 
-from openmessaging.app.run.channel import Beat
-from openmessaging.app.run.running_calls import SLOTS, RunningCall, RunningCalls
-from openmessaging.app.run.watchdog import PATIENCE, Watchdog, cpu_of_threads
+from openmessaging.app.run.supervision.channel import Beat
+from openmessaging.app.run.supervision.running_calls import SLOTS, RunningCall, RunningCalls
+from openmessaging.app.run.supervision.watchdog import PATIENCE, Watchdog, cpu_of_threads
 
 CALLS = [RunningCall(0, 20.0, 100, "short"), RunningCall(1, 200.0, 101, "long")]
 
