@@ -14,6 +14,7 @@ from openmessaging.drivers.redis.jobs.scripts import Script
 from openmessaging.model.jobs.call import TASK
 from openmessaging.model.jobs.records import PROPERTY
 from openmessaging.model.jobs.table import LeaseAction, NoteWrite, RecordWrite
+from openmessaging.model.jobs.types import JobState
 
 COPY = "job.copy"
 """The property of a note or a record that was applied to the rows before it was appended to its queue."""
@@ -49,6 +50,8 @@ class Lease(msgspec.Struct, omit_defaults=True, gc=False):
     is_moving: bool = False
     """Whether a plan holds it, in place of the consumer."""
     is_skipped: bool = False
+    returnable_until: int | None = None
+    """If it is skipped, its turn goes back to the queue's rate, unless a turn after this time in ms was taken."""
 
 
 class FailedJob(msgspec.Struct, omit_defaults=True):
@@ -59,6 +62,15 @@ class FailedJob(msgspec.Struct, omit_defaults=True):
     stale_holder: str | None = None
     """A consumer that has the letter without a lease."""
     forgets: bool = False
+
+
+class WithdrawnJob(msgspec.Struct, omit_defaults=True):
+    """A job that a change ends, if it has a message that no worker holds."""
+
+    job_id: str
+    state: JobState
+    keep_ms: int
+    error: str | None = None
 
 
 class Change(msgspec.Struct):
@@ -78,6 +90,7 @@ class Change(msgspec.Struct):
     """Replaces the call of the job that holds the unique key."""
     checkpoint: bytes = b""
     """Replaces the checkpoint of the leased job."""
+    withdrawal: WithdrawnJob | None = None
 
 
 class Plan(msgspec.Struct):
@@ -134,7 +147,7 @@ class _CallBuilder:
 
     def _change(self, change: Change) -> dict[str, Any]:
         encoded: dict[str, Any] = {"writes": [self._write(write) for write in change.writes]}
-        for name in ("lease", "failed", "unique_key", "once"):
+        for name in ("lease", "failed", "withdrawal", "unique_key", "once"):
             if value := getattr(change, name):
                 encoded[name] = value
 
@@ -148,6 +161,8 @@ class _CallBuilder:
             encoded["id_queues"] = [self._number(queue) for queue in change.id_queues]
         if change.ids or change.unique_key or change.failed:
             self._request["has_conditions"] = True
+        if change.withdrawal:
+            self._request["has_withdrawals"] = True
 
         if change.plan is not None:
             encoded["plan_id"] = change.plan.id

@@ -55,6 +55,8 @@ class Receipt(msgspec.Struct, eq=False, gc=False):
     partition: int
     entry: str
     attempt: int
+    returnable_until: int | None = None
+    """See `Lease.returnable_until`."""
 
 
 class RedisJobSource:
@@ -153,14 +155,14 @@ class RedisJobSource:
         if reply is None:
             return None
 
-        entries, wait_ms, cursors, is_paused, plans = reply
+        entries, wait_ms, cursors, is_paused, plans, returnable_until = reply
         self._arrivals.expect(await self._runner.layout(self._queue), wait_ms, cursors, bool(is_paused))
         if plans and ("plans" not in self._tasks or self._tasks["plans"].done()):
             self._tasks["plans"] = detach("redis-job-plans", self._carry_out(plans))
 
         jobs = []
         for partition, entry, attempt, is_cancelled, fields in entries:
-            receipt = Receipt(self, partition, entry.decode(), attempt)
+            receipt = Receipt(self, partition, entry.decode(), attempt, returnable_until)
             self._held[partition, receipt.entry] = receipt
             jobs.append(LeasedJob(from_entry(entry, fields), partition, attempt, bool(is_cancelled), receipt))
         return jobs
@@ -202,6 +204,7 @@ class RedisJobSource:
             lease.entry = receipt.entry
             lease.attempt = receipt.attempt
             lease.is_skipped = update.skipped
+            lease.returnable_until = receipt.returnable_until
 
         if update.writes is None:
             return Change(lease=lease, checkpoint=update.checkpoint)

@@ -17,7 +17,7 @@ from openmessaging.drivers.redis.codec import from_entry
 from openmessaging.drivers.redis.connection import Connection
 from openmessaging.drivers.redis.jobs import scripts
 from openmessaging.drivers.redis.jobs.appender import Append, Appender
-from openmessaging.drivers.redis.jobs.changes import Change, FailedJob, Write
+from openmessaging.drivers.redis.jobs.changes import Change, FailedJob, WithdrawnJob, Write
 from openmessaging.drivers.redis.jobs.commands import QueueCommands
 from openmessaging.drivers.redis.jobs.endings import Endings
 from openmessaging.drivers.redis.jobs.importer import LOOK_AGAIN, Importer
@@ -28,19 +28,21 @@ from openmessaging.drivers.redis.jobs.signals import POLL_INTERVAL, wait_for_eve
 from openmessaging.drivers.redis.jobs.source import Receipt, RedisJobSource
 from openmessaging.drivers.redis.jobs.writer import Writer
 from openmessaging.model.errors import Code, OMSRuntimeException, OMSSecurityException, error
-from openmessaging.model.jobs.operations import JobConditions
+from openmessaging.model.jobs.operations import JobConditions, NotePage
 from openmessaging.model.jobs.records import STATES
-from openmessaging.model.jobs.table import Adoption, Conflict, HeldJob, JobWrites, StoredJob
+from openmessaging.model.jobs.table import Adoption, Conflict, HeldJob, JobWithdrawal, JobWrites, StoredJob
 from openmessaging.model.jobs.types import (
     ENDED,
     LISTED_CALL_BYTES,
     LISTED_PROGRESS_BYTES,
     AttemptRecord,
+    ClaimStatus,
     IntervalCount,
     Intervals,
     JobCount,
     JobState,
     LimitUsage,
+    WithdrawalStatus,
 )
 from openmessaging.model.message import Record
 from openmessaging.model.spi import SubscriptionSpec
@@ -51,6 +53,8 @@ if TYPE_CHECKING:
 _SENDERS_LOOK_AGAIN = 30.0
 """As `LOOK_AGAIN`, for enqueuing, which should take one round trip."""
 
+_LISTED_NOTES = 1_000
+_AFTER_ALL_NOTES = 2**53
 _NO_CONDITIONS = JobConditions()
 
 _read_job = msgspec.json.Decoder(StoredJob).decode
@@ -308,7 +312,40 @@ class RedisJobTable:
             return None
         return {f"{subject}/{_text(entry)}": body for _, entry, body in sorted(entries)}
 
-    # ---- changing one job --------------------------------------------------------------------------------------------
+    async def notes(self, queue: str, subject: str, after: int) -> NotePage:
+        """See `JobTable.notes`."""
+        kind, _, name = subject.partition(":")
+        request = {"kind": kind, "subject": name, "after": str(after), "is_total_only": after >= _AFTER_ALL_NOTES}
+        total, flat = await self._importer.ask(scripts.NOTES, queue, limit=_LISTED_NOTES, **request)
+
+        notes = sorted(zip(map(int, flat[1::2]), flat[::2], strict=True))
+        return NotePage({f"{subject}/{_text(note)}": offset for offset, note in notes}, total)
+
+    async def expired(self, queue: str, limit: int) -> list[str]:
+        """See `JobTable.expired`."""
+        return [_text(job_id) for job_id in await self._importer.ask(scripts.EXPIRED, queue, limit=limit)]
+
+    # ---- changing jobs without a lease -------------------------------------------------------------------------------
+
+    async def withdraw(self, queue: str, group: str, withdrawals: Sequence[JobWithdrawal]) -> list[WithdrawalStatus]:
+        """See `JobTable.withdraw`. While clients that emulate use the queue, every job is left to the workers."""
+        if not withdrawals:
+            return []
+
+        await self._importer.is_shared(queue)
+        router = Router(self._runner, self._importer, queue, group, LOOK_AGAIN)
+        changes = []
+        for each in withdrawals:
+            job = WithdrawnJob(each.job_id, each.state, each.keep_ms, each.error)
+            changes.append(Change(await router.route(each.writes), withdrawal=job))
+
+        answers = await self._writer.store(scripts.WITHDRAW, queue, changes)
+        await self._writer.trim_later(queue)
+        return [_withdrawal_status(status) for (status,) in answers]
+
+    async def run_now(self, queue: str, job_id: str) -> bool:
+        """See `JobTable.run_now`."""
+        return bool(await self._importer.ask(scripts.HASTEN, queue, job_id=job_id))
 
     async def cancel(self, queue: str, job_id: str) -> bool:
         """See `JobTable.cancel`."""
@@ -404,6 +441,12 @@ def _conflict_of(answer: list[str]) -> Conflict | None:
 
     _, job_id, *state = answer
     return Conflict(job_id, *map(JobState, state))
+
+
+def _withdrawal_status(answer: str) -> WithdrawalStatus:
+    if answer == ClaimStatus.HELD:
+        return WithdrawalStatus.WITHDRAWN
+    return WithdrawalStatus(answer)
 
 
 def _held_by_redrive(job_id: str) -> OMSRuntimeException:

@@ -2,7 +2,8 @@
 --
 -- Returns nil if the group is missing, and `undeclared` if the worker's limits are.
 -- Otherwise: the jobs; the ms until there may be more (-1 if only a new entry or a signal can bring any); the ids after
--- which to wait for those; whether the group is paused; and overdue plans.
+-- which to wait for those; whether the group is paused; overdue plans; and under a rate, the latest turn after which
+-- the turns of these jobs can still be given back.
 
 local PLAN_MS = 5000 -- the time in which a client should have carried out its plan
 
@@ -127,7 +128,9 @@ return run(function(queue)
   end
 
   if #jobs > 0 then wake_at(Lease.begin(queue)) end
+  local returnable_until = false
   if #jobs > 0 and interval then
+    returnable_until = math.ceil(turn + request.burst_ms)
     call('HSET', queue.groups, group .. '/turn', string.format('%.3f', turn + (#jobs - 1) * interval))
     turn = turn + #jobs * interval
   end
@@ -142,5 +145,5 @@ return run(function(queue)
 
   local wait = next_time == math.huge and -1 or math.max(math.ceil(next_time - now), 0)
   local cursors = wait == 0 and {} or cursors_of(queue, not (paused or may_have_more))
-  return {jobs, wait, cursors, paused and 1 or 0, plans}
+  return {jobs, wait, cursors, paused and 1 or 0, plans, returnable_until}
 end)

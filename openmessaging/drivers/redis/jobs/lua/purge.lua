@@ -25,7 +25,9 @@ return run(function(queue)
     end
   end
 
-  for _, kind in ipairs({'timers', 'delayed', 'locks', 'plans', 'plan-times'}) do unlink(Queue.key(queue, kind)) end
+  for _, kind in ipairs({'timers', 'delayed', 'deadlines', 'locks', 'plans', 'plan-times'}) do
+    unlink(Queue.key(queue, kind))
+  end
   Queue.set(queue, 'next_due', nil)
   Queue.set(queue, 'purges', queue.state.purges + 1)
   if queue.state.limited then Place.rebuild(queue) end

@@ -2,11 +2,12 @@
 --
 -- Returns the position at which to go on, or nil at the end. With `rewinds`, the stream is indexed again.
 
+-- The marks of workflows are listed among the groups.
 local function delete_purged_groups(queue)
   local groups = Queue.key(queue, 'groups')
   local purged = call('ZRANGE', groups, '-inf', queue.state.purges - 1, 'BYSCORE', 'LIMIT', 0, STEP)
   for _, key in ipairs(purged) do
-    call('DEL', key)
+    unlink(key)
     call('ZREM', groups, key)
   end
   return #purged < STEP

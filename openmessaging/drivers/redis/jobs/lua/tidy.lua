@@ -5,14 +5,6 @@
 
 local IDLE_CONSUMER_MS = 60000
 
--- Redis cannot tell a group's lag once its last delivered entry is deleted, so that one is needed too.
-local function is_needed(stream, groups, id)
-  for _, group in ipairs(groups) do
-    if not is_before(id, group[8]) or Stream.holder(stream, group[2], id) then return true end
-  end
-  return false
-end
-
 local function delete_finished(stream, partition, ids, kept)
   local first = call('XRANGE', stream, '-', '+', 'COUNT', 1)[1]
   if not first then return end
@@ -20,7 +12,7 @@ local function delete_finished(stream, partition, ids, kept)
   local groups = call('XINFO', 'GROUPS', stream)
   for _, id in ipairs(ids) do
     local was_trimmed = is_before(id, first[1])
-    if not was_trimmed and is_needed(stream, groups, id) then
+    if not was_trimmed and Stream.is_needed(stream, groups, id) then
       kept[#kept + 1] = {partition - 1, id}
     elseif not was_trimmed then
       call('XDEL', stream, id)
@@ -40,7 +32,7 @@ end
 return run(function(queue)
   if not Feed.catch_up(queue, {}) or not Index.prune(queue) then return AGAIN end
 
-  local deletes = to_object(call('HGET', queue.config, queue.name)).retention == 'consumed'
+  local deletes = Queue.deletes_consumed(queue)
   local kept = {}
   for partition, stream in ipairs(queue.streams) do
     if deletes then delete_finished(stream, partition, request.finished[partition] or {}, kept) end

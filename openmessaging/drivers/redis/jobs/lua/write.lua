@@ -52,6 +52,7 @@ local function debounce(queue, change, holder)
   job.row.has_newest_call = true
   job.row.due = to_count(to_object(newest_call).due_ms)
   Job.set_field(job, 'call', newest_call)
+  Job.set_deadline(queue, job, deadline_of(to_object(newest_call), job.row.enqueued or now))
   Job.save(queue, job)
   return {'conflict', holder}
 end
@@ -59,6 +60,7 @@ end
 local function refusal_of(queue, change)
   local lease = change.lease
   if lease and lease.entry and not holds_lease(queue, lease) then return {'lost'} end
+  if change.withdrawal then return Withdrawal.refusal(queue, change.withdrawal) end
 
   local refusal = change.failed and letter_refusal(queue, change.failed) or id_conflict(change)
   if refusal then return refusal end
@@ -169,12 +171,23 @@ local function redeliver(queue, lease)
   return hand_over(queue, lease, ready_list(RELEASED, 'retry'))
 end
 
+-- Gives a claim's turn back to the queue's rate. Once later turns are taken, that would let their jobs start too closely.
+local function return_turn(queue, lease)
+  local field = lease.group .. '/turn'
+  local rate, last = unpack(call('HMGET', queue.groups, lease.group .. '/rate', field))
+  if not rate or not last or tonumber(last) > lease.returnable_until then return end
+
+  call('HSET', queue.groups, field, string.format('%.3f', last - 1000 / rate))
+  queue.wakes_workers = true
+end
+
 -- Returns false if the message was trimmed, so that it can be neither kept nor delivered again.
 local function settle(queue, lease, is_planned)
   if lease.action == 'renew' and hand_over(queue, lease, lease.consumer) then return true end
 
   Place.free(queue, lease.partition + 1, lease.entry, lease.is_skipped)
   if lease.action == 'renew' then return false end
+  if lease.is_skipped and lease.returnable_until and not lease.is_moving then return_turn(queue, lease) end
   if is_planned then return hand_over(queue, lease, MOVING) end -- The plan's last step settles it.
   if lease.action == 'redeliver' then return redeliver(queue, lease) end
 
@@ -196,6 +209,7 @@ local function apply(queue, change)
   local lease = change.lease
   if lease and lease.entry and not settle(queue, lease, change.plan) then return {'lost'} end
 
+  if change.withdrawal then Withdrawal.apply(queue, change.withdrawal) end
   if change.failed then take_failed(queue, change.failed) end
   if change.plan then store_plan(queue, change) end
   for _, write in ipairs(change.writes) do store(write) end
@@ -224,6 +238,8 @@ return run(function(home)
       if not Feed.catch_up(queue) and must_be_current then return AGAIN end
     end
   end
+
+  if request.has_withdrawals and not Withdrawal.prepare(home, request.changes) then return AGAIN end
 
   local answers = {}
   for at, change in ipairs(request.changes) do answers[at] = apply(home, change) end

@@ -69,14 +69,23 @@ function Stream.delivered(stream, group)
   end
 end
 
--- Returns the consumer that holds an entry and the number of its deliveries, or nil.
+-- Returns the consumer that holds an entry, the number of its deliveries and the ms since the last, or nil.
 function Stream.holder(stream, group, id)
   local pending = redis.pcall('XPENDING', stream, group, id, id, 1)[1]
-  if pending then return pending[2], pending[4] end
+  if pending then return pending[2], pending[4], pending[3] end
 end
 
 function Stream.is_settled(stream, group, id, delivered)
   return delivered ~= nil and not is_before(delivered, id) and not Stream.holder(stream, group, id)
+end
+
+-- Returns whether any of `groups`, which is a reply to XINFO, needs an entry.
+-- Redis cannot tell a group's lag once its last delivered entry is deleted, so that one is needed too.
+function Stream.is_needed(stream, groups, id)
+  for _, group in ipairs(groups) do
+    if not is_before(id, group[8]) or Stream.holder(stream, group[2], id) then return true end
+  end
+  return false
 end
 
 -- Returns the fields of an entry that a group has yet to settle, or nil.

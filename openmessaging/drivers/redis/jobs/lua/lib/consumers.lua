@@ -14,6 +14,11 @@ local function priority_of_list(consumer)
   return tonumber(string.match(consumer, '^oms%-0%-ready%-(%d+)'))
 end
 
+-- Returns whether a consumer only keeps entries until a worker takes them.
+local function is_parking(consumer)
+  return consumer == WAITING or consumer == IN_LANES or priority_of_list(consumer) ~= nil
+end
+
 local function is_worker(consumer)
   local kind = string.match(consumer, '^oms%-%d+%-(%a+)%-%x+$')
   return kind == 'job' or kind == 'grace'

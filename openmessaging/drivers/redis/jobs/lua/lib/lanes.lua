@@ -15,6 +15,11 @@ local function member_prefix(lane, priority)
   return lane .. '\n' .. string.format('%x', priority)
 end
 
+local function member_of(lane, priority, partition_number, id)
+  local ms, sequence = string.match(id, '(%d+)-(%d+)')
+  return member_prefix(lane, priority) .. sortable(ms) .. sortable(sequence) .. ' ' .. partition_number
+end
+
 -- Returns the first job of a lane that has at least this priority, or nil.
 local function first_waiting(queue, lane, least_priority)
   local from, to = '[' .. member_prefix(lane, least_priority), '(' .. member_prefix(lane, MAX_PRIORITY + 1)
@@ -94,12 +99,18 @@ function Lane.add(queue, lane, priority, partition_number, id, deliveries)
   if not Stream.hand_over(stream, queue.state.group, id, IN_LANES, deliveries) then return false end
 
   local is_first = not has_priority(queue, lane, priority)
-  local ms, sequence = string.match(id, '(%d+)-(%d+)')
-  local member = member_prefix(lane, priority) .. sortable(ms) .. sortable(sequence) .. ' ' .. partition_number
-  call('ZADD', Queue.key(queue, 'lanes'), 0, member)
+  call('ZADD', Queue.key(queue, 'lanes'), 0, member_of(lane, priority, partition_number, id))
 
   if is_first then Lane.refresh(queue, lane) end
   return true
+end
+
+-- Takes an entry out of a lane, if it is there.
+function Lane.remove(queue, lane, priority, partition_number, id)
+  if call('ZREM', Queue.key(queue, 'lanes'), member_of(lane, priority, partition_number, id)) == 0 then return end
+
+  if not has_priority(queue, lane, priority) then leave_round(queue, lane, priority) end
+  if not first_waiting(queue, lane, 1) then set_timer(queue, lane, nil) end
 end
 
 -- Removes and returns the job whose turn it is in a round. Another client may have taken or trimmed its entry.

@@ -4,6 +4,7 @@
 
 local DEFAULT_PRIORITY = 5
 local MAX_PRIORITY = 10
+local WITHDRAWN_FOR = 'job.withdrawn-for' -- the group that drops a delayed message, which only other groups still need
 
 local Message = {}
 
@@ -32,6 +33,9 @@ function Message.read(queue, flat, partition, id)
     redrives = (to_count(fields['dead-letter.redrives']) or 0) + (to_count(fields['task.requeues']) or 0),
   }
 
+  message.is_withdrawn = fields[WITHDRAWN_FOR] ~= nil and fields[WITHDRAWN_FOR] == queue.state.owner
+  if message.is_withdrawn then return message end
+
   local only_for = fields['dead-letter.redriven-to'] == queue.name and fields['dead-letter.redriven-for']
   local is_for_another = only_for and only_for ~= (queue.state.owner or only_for)
   if not message.task or message.task == 'oms.join' or is_for_another then return message end
@@ -44,6 +48,15 @@ end
 
 function Message.is_early(message)
   return message.due ~= nil and message.due > now
+end
+
+-- Returns the time at which a job's ttl passes, or nil. See `has_expired` in `tasks/worker/policy.py`.
+function Message.deadline(job, message)
+  local fields = message.fields
+  local body = job.row.has_newest_call and Job.call(job) or fields.body or ''
+  if not string.find(body, '"ttl"', 1, true) or fields['dead-letter.redrives'] then return nil end
+
+  return deadline_of(to_object(body), message.born + (to_count(fields['oms-delayTime']) or 0))
 end
 
 -- Loads the job of a stored call, and lets it wait unless its row is ahead of that call. Returns it unsaved.
@@ -63,7 +76,7 @@ function Message.job(queue, message, at)
   if is_new or (row.held == 'step' and not was_noted_with_its_delay) then row.enqueued = message.born end
 
   row.task, row.redrives, row.attempt = message.task, message.redrives, 0
-  row.started, row.error, row.letter = nil, nil, nil
+  row.started, row.error, row.letter, row.is_hastened = nil, nil, nil, nil
   Record.set_value(job)
   if not is_new then Job.keep_call(job, message) end
   return job
@@ -76,13 +89,14 @@ end
 -- Takes note of an entry of the queue's own stream.
 function Message.index(queue, message, stream, id, at)
   local may_overtake = message.priority ~= DEFAULT_PRIORITY or Queue.is_limited(queue, message.task)
-  if may_overtake then Queue.sort_until(queue, stream, id) end
+  if may_overtake or message.is_withdrawn then Queue.sort_until(queue, stream, id) end
   if not message.job_id then return end
 
   local job = Message.job(queue, message, at)
   if not is_current(job.row, message) then return end
 
   Job.place(job.row, stream, id)
+  Job.set_deadline(queue, job, Message.deadline(job, message))
   job.row.earlier_attempts = message.attempts or job.row.earlier_attempts
   Job.save(queue, job)
 end
@@ -137,7 +151,8 @@ local function hold(queue, message, flat, partition)
   if not is_current(job.row, message) then return end
 
   Job.place(job.row, nil, nil, 'delay')
-  job.row.earlier_attempts = message.attempts
+  Job.set_deadline(queue, job, Message.deadline(job, message))
+  job.row.timer, job.row.earlier_attempts = number, message.attempts
   Job.keep_call(job, message)
   Job.save(queue, job)
 end
@@ -151,21 +166,39 @@ function Message.store(queue, write, flat)
   store(queue, message, flat, write.partition or 0)
 end
 
+-- Returns the fields and the partition of a job's delayed message, or nil. A row of 0.5.0 does not know its timer.
+function Message.delayed(queue, row)
+  local packed = row.held == 'delay' and row.timer and call('HGET', Queue.key(queue, 'delayed'), row.timer)
+  if not packed then return nil end
+
+  local partition, flat = cmsgpack.unpack(packed)
+  return flat, partition
+end
+
+function Message.drop_delayed(queue, number)
+  call('HDEL', Queue.key(queue, 'delayed'), number)
+  call('ZREM', Queue.key(queue, 'timers'), number)
+end
+
+-- Appends a delayed message to its stream.
+function Message.release(queue, number)
+  local partition, flat = cmsgpack.unpack(call('HGET', Queue.key(queue, 'delayed'), number))
+  Message.drop_delayed(queue, number)
+
+  local message = Message.read(queue, flat)
+  for at = 1, Message.is_early(message) and #flat or 0, 2 do -- It is run now, or the sender's clock was ahead of ours.
+    if flat[at] == 'oms-delayTime' then flat[at + 1] = '0' end
+  end
+  append(queue, message, flat, partition)
+end
+
 -- Appends the delayed messages whose time has come.
 function Message.release_due(queue)
   if now < (queue.state.next_due or math.huge) then return end
 
-  local delayed, timers = Queue.key(queue, 'delayed'), Queue.key(queue, 'timers')
+  local timers = Queue.key(queue, 'timers')
   for _, number in ipairs(call('ZRANGE', timers, '-inf', now, 'BYSCORE', 'LIMIT', 0, STEP)) do
-    local partition, flat = cmsgpack.unpack(call('HGET', delayed, number))
-    call('HDEL', delayed, number)
-    call('ZREM', timers, number)
-
-    local message = Message.read(queue, flat)
-    for at = 1, Message.is_early(message) and #flat or 0, 2 do -- The sender's clock was ahead of ours.
-      if flat[at] == 'oms-delayTime' then flat[at + 1] = '0' end
-    end
-    append(queue, message, flat, partition)
+    Message.release(queue, number)
   end
   Queue.set(queue, 'next_due', tonumber(call('ZRANGE', timers, 0, 0, 'WITHSCORES')[2]))
 end

@@ -1,4 +1,5 @@
--- Applies notes: pending steps, unique locks and the entries of groups. An empty body deletes a note.
+-- Applies notes: pending steps, unique locks, the entries of groups and the marks of workflows.
+-- An empty body deletes a note.
 
 local LOCK_MS = 10000 -- how long a lock holds without its job
 
@@ -33,6 +34,14 @@ local function lock_of(queue, digest)
   return job_id, tonumber(taken)
 end
 
+-- Returns the time at which the ttl of a decoded call passes, or nil. `due` counts if the call has no due time.
+local function deadline_of(options, due)
+  if type(options.ttl) ~= 'number' then return nil end
+
+  local own_due = to_count(options.due_ms) or 0
+  return (own_due > 0 and own_due or due) + options.ttl * 1000
+end
+
 local function first_start(job)
   if not job.row.has_attempts then return job.row.started end
   return cjson.decode(call('HGET', job.key, 'attempts'))[1].started_ms
@@ -57,9 +66,7 @@ local function is_too_late(job, taken, at)
     start = math.max(at, row.since + (row.delay or 0))
   end
 
-  local due = to_count(options.due_ms) or 0
-  if due == 0 then due = row.due or row.enqueued or at end
-  return start >= due + options.ttl * 1000
+  return start >= deadline_of(options, row.due or row.enqueued or at)
 end
 
 -- Returns the id of the job that holds a unique key at a time, or nil.
@@ -127,6 +134,31 @@ local function delete_group_entry(queue, key, name)
   end
 end
 
+-- Returns whether the key of a group or of marks is from before a purge, and only waits for sweep.lua.
+function Note.was_purged(queue, key)
+  local purges = tonumber(call('ZSCORE', Queue.key(queue, 'groups'), key))
+  return purges ~= nil and purges < queue.state.purges
+end
+
+-- The marks of a subject are a sorted set. Their offsets are counted for the whole queue, so they never go back.
+local function add_mark(queue, key, name)
+  if queue.last_marked ~= key then
+    if Note.was_purged(queue, key) then unlink(key) end
+    call('ZADD', Queue.key(queue, 'groups'), queue.state.purges, key)
+    queue.last_marked = key
+  end
+
+  Queue.set(queue, 'marks', (queue.state.marks or 0) + 1)
+  call('ZADD', key, 'NX', queue.state.marks, name)
+end
+
+local function delete_mark(queue, key, name)
+  if call('ZREM', key, name) == 0 or call('EXISTS', key) == 1 then return end
+
+  call('ZREM', Queue.key(queue, 'groups'), key)
+  queue.last_marked = nil
+end
+
 function Note.apply(queue, fields, at)
   local kind, subject, name = string.match(fields.key or '', '^(%a+):(.*)/(.-)$')
   if not kind or not fields.body then return end
@@ -138,5 +170,8 @@ function Note.apply(queue, fields, at)
   elseif kind == 'group' and (name == 'plan' or string.find(name, '^%d')) then
     local change = fields.body == '' and delete_group_entry or add_group_entry
     change(queue, Queue.item_key(queue, 'group', subject), name, fields.body)
+  elseif kind == 'workflow' then
+    local change = fields.body == '' and delete_mark or add_mark
+    change(queue, Queue.item_key(queue, 'marks', subject), name)
   end
 end

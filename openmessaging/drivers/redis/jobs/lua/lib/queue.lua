@@ -41,6 +41,11 @@ function Queue.has_group(queue)
   return queue.streams[1] ~= nil and Stream.delivered(queue.streams[1], queue.state.group) ~= nil
 end
 
+function Queue.deletes_consumed(queue)
+  queue.settings = queue.settings or to_object(call('HGET', queue.config, queue.name))
+  return queue.settings.retention == 'consumed'
+end
+
 function Queue.is_limited(queue, task)
   return queue.state.limited ~= nil and queue.state.limited[task] == true
 end

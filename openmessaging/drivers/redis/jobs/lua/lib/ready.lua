@@ -61,11 +61,20 @@ function Ready.add_due_retries(queue, partition)
   partition.next_retry = tonumber(call('ZRANGE', retries, 0, 0, 'WITHSCORES')[2])
 end
 
--- Returns the message of a pending entry. If a plain send has delayed it, this lets it wait and returns nil.
+local function is_hastened(queue, message)
+  local row = message.job_id and Job.load(queue, message.job_id).row
+  return row and row.is_hastened
+end
+
+-- Returns the message of a pending entry, or nil after dropping a withdrawn one or letting a delayed one wait.
 function Ready.due_message(queue, partition, entry)
   local id = entry[1]
   local message = Message.read(queue, entry[2], partition.number, id)
-  if not Message.is_early(message) then return message end
+  if message.is_withdrawn then
+    call('XACK', partition.stream, request.group, id)
+    return nil
+  end
+  if not Message.is_early(message) or is_hastened(queue, message) then return message end
 
   Stream.hand_over(partition.stream, request.group, id, WAITING, 0)
   call('ZADD', Stream.retry_set(partition.stream, request.group), message.due, id)

@@ -107,6 +107,23 @@ function Record.set_checkpoint(queue, job_id, checkpoint)
   Job.save(queue, job)
 end
 
+local function drop_checkpoint(job)
+  if job.row.has_checkpoint then call('HDEL', job.key, 'checkpoint') end
+  job.row.has_checkpoint = nil
+end
+
+-- Ends a job that no worker has, and keeps it for `lasts` ms. Leaves it unsaved.
+function Record.withdraw(job, state, reason, lasts)
+  close_attempt(job, {})
+  drop_checkpoint(job)
+  Record.set_value(job)
+
+  local row = job.row
+  row.state, row.since, row.error, row.lasts = state, now, reason, math.min(lasts, FOREVER)
+  row.is_cancelling, row.delay = nil, nil
+  Job.place(row)
+end
+
 local function apply_outcome(job, report, body, at)
   local row = job.row
   local is_same_attempt = row.redrives == report.redrives and row.attempt == report.attempt
@@ -133,11 +150,7 @@ local function apply_outcome(job, report, body, at)
   Record.set_value(job, report.state == 'done' and report.body or nil, body)
   if type(report.secrets) == 'table' then Job.set_field(job, 'secrets', cmsgpack.pack(report.secrets)) end
   if ENDED[report.state] then Job.place(row) end
-
-  if row.has_checkpoint and not may_resume(row) then
-    call('HDEL', job.key, 'checkpoint')
-    row.has_checkpoint = nil
-  end
+  if not may_resume(row) then drop_checkpoint(job) end
 end
 
 local function counts(row, report)

@@ -100,7 +100,17 @@ end
 -- Notes where a job's message is. Without arguments, it has none any more.
 function Job.place(row, stream, entry, held)
   row.stream, row.entry, row.held = stream, entry, held
-  row.reader, row.missed = nil, nil
+  row.reader, row.missed, row.timer = nil, nil, nil
+end
+
+-- Notes the time at which a job's ttl passes. Without `deadline`, it never does.
+function Job.set_deadline(queue, job, deadline)
+  if deadline then
+    call('ZADD', Queue.key(queue, 'deadlines'), deadline, job.id)
+  elseif job.row.has_deadline then
+    call('ZREM', Queue.key(queue, 'deadlines'), job.id)
+  end
+  job.row.has_deadline = deadline and true or nil
 end
 
 -- Frees one of a job's unique keys, or all of them without `digest`.
@@ -120,6 +130,7 @@ end
 
 function Job.delete(queue, job)
   wake_waiters(queue, job)
+  Job.set_deadline(queue, job, nil)
   remove_from_index(queue, job)
   call('DEL', job.key)
   job.row, job.index, job.expires, job.fields = nil, nil, nil, {}
@@ -136,7 +147,11 @@ function Job.save(queue, job)
     add_to_index(queue, index, member, lasts)
   end
 
-  if ENDED[row.state] then wake_waiters(queue, job) end
+  if ENDED[row.state] then
+    wake_waiters(queue, job)
+    Job.set_deadline(queue, job, nil)
+  end
+
   call('HSET', job.key, 'row', cmsgpack.pack(row), unpack(job.fields))
   if lasts then
     expire(job.key, row.since + lasts - now)
