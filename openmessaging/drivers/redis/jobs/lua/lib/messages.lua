@@ -76,7 +76,8 @@ function Message.job(queue, message, at)
   if is_new or (row.held == 'step' and not was_noted_with_its_delay) then row.enqueued = message.born end
 
   row.task, row.redrives, row.attempt = message.task, message.redrives, 0
-  row.started, row.error, row.letter, row.is_hastened = nil, nil, nil, nil
+  row.started, row.error, row.letter = nil, nil, nil
+  row.delay, row.is_hastened = nil, nil
   Record.set_value(job)
   if not is_new then Job.keep_call(job, message) end
   return job

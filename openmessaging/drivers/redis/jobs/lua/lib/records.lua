@@ -1,6 +1,7 @@
 -- Applies records and dead letters to rows, by the rules of spec/job-table.md.
 
 local KEPT_ATTEMPTS = 21 -- the first and the latest 20
+local INTERRUPTED = 'its worker was shut down before it ended' -- as in model/jobs/types.py
 local FOREVER = 36500 * DAY
 local LETTER_LAG = 60000 -- the ms for which a failed job's row waits for its dead letter to be read from another slot
 local STATES = {waiting = true, running = true, retrying = true, done = true, failed = true, cancelled = true}
@@ -129,6 +130,8 @@ local function apply_outcome(job, report, body, at)
   local is_same_attempt = row.redrives == report.redrives and row.attempt == report.attempt
   if not is_same_attempt then
     close_attempt(job, {})
+  elseif report.state == 'waiting' and report.interrupted == true then
+    close_attempt(job, {ended_ms = at, error = INTERRUPTED})
   elseif report.state == 'waiting' then
     row.started = nil
   else
