@@ -25,6 +25,7 @@ from openmessaging.model.headers import DEFAULT_PRIORITY
 from openmessaging.model.jobs.types import JobState
 from openmessaging.runtime.clock import now_ms
 from openmessaging.runtime.failures import class_and_traceback
+from openmessaging.runtime.last_attempt import is_last_attempt
 from openmessaging.runtime.listener import Reject, Retry
 from openmessaging.tasks.arguments.annotations import LAZILY
 from openmessaging.tasks.context import current_job, is_suspension
@@ -118,7 +119,7 @@ class Adapter:
         """Send `task_finished` unless another attempt follows."""
         if is_suspension(failure):
             return
-        if job.attempt < self.options.retry.max_delivery and not self._is_final(failure):
+        if not is_last_attempt(self._after_rules(failure), job.attempt, self.options.retry.max_delivery):
             return
         exception, traceback = class_and_traceback(failure)
         last = replace(job.attempts[-1], exception=exception, traceback=traceback)
@@ -126,13 +127,17 @@ class Adapter:
         if not isinstance(failure, Exception):  # such as SystemExit, which no rule sees
             raise Reject(repr(failure)) from failure
 
-    def _is_final(self, failure: BaseException) -> bool:
+    def _after_rules(self, failure: BaseException) -> BaseException:
+        """Return a `Reject` if the rules for exceptions will make one of a failure, and otherwise the failure."""
         if isinstance(failure, Reject | Retry):
-            return isinstance(failure, Reject)
+            return failure
+
         rules = {**self._app.rules, **self._rules}
         default = Reject if self._app.eager else Retry
         rule = next((rules[kind] for kind in type(failure).__mro__ if kind in rules), default)
-        return rule is Reject or isinstance(rule, Reject)
+        if rule is Reject or isinstance(rule, Reject):
+            return Reject()
+        return failure
 
     def _finish(self, job: Job[Any]) -> None:
         # A receiver that raises must not have the work done again.

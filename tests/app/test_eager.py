@@ -89,6 +89,33 @@ def test_retries_that_are_asked_for_run_at_once(app):
         flaky.enqueue(4)
 
 
+def ask_again():
+    raise oms.Retry
+
+
+def return_too_much():
+    return "x" * (20 << 20)
+
+
+@pytest.mark.parametrize(
+    ("function", "raised"), [(ask_again, oms.Retry), (return_too_much, oms.OMSMessageFormatException)]
+)
+def test_a_job_fails_as_with_a_worker(app, function, raised):
+    task = app.task(function, retry=oms.Backoff(1, max_delivery=2))
+
+    def ending(job):
+        return job.state, job.attempt, job.error.partition("the limit is")[0], job.attempts[-1].exception
+
+    with pytest.raises(raised):
+        task.using(job_id="a").enqueue()
+    eager = ending(task.handle("a").job())
+
+    with SyncTestApp(app, raise_errors=False) as test:
+        handle = task.enqueue()
+        test.advance(10)
+        assert ending(handle.job()) == eager
+
+
 def test_steps_and_groups(app, invert):
     total = app.task(name="total")(lambda numbers: sum(numbers))
     members = [invert.step(4).then(invert), group([]).then(total), group([invert.step(2)]).then(total)]

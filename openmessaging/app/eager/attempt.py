@@ -16,6 +16,7 @@ from openmessaging.app.run import orm
 from openmessaging.app.run.injection import own_thread, waits
 from openmessaging.app.run.tasks import task_handler
 from openmessaging.model.jobs.types import EncodedValue, JobRecord
+from openmessaging.model.message import body_too_large
 from openmessaging.runtime.aio.consuming.message import ReceivedMessage
 from openmessaging.runtime.listener import ListenerContext, Reject, Retry
 from openmessaging.system.pausing import PausingLoop
@@ -25,6 +26,10 @@ from openmessaging.tasks.context import ATTRIBUTE, JobContext
 from openmessaging.tasks.direct import DirectCall, LocalLink
 from openmessaging.tasks.store.base import job_message
 from openmessaging.tasks.store.changes import NewJob
+from openmessaging.tasks.worker.policy import refusal_of_result
+
+MAX_RESULT_BYTES = 16 << 20
+"""The largest result that a store keeps by default, which is that of PostgreSQL and Redis."""
 
 nesting: ContextVar[int] = ContextVar("nesting", default=0)
 """How many eager jobs the current code runs inside of."""
@@ -79,7 +84,11 @@ class EagerAttempt:
         nesting.set(nesting.get() + 1)
         handler = task_handler(self._task, self._app, unwatched)
         try:
-            self.result = await DirectCall(partial(handler, self._message, self.context), self._link).run()
+            result = await DirectCall(partial(handler, self._message, self.context), self._link).run()
+            if len(result.data) > MAX_RESULT_BYTES:
+                raise refusal_of_result(self._task.name, body_too_large(len(result.data), MAX_RESULT_BYTES))
+
+            self.result = result
             self.failure = self._delivery.failure
         except BaseException as failure:  # It is raised to the caller, once the job's state is recorded.
             self.failure = failure

@@ -18,14 +18,15 @@ from openmessaging.model.errors import bad_argument
 from openmessaging.model.jobs.call import GROUP, JOIN, TaskStep
 from openmessaging.model.jobs.types import TAGGED, AttemptRecord, EncodedValue, JobRecord, JobState
 from openmessaging.runtime.clock import now_ms
-from openmessaging.runtime.failures import class_and_traceback
-from openmessaging.runtime.listener import Retry, cause_of, reason_of
+from openmessaging.runtime.last_attempt import is_last_attempt
+from openmessaging.runtime.listener import Retry, cause_of
 from openmessaging.tasks.arguments.parameters import ArgumentMismatch
 from openmessaging.tasks.client import JobClient
 from openmessaging.tasks.context import WorkerLink, needs_kept_state
 from openmessaging.tasks.direct import LocalLink
 from openmessaging.tasks.request import EnqueueRequest
 from openmessaging.tasks.store.changes import Changes, CompletedGroup, GroupEntry, GroupPlan, NewJob, StepOutcome
+from openmessaging.tasks.worker.policy import failed_outcome
 from openmessaging.tasks.workflow import jobs_in
 
 MAX_NESTING = 25
@@ -125,7 +126,7 @@ class EagerRun:
                 break
 
             _record_end(job.record, attempt.failure)
-            if not _asks_for_retry(attempt.failure) or job.record.attempt >= retry.max_delivery:
+            if not _is_retried(attempt.failure, job.record.attempt, retry.max_delivery):
                 outcome = self._outcome_of(attempt, new.id)
                 break
 
@@ -155,7 +156,7 @@ class EagerRun:
             raise attempt.failure
         if self._failure is None:
             self._failure = attempt.failure
-        return StepOutcome(JobState.FAILED, job_id=job_id, error=reason_of(attempt.failure))
+        return StepOutcome(JobState.FAILED, job_id=job_id, error=failed_outcome(attempt.failure).error or "")
 
     def _end(self, job_id: str, outcome: StepOutcome) -> None:
         job = self._live.pop(job_id)
@@ -190,14 +191,16 @@ class EagerRun:
         self._apply(workflow.changes)
 
 
-def _asks_for_retry(failure: BaseException | None) -> bool:
-    """Return whether a retry was requested explicitly. Eager mode retries nothing else, since that would hide bugs."""
-    return isinstance(failure, Retry) and not isinstance(failure, ArgumentMismatch)
+def _is_retried(failure: BaseException | None, attempt: int, max_attempts: int) -> bool:
+    """Return whether another attempt follows. Eager mode retries only on request, so as not to hide bugs."""
+    if not isinstance(failure, Retry) or isinstance(failure, ArgumentMismatch):
+        return False
+    return not is_last_attempt(failure, attempt, max_attempts)
 
 
 def _record_end(record: JobRecord, failure: BaseException | None) -> None:
     attempt = replace(record.attempts[-1], ended_ms=now_ms())
     if failure is not None:
-        exception, traceback = class_and_traceback(cause_of(failure))
-        attempt = replace(attempt, error=reason_of(failure), exception=exception, traceback=traceback)
+        outcome = failed_outcome(failure)
+        attempt = replace(attempt, error=outcome.error, exception=outcome.exception, traceback=outcome.traceback)
     record.attempts[-1] = attempt

@@ -26,6 +26,7 @@ from openmessaging.runtime.aio.consuming.results import send_result
 from openmessaging.runtime.aio.primitives import Future
 from openmessaging.runtime.failures import class_and_traceback
 from openmessaging.runtime.interceptor import ConsumerInterceptor, InterceptContext
+from openmessaging.runtime.last_attempt import is_last_delivery
 from openmessaging.runtime.listener import ListenerContext, Refusal, Reject, Retry, reason_of
 from openmessaging.runtime.packer import process_name
 from openmessaging.runtime.sending import is_pending, send_and_ack, send_in_order
@@ -121,7 +122,7 @@ class Tracker(ConsumerInterceptor):
     def on_error(self, message: Message, context: InterceptContext, error: BaseException) -> None:  # noqa: ARG002
         """Record a failed attempt, whose message has been nacked or rejected."""
         if isinstance(message, ReceivedMessage) and message.destination == self._queue and not _is_acked(message):
-            last = isinstance(error, Reject) or (message.delivery_count or 1) >= self._listener.retry.max_delivery
+            last = is_last_delivery(error, message, self._listener.retry.max_delivery)
             self._post(self._failure_records(message, JobState.FAILED if last else JobState.RETRYING, error))
 
     async def stop(self) -> None:

@@ -25,6 +25,7 @@ from openmessaging.model.jobs.call import (
 from openmessaging.model.jobs.types import JobClaim, JobHeartbeat
 from openmessaging.model.spi import Backoff
 from openmessaging.runtime.aio.consuming.message import ReceivedMessage
+from openmessaging.runtime.last_attempt import attempts_allowed
 from openmessaging.runtime.sending import is_pending
 from openmessaging.tasks.definition import TaskDefinition, TaskRegistry
 from openmessaging.tasks.options import retry_of
@@ -92,6 +93,15 @@ class ClaimedJob(msgspec.Struct):
     def was_redriven(self) -> bool:
         """Whether someone has sent it back from the dead letters."""
         return REDRIVES in (self.message.record.properties or {})
+
+    @property
+    def max_attempts(self) -> int:
+        """How many attempts it gets.
+
+        It gives up before its broker's own delivery limit. If the broker made the dead letter, no worker would record
+        the failure or run the failure handlers.
+        """
+        return attempts_allowed(self.message, self.attempt, self.retry.max_delivery)
 
     def set_call(self, call: TaskCall) -> None:
         """Replace the job's call, also in this worker's copy of its message."""

@@ -17,7 +17,6 @@ from msgspec.structs import replace
 
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.jobs.types import ENDED, TAGGED, ClaimStatus, EncodedValue, JobOutcome, JobState
-from openmessaging.runtime.listener import Refusal, reason_of
 from openmessaging.tasks.arguments.parameters import TaskResult
 from openmessaging.tasks.store.changes import Changes
 from openmessaging.tasks.worker import policy
@@ -55,17 +54,10 @@ class Finisher:
         except OMSRuntimeException as failure:
             if not policy.is_refusal(failure):
                 raise
-            raise Refusal(f"the result of {job.task} cannot be kept or passed on: {reason_of(failure)}") from failure
+            raise policy.refusal_of_result(job.task, failure) from failure
 
     async def fail(self, job: ClaimedJob, failure: BaseException) -> None:
         """Schedule a retry of a failed job, or make it a dead letter after its last attempt."""
-        # Give up before the broker's own delivery limit. If the broker made the dead letter, no worker would record
-        # the failure or run the failure handlers.
-        limit = job.message.lease.settler.delivery_limit
-        if limit is not None:
-            deliveries_left = limit - (job.message.delivery_count or 1)
-            job.retry = replace(job.retry, max_delivery=min(job.retry.max_delivery, job.attempt + deliveries_left))
-
         outcome = policy.outcome_of_failure(job, failure, _random(), self._services.client.traits.max_lease)
         if job.call.burst is not None and outcome.state is JobState.FAILED:
             # The dead letter of a debounced job must have the newest arguments.

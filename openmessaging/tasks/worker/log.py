@@ -111,7 +111,7 @@ class JobLog:
 
         text = "the job %s of %s %s (attempt %d of %d)"
         task = job.task or self._queue.name
-        arguments: tuple[object, ...] = (job.id, task, event, attempt, job.retry.max_delivery)
+        arguments: tuple[object, ...] = (job.id, task, event, attempt, job.max_attempts)
         if report.run_seconds is not None:
             text = "the job %s of %s %s (attempt %d of %d, waited %.3f s, ran %.3f s)"
             arguments += (report.wait_seconds, report.run_seconds)

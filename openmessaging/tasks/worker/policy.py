@@ -29,7 +29,8 @@ from openmessaging.model.jobs.ownership import Owner
 from openmessaging.model.jobs.types import JobOutcome, JobState
 from openmessaging.model.message import Message
 from openmessaging.runtime.failures import class_and_traceback, storable
-from openmessaging.runtime.listener import ASKED, Refusal, Reject, Retry, cause_of, reason_of, retry_delay
+from openmessaging.runtime.last_attempt import is_last_attempt
+from openmessaging.runtime.listener import ASKED, Refusal, Retry, cause_of, reason_of, retry_delay
 from openmessaging.runtime.sending import is_pending
 from openmessaging.tasks.definition import TaskDefinition
 from openmessaging.tasks.store.interface import LEASE_SECONDS
@@ -108,20 +109,31 @@ def time_limit(job: ClaimedJob, task: TaskDefinition) -> float:
     return task.options.max_processing or math.inf
 
 
+def failed_outcome(failure: BaseException) -> JobOutcome:
+    """Describe the failure of a task as the outcome of its last attempt."""
+    if isinstance(failure, Retry) and failure.reason == ASKED:
+        failure.reason = "the task asked for another attempt"
+
+    exception, traceback = class_and_traceback(cause_of(failure))
+    return JobOutcome(JobState.FAILED, error=reason_of(failure), exception=exception, traceback=traceback)
+
+
+def refusal_of_result(task: str | None, cause: OMSRuntimeException) -> Refusal:
+    """Return the failure of a job whose result the store will never accept."""
+    refusal = Refusal(f"the result of {task} cannot be kept or passed on: {reason_of(cause)}")
+    refusal.__cause__ = cause
+    return refusal
+
+
 def outcome_of_failure(job: ClaimedJob, failure: BaseException, jitter: float, max_lease: float | None) -> JobOutcome:
     """Decide whether and when a failed job is retried.
 
     `jitter` is a random number from 0 to 1. `max_lease` is the longest delay that the system supports, if it has one.
     """
-    if isinstance(failure, Retry) and failure.reason == ASKED:
-        failure.reason = "the task asked for another attempt"
-
-    exception, traceback = class_and_traceback(cause_of(failure))
-    outcome = JobOutcome(JobState.FAILED, error=reason_of(failure), exception=exception, traceback=traceback)
+    outcome = failed_outcome(failure)
 
     was_acknowledged_early = not is_pending(job.message)
-    was_last_attempt = job.attempt >= job.retry.max_delivery
-    if isinstance(failure, Reject) or was_last_attempt or was_acknowledged_early:
+    if was_acknowledged_early or is_last_attempt(failure, job.attempt, job.max_attempts):
         return outcome
 
     delay = min(job.retry.delay(job.attempt, jitter), max_lease or math.inf)

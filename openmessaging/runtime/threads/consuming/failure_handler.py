@@ -15,6 +15,7 @@ from openmessaging.model.spi import GroupInfo
 from openmessaging.runtime.failures import LogLimiter, for_log, text_of, traceback_of
 from openmessaging.runtime.interceptor import logger
 from openmessaging.runtime.intervals import INTERVALS, Intervals
+from openmessaging.runtime.last_attempt import attempts_allowed, is_last_delivery
 from openmessaging.runtime.listener import Refusal, Reject, Retry, retry_delay
 from openmessaging.runtime.threads.consuming.message import ReceivedMessage, by_lease
 from openmessaging.runtime.threads.primitives import call_within
@@ -61,11 +62,10 @@ class FailureHandler:
 
     def fail(self, messages: Sequence[ReceivedMessage], failure: BaseException) -> None:
         """Settle the messages of a failed listener call and log the exception."""
-        count = messages[0].delivery_count or 1
         returned = self._settle_failed(messages, failure)
 
         self.log_suppressed()
-        last = isinstance(failure, Reject) or count >= self._max_delivery
+        last = is_last_delivery(failure, messages[0], self._max_delivery)
         if self._limiter.passes((type(failure).__name__, last), monotonic()):
             self._log(messages, failure, returned)
 
@@ -93,8 +93,10 @@ class FailureHandler:
     def _traceback(self, messages: Sequence[ReceivedMessage], failure: BaseException) -> str:
         """The traceback for a dead letter, if there may be one. `Reject` and `Retry` have that of their cause."""
         cause = failure.__cause__ if isinstance(failure, Reject | Retry) else failure
-        count = max(message.delivery_count or 1 for message in messages)
-        if cause is None or (self._is_known and count < self._max_delivery and not isinstance(failure, Reject)):
+        may_be_last = not self._is_known or any(
+            is_last_delivery(failure, each, self._max_delivery) for each in messages
+        )
+        if cause is None or not may_be_last:
             return ""
         if any(len(msgspec.msgpack.encode(message.record.properties)) > CROWDED for message in messages):
             return ""
@@ -111,8 +113,9 @@ class FailureHandler:
     def _log(self, messages: Sequence[ReceivedMessage], failure: BaseException, returned: bool) -> None:
         """Log one failure, with its traceback unless it is a deliberate `Retry` or `Reject`."""
         count = messages[0].delivery_count or 1
-        most = self._limit(count) if returned else self._max_delivery
-        dead = returned and (count >= most or isinstance(failure, Reject))
+        max_delivery = self._limit(count) if returned else self._max_delivery
+        most = attempts_allowed(messages[0], count, max_delivery)
+        dead = returned and is_last_delivery(failure, messages[0], max_delivery)
         first = messages[0].message_id
         what = first if len(messages) == 1 else f"{len(messages)} messages, the first {first}"
         where = f"in the dead-letter queue {self._dead_letters}"
