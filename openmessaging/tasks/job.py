@@ -147,6 +147,8 @@ def decode_job(record: JobRecord, queue: JobQueue | None, codec: Codec, kind: An
         job = with_masks(job, result=read_masked(record.value.data, record.secrets))
     if record.call:
         job = _with_arguments(job, record.call)
+    if record.due_ms is not None:
+        job = replace(job, due_at=time_of(record.due_ms))
     return job
 
 

@@ -12,7 +12,13 @@ from openmessaging.model import dead_letter
 from openmessaging.model.errors import Code, bad_argument, error
 from openmessaging.model.jobs.call import task_name_of
 from openmessaging.model.jobs.operations import LARGEST_PAGE, NotePage, invalid_cursor
-from openmessaging.model.jobs.records import add_history, add_message, counted_attempts, report_of
+from openmessaging.model.jobs.records import (
+    add_history,
+    add_message,
+    attempts_before_death,
+    counted_attempts,
+    report_of,
+)
 from openmessaging.model.jobs.types import (
     EXPIRED,
     LISTED_CALL_BYTES,
@@ -126,14 +132,14 @@ def _summary(index: GroupIndex, job: IndexedJob, status: Status) -> JobRecord:
         raise error(Code.STORAGE_SERVICE_ERROR, text, next_step="Run `oms store verify`")
 
     found = JobRecord(job.id, state, task=job.task)
-    if record is None or report is None or _was_redriven(job, status):
+    if record is None or report is None or job.recorded is None or _was_redriven(job, status):
         return found
 
     is_from_earlier_run = state is JobState.WAITING and report.state is not JobState.WAITING
     if is_from_earlier_run:
         return found
 
-    found.attempt = counted_attempts(report)
+    found.attempt = counted_attempts(job.recorded)
     if state in (JobState.DONE, JobState.RUNNING):
         found.secrets = report.secrets
         if report.body:
@@ -141,7 +147,7 @@ def _summary(index: GroupIndex, job: IndexedJob, status: Status) -> JobRecord:
     elif state is not JobState.CANCELLED:
         found.error = _error_of(state, report.state, report.error)
 
-    if state is JobState.RETRYING:
+    if state in (JobState.RETRYING, JobState.WAITING):
         found.retry_ms = report.retry_ms(status.since_ms)
     return found
 
@@ -161,7 +167,8 @@ def _summary_of_letter(index: GroupIndex, job: IndexedJob, pointer: Pointer) -> 
     if letter := _read(index, pointer):
         properties = letter.record.properties or {}
         deliveries = properties.get(f"{dead_letter.PREFIX}delivery-count")
-        found.attempt = int(deliveries) if isinstance(deliveries, int) else 0
+        deliveries = deliveries if isinstance(deliveries, int) else 0
+        found.attempt = attempts_before_death(job.recorded, pointer.redrives, deliveries)
         found.error = str(properties.get(f"{dead_letter.PREFIX}reason", ""))
     return found
 
@@ -194,7 +201,7 @@ def _call_of(index: GroupIndex, job: IndexedJob) -> bytes:
         for offset in job.recorded.trail:
             record = index.reader.get(job.record.partition_id, offset)
             report = report_of(record.record) if record else None
-            if record and report and report.worker:
+            if record and report and (report.worker or report.has_call):
                 return record.data
 
     message = _message_of(index, job)

@@ -6,6 +6,7 @@ Our broker and the emulation for other systems share this format, which `spec/ta
 from __future__ import annotations
 
 from collections.abc import Sequence
+from operator import itemgetter
 
 import msgspec
 from msgspec.structs import replace
@@ -14,6 +15,7 @@ from openmessaging.model import dead_letter
 from openmessaging.model.jobs.call import SecretPaths, read_call, stored_ms, task_name_of
 from openmessaging.model.jobs.types import (
     ENDED,
+    INTERRUPTED,
     LOST,
     TAGGED,
     AttemptRecord,
@@ -73,13 +75,17 @@ class Report(msgspec.Struct, frozen=True, omit_defaults=True):
     secrets: SecretPaths = []
     """Those of the result."""
     delay_ms: int = 0
-    """With `retrying`, the time until the next attempt."""
+    """With `retrying`, or `waiting` for a job that has postponed itself, the time until the next attempt."""
     run: str = ""
     """The id of the run that has written it, if it counts only while that run owns the job. See `ownership.py`."""
     decided: JobState | None = None
     """With `running`, the state in which the job ends once its next steps are sent. The rest is as in that record."""
     interrupted: bool = False
     """With `waiting`, whether a shutdown has cut the run short, which then stays in the job's history."""
+    skipped: bool = False
+    """With an end, whether the task was not called. The job then keeps the number of its latest attempt that began."""
+    has_call: bool = False
+    """Whether the body is the call of a job that ends without a worker."""
 
     def retry_ms(self, at_ms: int) -> int:
         """Return when the next attempt is due, given the time of this record, or 0 if it does not say."""
@@ -101,6 +107,8 @@ class RecordedState(msgspec.Struct, frozen=True, array_like=True, gc=False):
     task: str | None = None
     trail: tuple[int, ...] = ()
     """The offsets of the records that begin and end its attempts."""
+    earlier_attempts: int | None = None
+    """How many attempts it had used, if it has ended outside of one."""
 
     def has_lapsed(self, now_ms: int) -> bool:
         """Whether the state no longer holds."""
@@ -141,6 +149,7 @@ def outcome_report(claim: JobClaim, outcome: JobOutcome) -> tuple[Report, bytes]
     if outcome.moved_to:  # It hides the job in the old queue, and leads lookups to the new one.
         return Report(JobState.FAILED, NO_TIME, claim.attempt, claim.redrives, moved_to=outcome.moved_to), b""
 
+    has_next_attempt = outcome.state is JobState.RETRYING or outcome.postpones
     report = replace(
         _report(claim, outcome.state, claim.keep or 0.0),
         body=outcome.result.encoding,
@@ -148,7 +157,8 @@ def outcome_report(claim: JobClaim, outcome: JobOutcome) -> tuple[Report, bytes]
         error=outcome.error,
         interrupted=outcome.interrupted,
         exception=outcome.exception,
-        delay_ms=int(outcome.delay * 1000) if outcome.state is JobState.RETRYING else 0,
+        delay_ms=int(outcome.delay * 1000) if has_next_attempt else 0,
+        skipped=outcome.skipped and outcome.state in (JobState.FAILED, JobState.CANCELLED),
     )
     return report, outcome.result.data or outcome.traceback.encode()
 
@@ -245,22 +255,38 @@ def apply_report(old: RecordedState | None, report: Report, offset: int, at_ms: 
     task = report.task or (old.task if old else None)
 
     new = RecordedState(report.state, offset, at_ms, until_ms, report.redrives, report.attempt, False, task, trail)
+    if report.skipped or _is_request(report):
+        new = replace(new, earlier_attempts=_attempts_before(report, old))
     return current_state(old, new)
 
 
-def counted_attempts(record: Report | RecordedState) -> int:
+def _is_request(record: Report | RecordedState) -> bool:
+    """Return whether a record only asks for a job to be cancelled."""
+    return record.state is JobState.CANCELLED and not record.attempt
+
+
+def _attempts_before(report: Report, old: RecordedState | None) -> int:
+    """Return how many attempts a job had used before a record. They begin anew with each redrive."""
+    if old is None or old.redrives < report.redrives:
+        return 0
+    return counted_attempts(old)
+
+
+def counted_attempts(record: RecordedState) -> int:
     """Return how many attempts a job has used. A run that has given it back to its queue is none."""
+    if record.earlier_attempts is not None:
+        return record.earlier_attempts
     return max(record.attempt - 1, 0) if record.state is JobState.WAITING else record.attempt
 
 
-def attempts_before_death(record: Report | RecordedState | None, redrives: int, deliveries: int) -> int:
+def attempts_before_death(record: RecordedState | None, redrives: int, deliveries: int) -> int:
     """Return how many attempts a job with a dead letter has used. `redrives` and `deliveries` are those of the letter.
 
     The broker also counts deliveries that were only held, so the record of the failure is preferred.
     """
     if record is None or record.state is not JobState.FAILED or record.redrives != redrives:
         return deliveries
-    return record.attempt or deliveries
+    return counted_attempts(record) if record.attempt else deliveries
 
 
 def current_state(old: RecordedState | None, new: RecordedState) -> RecordedState:
@@ -275,8 +301,7 @@ def current_state(old: RecordedState | None, new: RecordedState) -> RecordedStat
         return old
 
     if new.state is JobState.CANCELLED:
-        is_request = not new.attempt
-        if is_request and old.state is JobState.RUNNING:  # The job may finish before its worker hears of this.
+        if _is_request(new) and old.state is JobState.RUNNING:  # The job may finish before its worker hears of this.
             return replace(old, cancelling=True)
         return new
 
@@ -289,12 +314,13 @@ def current_state(old: RecordedState | None, new: RecordedState) -> RecordedStat
 
     if new.state is JobState.RUNNING and new_attempt == old_attempt:
         return replace(new, cancelling=True)
-    return replace(new, state=JobState.CANCELLED, until_ms=0)
+    return replace(new, state=JobState.CANCELLED, until_ms=0, earlier_attempts=counted_attempts(new))
 
 
 def add_history(job: JobRecord, records: Sequence[Message]) -> None:
     """Add the call, the times and the attempts that a job's records tell. The oldest record comes first."""
     attempts: dict[tuple[int, int], AttemptRecord] = {}
+    interrupted: list[tuple[tuple[int, int], AttemptRecord]] = []
     for record in records:
         report = report_of(record.record)
         if report is None:
@@ -304,19 +330,25 @@ def add_history(job: JobRecord, records: Sequence[Message]) -> None:
         job.enqueued_ms = job.enqueued_ms or report.enqueued_ms
         if job.state in ENDED:
             job.ended_ms = stored_ms(record)
-        elif job.state is JobState.RETRYING:
-            job.retry_ms = report.retry_ms(stored_ms(record))
+        elif job.state is not JobState.RUNNING:
+            job.retry_ms = report.retry_ms(stored_ms(record)) if report.state is job.state else 0
+        if report.has_call:
+            job.call = job.call or record.data
 
         key = (report.redrives, report.attempt)
         if report.worker:
             job.call = record.data or job.call
             attempts[key] = AttemptRecord(report.attempt, report.worker, stored_ms(record))
         elif report.state is JobState.WAITING:  # It was given back, so it does not count.
-            attempts.pop(key, None)
+            given_back = attempts.pop(key, None)
+            if given_back is not None and report.interrupted:
+                interrupted.append((key, replace(given_back, ended_ms=stored_ms(record), error=INTERRUPTED)))
         elif report.state is not JobState.RUNNING and key in attempts:
             attempts[key] = _ended(attempts[key], report, record)
 
-    job.attempts = [attempts[key] for key in sorted(attempts)]
+    # An interrupted run comes before the one that has the same number.
+    runs = sorted([*interrupted, *attempts.items()], key=itemgetter(0))
+    job.attempts = [attempt for _, attempt in runs]
     over = job.attempts[:-1] if job.state is JobState.RUNNING else job.attempts
     for index, attempt in enumerate(over):
         if not attempt.ended_ms:

@@ -86,7 +86,9 @@ class JobRecord(msgspec.Struct, omit_defaults=True):
     moved_to: str | None = None
     """Of an unknown job, the full name of the queue to which a worker has moved it."""
     retry_ms: int = 0
-    """When the next attempt of a retrying job is due."""
+    """When the next attempt of a retrying or postponed job is due."""
+    due_ms: int | None = None
+    """When a delayed job is or was due. With null, the `due_ms` of its call holds."""
 
 
 class JobRow(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -109,7 +111,7 @@ class JobRow(msgspec.Struct, frozen=True, omit_defaults=True):
     run_ms: int | None = None
     """How long its latest attempt took, if that has ended."""
     retry_ms: int = 0
-    """When the next attempt of a retrying job is due, or 0 if that is not known."""
+    """When the next attempt of a retrying or postponed job is due, or 0 if that is not known."""
 
 
 class JobPage(msgspec.Struct, frozen=True):
@@ -255,3 +257,8 @@ class JobOutcome(msgspec.Struct, frozen=True, omit_defaults=True):
     def parks(self) -> bool:
         """Whether the job is to wait for another worker, because this one cannot run it."""
         return self.state is JobState.WAITING and self.delay > 0 and self.error is not None
+
+    @property
+    def postpones(self) -> bool:
+        """Whether the job's task has asked to be called again later, without using up an attempt."""
+        return self.state is JobState.WAITING and self.delay > 0 and self.error is None and not self.skipped

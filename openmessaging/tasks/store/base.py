@@ -293,7 +293,9 @@ def report_of_end(job: EndedJob) -> tuple[Report, bytes]:
 
     if outcome.state is JobState.FAILED:
         report = replace(report, error=f"the step {outcome.job_id} has failed: {outcome.error}")
-    return report, b""
+    if job.call is None:
+        return report, b""
+    return replace(report, has_call=True), _encode(job.call)
 
 
 async def wait_for_end(get: Callable[[float], Awaitable[JobRecord]], wait: float) -> JobRecord:

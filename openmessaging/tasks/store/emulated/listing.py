@@ -28,7 +28,6 @@ from openmessaging.model.jobs.records import (
     apply_report,
     attempts_before_death,
     counted_attempts,
-    current_state,
     report_of,
     waiting_job_of,
 )
@@ -219,14 +218,14 @@ class Scan:
         """A job by the latest of its traces."""
         entry = None
         for each in records:
-            entry = current_state(entry, each.entry)
+            entry = apply_report(entry, each.report, each.entry.offset, each.entry.stored_ms)
         last = next((each for each in records if entry and each.entry.offset == entry.offset), None)
         if not (entry and (entry.cancelling or entry.state in (JobState.DONE, JobState.CANCELLED))):
             recorded = entry.redrives if entry else -1
             if message and message.redrives > max(recorded, letter.redrives if letter else -1):
                 return self._queued(message)
             if letter and letter.redrives >= recorded:
-                return self._dead(letter, last, records)
+                return self._dead(letter, entry, last, records)
         if entry and last:
             return self._recorded(entry, last, records)
         return None if note is None else self._noted(note)
@@ -279,7 +278,9 @@ class Scan:
         """Return the group's committed offset in the partition of a job's message."""
         return self._floors[report.partition] if report.partition < len(self._floors) else 0
 
-    def _dead(self, letter: _Copy, last: _Record | None, records: Sequence[_Record]) -> JobRow | None:
+    def _dead(
+        self, letter: _Copy, entry: RecordedState | None, last: _Record | None, records: Sequence[_Record]
+    ) -> JobRow | None:
         keep = last.report.lasts if last and last.report.state is not JobState.RUNNING else 0
         if keep and letter.stored_ms + keep * 1000 <= self._now_ms:
             return None
@@ -293,7 +294,7 @@ class Scan:
         if last and last.report.state is JobState.FAILED and last.report.redrives == letter.redrives:
             since_ms = min(since_ms, last.entry.stored_ms)
 
-        attempts = attempts_before_death(last.report if last else None, letter.redrives, letter.attempt)
+        attempts = attempts_before_death(entry, letter.redrives, letter.attempt)
         job = JobRow(letter.id, JobState.FAILED, task, since_ms, attempts)
         return replace(job, worker=began.report.worker if began else None, error=letter.error)
 
@@ -340,8 +341,10 @@ def _with_details(job: JobRow, records: Sequence[_Record], copy: _Copy | None) -
         return job
 
     last = records[-1]
-    if job.state is JobState.RETRYING:
+    if job.state in (JobState.RETRYING, JobState.WAITING) and job.state is last.report.state:
         job = replace(job, retry_ms=last.report.retry_ms(last.entry.stored_ms))
+    if not job.call:
+        job = replace(job, call=next((each.call for each in records if each.call), b""))
 
     if began := _beginning(records):
         has_ended = last.report.attempt == job.attempt > 0 and last.report.state is not JobState.RUNNING
@@ -387,7 +390,7 @@ def _record(message: Message) -> _Record | None:
         return None
     has_progress = report.state is JobState.RUNNING and report.body and len(message.data) <= LISTED_PROGRESS_BYTES
     entry = apply_report(None, report, message.offset or 0, stored_ms(message))
-    call = _listed_call(message) if report.worker else b""
+    call = _listed_call(message) if report.worker or report.has_call else b""
     return _Record(message.key, entry, report, message.data if has_progress else b"", call)
 
 

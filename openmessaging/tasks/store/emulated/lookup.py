@@ -107,7 +107,7 @@ class JobLookup:
         if entry.state is JobState.CANCELLED and has_lapsed:
             return await self._waiting(job_id, 0, only_cancelled=True) or _unknown(job_id)
         if entry.state is JobState.CANCELLED or (entry.cancelling and has_lapsed):
-            return JobRecord(job_id, JobState.CANCELLED, entry.attempt)
+            return JobRecord(job_id, JobState.CANCELLED, counted_attempts(entry))
 
         keep = 0.0 if entry.state is JobState.RUNNING else report.lasts
         if dead := await self._dead(job_id, entry, keep):
@@ -136,7 +136,7 @@ class JobLookup:
 
         if entry.has_lapsed(now_ms()):
             return JobRecord(job_id, JobState.UNKNOWN, moved_to=report.moved_to)
-        return JobRecord(job_id, state, entry.attempt, error=report.error)
+        return JobRecord(job_id, state, counted_attempts(entry), error=report.error)
 
     async def _between_attempts(self, job_id: str, entry: RecordedState, report: Report) -> JobRecord:
         if report.offset is not None and await self._is_gone(job_id, report.partition, report.offset):

@@ -32,7 +32,9 @@ class ExternalLookup(JobLookup):
     async def dead_letter_queue(self, job_id: str) -> str | None:
         """Return the group's dead-letter queue if a job has failed there, and None for a step that never ran."""
         job = await self.find(job_id)
-        if job.state is not JobState.FAILED or not job.attempt:
+        entry = await self._entry(job_id)
+        was_delivered = entry is not None and entry.attempt > 0
+        if job.state is not JobState.FAILED or not was_delivered:
             return None
 
         letters = await self._dead_letters()

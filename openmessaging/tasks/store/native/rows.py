@@ -47,6 +47,7 @@ def to_record(job: StoredJob) -> JobRecord:
         ended_ms=job.since_ms if job.state in ENDED else 0,
         attempts=attempts,
         retry_ms=_retry_ms(job),
+        due_ms=job.due_ms,
     )
 
 
@@ -88,8 +89,8 @@ def _counted_attempts(job: StoredJob) -> int:
 
 
 def _retry_ms(job: StoredJob) -> int:
-    is_backing_off = job.state is JobState.RETRYING and not job.started_ms and job.delay_ms > 0
-    return job.since_ms + job.delay_ms if is_backing_off else 0
+    is_between_runs = job.state in (JobState.WAITING, JobState.RETRYING) and not job.started_ms
+    return job.since_ms + job.delay_ms if is_between_runs and job.delay_ms > 0 else 0
 
 
 def _error_of(job: StoredJob) -> str | None:
