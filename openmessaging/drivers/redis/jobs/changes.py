@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import groupby
 from typing import Any, Literal
 
 import msgspec
@@ -18,6 +19,8 @@ from openmessaging.model.jobs.types import JobState
 
 COPY = "job.copy"
 """The property of a note or a record that was applied to the rows before it was appended to its queue."""
+
+_LARGE_CHANGE = 2_000
 
 _encode = msgspec.json.Encoder().encode
 
@@ -92,6 +95,11 @@ class Change(msgspec.Struct):
     """Replaces the checkpoint of the leased job."""
     withdrawal: WithdrawnJob | None = None
 
+    @property
+    def is_large(self) -> bool:
+        """Whether its messages are only appended. Their rows follow in steps, so that no script takes long."""
+        return len(self.writes) > _LARGE_CHANGE
+
 
 class Plan(msgspec.Struct):
     """A change that spans slots, as a change for each slot in turn."""
@@ -126,6 +134,10 @@ def call_for(script: Script, home: str | None, changes: Sequence[Change]) -> Cal
     return _CallBuilder(home).build(script, changes)
 
 
+def _shape_of(write: Write) -> tuple[object, ...]:
+    return write.kind, write.queue, write.feed, write.options, len(write.fields)
+
+
 class _CallBuilder:
     def __init__(self, home: str | None) -> None:
         self._numbers = {} if home is None else {home: 1}
@@ -146,7 +158,9 @@ class _CallBuilder:
         return int(add_arguments(self._arguments, [value])["first"])
 
     def _change(self, change: Change) -> dict[str, Any]:
-        encoded: dict[str, Any] = {"writes": [self._write(write) for write in change.writes]}
+        encoded: dict[str, Any] = {"writes": [self._run(list(run)) for _, run in groupby(change.writes, _shape_of)]}
+        if change.is_large:
+            encoded["is_large"] = True
         for name in ("lease", "failed", "withdrawal", "unique_key", "once"):
             if value := getattr(change, name):
                 encoded[name] = value
@@ -169,8 +183,12 @@ class _CallBuilder:
             encoded["plan"] = self._argument(msgspec.msgpack.encode(change.plan))
         return encoded
 
-    def _write(self, write: Write) -> dict[str, Any]:
-        encoded = add_arguments(self._arguments, write.fields)
+    def _run(self, writes: list[Write]) -> dict[str, Any]:
+        """Describe writes that differ only in the values of their fields, since JSON is slow to read in a script."""
+        write = writes[0]
+        encoded = add_arguments(self._arguments, [field for each in writes for field in each.fields])
+        if len(writes) > 1:
+            encoded["count"] = len(writes)
         encoded["kind"] = write.kind
         encoded |= write.options
 

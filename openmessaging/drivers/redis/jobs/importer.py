@@ -6,6 +6,7 @@ Where a queue's feeds are in its own slot, the scripts read and write them on th
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from typing import Any
 
 from openmessaging.drivers.redis.catalog import logger
@@ -122,6 +123,12 @@ class Importer:
         """Import from all feeds in other slots, also from brand-new ones. Returns False if there can be none."""
         await self.is_shared(queue, max_age=0.0)
         return await self.catch_up(queue)
+
+    async def add_rows(self, queue: str) -> None:
+        """Give rows to the jobs that were only appended. After a failure, the next script that needs them does it."""
+        with suppress(OMSRuntimeException):
+            while not await self._import_step(queue):
+                pass
 
     async def _import_step(self, queue: str) -> bool:
         call = Call(scripts.IMPORT, [queue], {"fetched": {}})

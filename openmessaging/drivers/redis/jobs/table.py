@@ -27,6 +27,7 @@ from openmessaging.drivers.redis.jobs.runner import Call, Runner
 from openmessaging.drivers.redis.jobs.signals import POLL_INTERVAL, wait_for_event
 from openmessaging.drivers.redis.jobs.source import Receipt, RedisJobSource
 from openmessaging.drivers.redis.jobs.writer import Writer
+from openmessaging.drivers.redis.node import as_dict
 from openmessaging.model.errors import Code, OMSRuntimeException, OMSSecurityException, error
 from openmessaging.model.jobs.operations import JobConditions, NotePage
 from openmessaging.model.jobs.records import STATES
@@ -206,6 +207,9 @@ class RedisJobTable:
 
         script = scripts.WRITE if ends_burst else scripts.ENQUEUE  # A full server must not stop a worker.
         (answer,) = await self._writer.store(script, queue, [change])
+        if change.is_large:
+            await self._importer.add_rows(queue)
+
         self._appender.permit(await self._runner.layout(queue))
         return _conflict_of(answer)
 
@@ -307,10 +311,14 @@ class RedisJobTable:
         await self._importer.is_shared(queue, max_age=0.0)  # A group whose plan is overlooked would never end.
 
         subject, _, name = key.rpartition("/")
-        entries = await self._importer.ask(scripts.GROUP, queue, group_id=subject.removeprefix("group:"), name=name)
-        if entries is None:
+        reply = await self._importer.ask(scripts.GROUP, queue, group_id=subject.removeprefix("group:"), name=name)
+        if reply is None:
             return None
-        return {f"{subject}/{_text(entry)}": body for _, entry, body in sorted(entries)}
+        if isinstance(reply, list):
+            return {key: reply[0]} if reply else {}
+
+        (fields,) = await self._runner.connection.execute(("HGETALL", reply.decode()))
+        return _group_entries(subject, as_dict(fields))
 
     async def notes(self, queue: str, subject: str, after: int) -> NotePage:
         """See `JobTable.notes`."""
@@ -433,6 +441,13 @@ def _found(reply: Sequence[Any] | None) -> _Found | None:
     if attempts:
         job.attempts = _read_attempts(_text(attempts))
     return _Found(job, letter, lapses_in_ms)
+
+
+def _group_entries(subject: str, fields: dict[bytes, bytes]) -> dict[str, bytes]:
+    """Return the bodies in the hash of a group by their keys, the oldest first."""
+    entries = [field.removeprefix(b"body:") for field in fields if field.startswith(b"body:")]
+    entries.sort(key=lambda name: int(fields[b"order:" + name]))
+    return {f"{subject}/{_text(name)}": fields[b"body:" + name] for name in entries}
 
 
 def _conflict_of(answer: list[str]) -> Conflict | None:

@@ -1,4 +1,4 @@
-"""Checkpoints and debouncing, on one server and across the slots of a cluster."""
+"""Checkpoints, debouncing and large changes, on one server and across the slots of a cluster."""
 
 import asyncio
 
@@ -6,7 +6,7 @@ import pytest
 
 from openmessaging.model.jobs.records import STATES
 from openmessaging.model.jobs.table import Conflict, JobWrites, NoteWrite
-from tests.drivers.redis.jobs.tables import GROUP, at_maxmemory, connected
+from tests.drivers.redis.jobs.tables import GROUP, at_maxmemory, connected, id_of
 
 
 @pytest.fixture(params=["redis_server", "small_cluster"])
@@ -89,3 +89,17 @@ async def test_a_lock_whose_job_is_gone_swallows_no_call(jobs):
     await jobs.enqueue(JobWrites([NoteWrite(jobs.queue, "unique:burst/gone", b"1")]))
     assert await debounce(jobs, 1) is None
     assert await debounce(jobs, 2) == Conflict("a1")
+
+
+@connected
+async def test_the_jobs_of_a_large_change_get_their_rows_and_keep_a_cancellation(jobs, client):
+    worker = await jobs.worker()
+    await jobs.enqueue(JobWrites([NoteWrite(jobs.queue, "job:a1/waiting", b"{}", "mail")]))
+    await jobs.table.cancel(jobs.queue, "a1")
+
+    messages = [jobs.message(f"a{number}") for number in range(2_500)]
+    await jobs.enqueue(JobWrites(messages=[*messages, jobs.message("urgent", priority=9)]))
+
+    assert len(client.keys("*job-row/*")) == 2_501
+    claimed = [(id_of(job), job.is_cancelled) for job in await worker.claim(3, "w")]
+    assert claimed == [("urgent", False), ("a0", False), ("a1", True)]

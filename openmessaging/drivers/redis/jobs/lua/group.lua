@@ -1,6 +1,6 @@
--- Returns the order, name and body of each entry of a group, if the entry `name` was the first to complete it.
+-- Returns the key of a group if the entry `name` was the first to complete it. A script would be slow to read it.
 --
--- Without a plan, returns that entry alone, if it is there. Otherwise returns nil.
+-- Without a plan, returns a list with the body of that entry, if it is there. Otherwise returns nil.
 
 return run(function(queue)
   if Queue.is_shared(queue) and not Feed.catch_up(queue) then return AGAIN end
@@ -9,14 +9,8 @@ return run(function(queue)
   local members, ended, latest = unpack(call('HMGET', key, 'members', 'ended', 'latest'))
   if not members then
     local body = call('HGET', key, 'body:' .. name)
-    return body and {{0, name, body}} or {}
+    return body and {body} or {}
   end
   if ended ~= members or latest ~= name then return nil end
-
-  local fields, entries = to_map(call('HGETALL', key)), {}
-  for field, body in pairs(fields) do
-    local entry = string.match(field, '^body:(.*)')
-    if entry then entries[#entries + 1] = {tonumber(fields['order:' .. entry]), entry, body} end
-  end
-  return entries
+  return key
 end)

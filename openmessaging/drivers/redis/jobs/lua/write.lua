@@ -91,8 +91,8 @@ local function remove_entry(write)
   call('XDEL', feed.stream, write.entry)
 end
 
-local function store(write)
-  local queue, flat = queues[write.queue], arguments_of(write)
+local function store(write, flat)
+  local queue = queues[write.queue]
   if write.kind == 'message' then
     Message.store(queue, write, flat)
   elseif write.kind == 'letter' then
@@ -105,6 +105,20 @@ local function store(write)
     local rules = write.kind == 'note' and Note or Record
     rules.apply(queue, to_map(flat), now)
     if not write.is_copied then Feed.copy(queue, write.kind, flat) end
+  end
+end
+
+-- A write stands for `count` entries, each with as many fields.
+local function store_all(change)
+  for _, write in ipairs(change.writes) do
+    write.is_large = change.is_large
+
+    local count = write.count or 1
+    local size = (write.last - write.first + 1) / count
+    for number = 0, count - 1 do
+      local first = write.first + number * size
+      store(write, {unpack(ARGV, first, first + size - 1)})
+    end
   end
 end
 
@@ -212,7 +226,7 @@ local function apply(queue, change)
   if change.withdrawal then Withdrawal.apply(queue, change.withdrawal) end
   if change.failed then take_failed(queue, change.failed) end
   if change.plan then store_plan(queue, change) end
-  for _, write in ipairs(change.writes) do store(write) end
+  store_all(change)
   if change.checkpoint then Record.set_checkpoint(queue, lease.job_id, ARGV[change.checkpoint]) end
   if lease and lease.action == 'renew' then return renew_row(queue, lease, #change.writes > 0) end
   return {'held'}

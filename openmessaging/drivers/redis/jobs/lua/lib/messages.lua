@@ -127,11 +127,15 @@ local function max_length(queue)
   return queue.options.maxlen
 end
 
-local function append(queue, message, flat, partition)
+local function add_entry(queue, flat, partition)
   local stream = queue.streams[partition % #queue.streams + 1]
   local id = call('XADD', stream, '*', unpack(flat))
   if max_length(queue) then call('XTRIM', stream, 'MAXLEN', max_length(queue)) end
+  return stream, id
+end
 
+local function append(queue, message, flat, partition)
+  local stream, id = add_entry(queue, flat, partition)
   if queue.has_caught_up then Queue.set_cursor(queue, stream, id) end
   Message.index(queue, message, stream, id, now)
 end
@@ -159,6 +163,11 @@ local function hold(queue, message, flat, partition)
 end
 
 function Message.store(queue, write, flat)
+  if write.is_large and not write.delay_ms then -- Its row is left to `Feed.catch_up`, which works in steps.
+    queue.has_caught_up = false
+    return add_entry(queue, flat, write.partition or 0)
+  end
+
   local message = Message.read(queue, flat)
   message.due = write.due_ms or (write.delay_ms and now + write.delay_ms)
   message.attempts = write.attempts

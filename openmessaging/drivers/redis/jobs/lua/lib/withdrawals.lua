@@ -18,14 +18,18 @@ local function groups_of(queue, stream)
   return queue.groups_by_stream[stream]
 end
 
--- Returns whether the queue's retention or another group needs an entry. Without `id`, it is yet to be appended.
-local function is_needed_by_others(queue, stream, id)
-  if not Queue.deletes_consumed(queue) and id then return true end
-
+local function other_groups(queue, stream)
+  local others = {}
   for _, group in ipairs(groups_of(queue, stream)) do
-    local name, delivered = group[2], group[8]
-    local is_other = name ~= queue.state.group
-    if is_other and not (id and Stream.is_settled(stream, name, id, delivered)) then return true end
+    if group[2] ~= queue.state.group then others[#others + 1] = group end
+  end
+  return others
+end
+
+-- Returns whether the queue has other groups, or keeps its messages for later ones.
+local function has_other_readers(queue)
+  for _, stream in ipairs(queue.streams) do
+    if not Queue.deletes_consumed(queue) or #other_groups(queue, stream) > 0 then return true end
   end
   return false
 end
@@ -35,6 +39,14 @@ local function is_unread(queue, stream, id)
     if group[2] == queue.state.group then return is_before(group[8], id) end
   end
   return true
+end
+
+-- Returns whether the owner has yet to read an entry that must stay in its stream.
+local function must_be_read(queue, stream, id)
+  local is_ahead = partition_of(queue, stream) and is_unread(queue, stream, id) and Stream.fields(stream, id)
+  if not is_ahead then return false end
+
+  return not Queue.deletes_consumed(queue) or Stream.is_needed(stream, other_groups(queue, stream), id)
 end
 
 -- Has the owner read a step towards an entry. Before its first worker, that creates its group.
@@ -52,16 +64,13 @@ end
 -- Takes a step that must come before the withdrawals. Returns true if there was none left to take.
 function Withdrawal.prepare(queue, changes)
   if not Feed.catch_up(queue, {}) then return false end
-  if Queue.is_shared(queue) then return true end
+  if Queue.is_shared(queue) or not has_other_readers(queue) then return true end
 
   for at = #changes, 1, -1 do
     local row = Job.load(queue, changes[at].withdrawal.job_id).row
-    local is_queued = row and row.entry and partition_of(queue, row.stream)
-    if is_queued and is_unread(queue, row.stream, row.entry) and is_needed_by_others(queue, row.stream, row.entry) then
-      if Stream.fields(row.stream, row.entry) then
-        read_towards(queue, row.stream, row.entry)
-        return false
-      end
+    if row and must_be_read(queue, row.stream, row.entry) then
+      read_towards(queue, row.stream, row.entry)
+      return false
     end
   end
   return true
@@ -73,6 +82,7 @@ local function is_within_reach(queue, job, withdrawal)
   if Queue.is_shared(queue) or Job.state(row) == 'running' then return false end
   if row.held then return Message.delayed(queue, row) ~= nil end
   if not row.entry or not partition_of(queue, row.stream) then return false end
+  if is_unread(queue, row.stream, row.entry) then return true end
 
   local holder, _, idle = Stream.holder(row.stream, queue.state.group, row.entry)
   if not holder or is_parking(holder) then return true end
@@ -88,6 +98,8 @@ function Withdrawal.refusal(queue, withdrawal)
   local row = job.row
   local is_over = not row or job.expires or (ENDED[row.state] and row.state ~= 'cancelled')
   if is_over then return {'over'} end
+
+  withdrawal.job = job
   if is_within_reach(queue, job, withdrawal) then return nil end
 
   if withdrawal.state == 'cancelled' then cancel(queue, job) end
@@ -96,9 +108,8 @@ end
 
 local function take_delayed(queue, row)
   local flat, partition = Message.delayed(queue, row)
-  if not is_needed_by_others(queue, queue.streams[partition % #queue.streams + 1]) then
-    return Message.drop_delayed(queue, row.timer)
-  end
+  local stream = queue.streams[partition % #queue.streams + 1]
+  if #other_groups(queue, stream) == 0 then return Message.drop_delayed(queue, row.timer) end
 
   flat[#flat + 1] = WITHDRAWN_FOR
   flat[#flat + 1] = queue.state.owner
@@ -125,7 +136,7 @@ end
 
 -- Ends a job for which `Withdrawal.refusal` has returned nil.
 function Withdrawal.apply(queue, withdrawal)
-  local job = Job.load(queue, withdrawal.job_id)
+  local job = withdrawal.job
   if job.row.held then take_delayed(queue, job.row) else take_entry(queue, job) end
   if job.row.started then Queue.signal(queue, 'cancellations', job.id) end
 
