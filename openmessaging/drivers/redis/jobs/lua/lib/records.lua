@@ -48,20 +48,27 @@ function Record.open_attempt(job, redrives, attempt, worker, at)
   row.error, row.letter = nil, nil
 end
 
+-- A waiting row has the number of the attempt that was given back. That no longer counts once the job ends.
+local function uncount_given_back(row)
+  if row.state == 'waiting' then row.attempt = math.max(row.attempt - 1, 0) end
+end
+
 function Record.set_cancelled(row, at)
+  uncount_given_back(row)
   row.state, row.since, row.is_cancelling = 'cancelled', at, nil
   row.lasts = row.lasts or DAY
 end
 
 -- Asks for a job to be cancelled. One that runs may finish before its worker hears of this.
 function Record.cancel(queue, job, at)
+  if job.row.attempt > 0 then Queue.signal(queue, 'cancellations', job.id) end
+
   if job.row.state == 'running' then
     job.row.is_cancelling = true
   else
     Record.set_cancelled(job.row, at)
   end
 
-  if job.row.attempt > 0 then Queue.signal(queue, 'cancellations', job.id) end
   if job.row.is_cancelling and job.row.is_awaited then Queue.signal(queue, 'endings', job.id) end
   Job.save(queue, job)
 end
@@ -120,9 +127,19 @@ function Record.withdraw(job, state, reason, lasts)
   Record.set_value(job)
 
   local row = job.row
+  uncount_given_back(row)
   row.state, row.since, row.error, row.lasts = state, now, reason, math.min(lasts, FOREVER)
   row.is_cancelling, row.delay = nil, nil
   Job.place(row)
+end
+
+-- Returns the number of the latest attempt that began, for a job that ends outside of one.
+local function attempt_before(row, report)
+  if row.redrives ~= report.redrives then return 0 end
+  if row.attempt == report.attempt then return math.max(row.attempt - 1, 0) end
+
+  uncount_given_back(row)
+  return row.attempt
 end
 
 local function apply_outcome(job, report, body, at)
@@ -130,14 +147,16 @@ local function apply_outcome(job, report, body, at)
   local is_same_attempt = row.redrives == report.redrives and row.attempt == report.attempt
   if not is_same_attempt then
     close_attempt(job, {})
-  elseif report.state == 'waiting' and report.interrupted == true then
+  elseif report.state == 'waiting' and report.interrupted then
     close_attempt(job, {ended_ms = at, error = INTERRUPTED})
-  elseif report.state == 'waiting' then
+  elseif report.state == 'waiting' or report.skipped then
     row.started = nil
   else
     local traceback = report.exception and body
     close_attempt(job, {ended_ms = at, error = report.error, exception = report.exception, traceback = traceback})
   end
+
+  local attempt = report.skipped and attempt_before(row, report) or report.attempt
 
   -- A worker that emulates writes the record of a failure and the dead letter in any order.
   local is_dead = row.letter and row.redrives == report.redrives and report.state ~= 'done'
@@ -145,9 +164,9 @@ local function apply_outcome(job, report, body, at)
 
   row.since, row.error = at, report.error
   row.delay = to_count(report.delay_ms)
-  row.redrives, row.attempt = report.redrives, report.attempt
+  row.redrives, row.attempt = report.redrives, attempt
   if report.state ~= 'waiting' then row.lasts = report.lasts end
-  if row.is_cancelling and row.state ~= 'done' then row.state = 'cancelled' end
+  if row.is_cancelling and row.state ~= 'done' then Record.set_cancelled(row, at) end
   row.is_cancelling = nil
 
   Record.set_value(job, report.state == 'done' and report.body or nil, body)
@@ -175,6 +194,7 @@ local function read_report(text)
   for _, name in ipairs({'body', 'error', 'exception', 'task', 'worker', 'moved_to'}) do
     report[name] = text_of(report[name])
   end
+  for _, name in ipairs({'interrupted', 'skipped', 'has_call'}) do report[name] = report[name] == true end
   return report
 end
 
@@ -191,6 +211,7 @@ function Record.apply(queue, fields, at, is_imported)
   end
   if not counts(row, report) then return end
 
+  if report.has_call then Job.set_field(job, 'call', fields.body or '') end
   row.task = report.task or row.task
   row.enqueued = row.enqueued or to_count(report.enqueued_ms)
 
