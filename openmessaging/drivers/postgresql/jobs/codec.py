@@ -14,7 +14,15 @@ from openmessaging.model.errors import Code, bad_argument, error
 from openmessaging.model.jobs.call import JOB_ID, TASK, TaskCall
 from openmessaging.model.jobs.operations import JobConditions
 from openmessaging.model.jobs.records import NOTES, waiting_key
-from openmessaging.model.jobs.table import Conflict, JobUpdate, JobWrites, MessageWrite, NoteWrite, RecordWrite
+from openmessaging.model.jobs.table import (
+    Conflict,
+    JobUpdate,
+    JobWithdrawal,
+    JobWrites,
+    MessageWrite,
+    NoteWrite,
+    RecordWrite,
+)
 from openmessaging.model.jobs.types import JobState, TaskLimits
 
 _LONGEST_ID = 255
@@ -74,6 +82,14 @@ class _Update(msgspec.Struct, omit_defaults=True):
     skipped: bool = False
 
 
+class _Withdrawal(msgspec.Struct):
+    id: str
+    state: JobState
+    error: str | None
+    keep_ms: int
+    writes: _Writes
+
+
 def to_enqueue(
     queue: str,
     group: str,
@@ -118,7 +134,8 @@ def to_plain_job(writes: Sequence[JobWrites], conditions: JobConditions) -> tupl
             return None
 
     key, fields, call = to_message(message.record)
-    is_plain = not (conditions.ids or message.delay_ms or key or "priority" in headers)
+    may_expire = b'"ttl"' in message.record.data
+    is_plain = not (conditions.ids or message.delay_ms or may_expire or key or "priority" in headers)
     if not is_plain or JOB_ID not in properties or TASK not in properties:
         return None
 
@@ -157,6 +174,15 @@ def _is_plain_success(update: JobUpdate) -> bool:
         case JobWrites(notes=[], messages=[], records=[record], deleted_notes=[]):
             return record.report.state is JobState.DONE and record.job_id == update.job_id
     return False
+
+
+def to_withdrawals(withdrawals: Sequence[JobWithdrawal], group: str, create: int | None) -> tuple[str, str]:
+    """Encode withdrawals, and the queues to lock. Raises `Code.MESSAGE_BODY_TOO_LARGE`."""
+    encoded = [
+        _Withdrawal(to_text(each.job_id), each.state, each.error, each.keep_ms, _to_writes([each.writes], create))
+        for each in withdrawals
+    ]
+    return to_json(encoded), to_json(_queues_to_lock((each.writes for each in withdrawals), group))
 
 
 def to_limits(limits: TaskLimits) -> str:

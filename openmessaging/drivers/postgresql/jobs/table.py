@@ -11,13 +11,21 @@ import msgspec
 from openmessaging.drivers.polling import Poller
 from openmessaging.drivers.postgresql.codec import to_record
 from openmessaging.drivers.postgresql.connection import Pool
-from openmessaging.drivers.postgresql.jobs.codec import to_conflict, to_enqueue, to_plain_job, to_text
+from openmessaging.drivers.postgresql.jobs.codec import to_conflict, to_enqueue, to_plain_job, to_text, to_withdrawals
 from openmessaging.drivers.postgresql.jobs.source import PostgresJobSource
 from openmessaging.drivers.postgresql.migrations import MIN_CLIENT_VERSION
 from openmessaging.drivers.queues import END
-from openmessaging.model.jobs.operations import JobConditions
-from openmessaging.model.jobs.table import Adoption, Conflict, JobWrites, StoredJob
-from openmessaging.model.jobs.types import ENDED, IntervalCount, Intervals, JobCount, JobState, LimitUsage
+from openmessaging.model.jobs.operations import JobConditions, NotePage
+from openmessaging.model.jobs.table import Adoption, Conflict, JobWithdrawal, JobWrites, StoredJob
+from openmessaging.model.jobs.types import (
+    ENDED,
+    IntervalCount,
+    Intervals,
+    JobCount,
+    JobState,
+    LimitUsage,
+    WithdrawalStatus,
+)
 from openmessaging.model.message import Record
 from openmessaging.model.spi import SubscriptionSpec
 
@@ -174,6 +182,26 @@ class PostgresJobTable:
         """See `JobTable.completed_group`."""
         entries = {row["key"]: row["body"] for row in await self._pool.call("completed_group", queue, key)}
         return None if None in entries else entries
+
+    async def notes(self, queue: str, subject: str, after: int) -> NotePage:
+        """See `JobTable.notes`."""
+        (_, total), *notes = await self._pool.call("list_notes", queue, to_text(subject), after)
+        return NotePage(dict(map(tuple, notes)), total)
+
+    async def expired(self, queue: str, limit: int) -> list[str]:
+        """See `JobTable.expired`."""
+        rows = await self._pool.call("expired_jobs", queue, limit)
+        return list(dict.fromkeys(job_id for (job_id,) in rows))  # A debounced job may have several deadlines.
+
+    async def withdraw(self, queue: str, group: str, withdrawals: Sequence[JobWithdrawal]) -> list[WithdrawalStatus]:
+        """See `JobTable.withdraw`."""
+        rows = await self._pool.call("withdraw_jobs", queue, group, *to_withdrawals(withdrawals, group, self._create))
+        self._changed(queue)
+        return [WithdrawalStatus(status) for (status,) in rows]
+
+    async def run_now(self, queue: str, job_id: str) -> bool:
+        """See `JobTable.run_now`."""
+        return bool(await self._pool.value("run_job_now", queue, to_text(job_id)))
 
     async def cancel(self, queue: str, job_id: str) -> bool:
         """See `JobTable.cancel`."""

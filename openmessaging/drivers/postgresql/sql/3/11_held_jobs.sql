@@ -63,7 +63,7 @@ BEGIN
     PERFORM announce(_group, _lease.partition, _visible_ms);
 
     IF has_lanes(_group.id) THEN
-        PERFORM refund_start(_group, _lease.partition, _lease.message_offset, _lease.token);
+        PERFORM refund_lane_start(_group, _lease.partition, _lease.message_offset, _lease.token);
         PERFORM free_places(_group, _lease.partition, _lease.message_offset, _lease.message_offset);
     END IF;
 END $$;
@@ -89,8 +89,8 @@ BEGIN
     RETURN _leased;
 END $$;
 
--- Leases messages whose jobs may start. If some are held, it leases others in their place. The number of rounds is
--- large enough that every priority gets its turn.
+-- Leases messages whose jobs may start. If some are held or withdrawn, it leases others in their place. The number of
+-- rounds is large enough that every priority gets its turn.
 CREATE FUNCTION lease_startable(
     _group groups, _limit int, _token bigint, _visible_ms bigint, _grace_ms bigint, _number bigint
 ) RETURNS deliveries[] LANGUAGE plpgsql AS $$
@@ -98,8 +98,14 @@ DECLARE
     _startable deliveries[] = '{}';
     _leased deliveries[];
     _wanted int = _limit;
+    _has_tombstones boolean = has_tombstones(_group.queue, _group.name);
+    _is_exhausted boolean;
 BEGIN
     FOR _round IN 0 .. 20 LOOP
+        IF _has_tombstones THEN
+            PERFORM advance_cursors(_group);
+        END IF;
+
         IF has_lanes(_group.id) THEN
             _leased = lease_from_lanes(_group, _wanted, _token, _visible_ms, _grace_ms, _number + _round);
         ELSE
@@ -107,8 +113,14 @@ BEGIN
         END IF;
         EXIT WHEN cardinality(_leased) = 0;
 
+        _is_exhausted = cardinality(_leased) < _wanted;
+        IF _has_tombstones THEN -- A withdrawn job may have taken the last place in its lane.
+            _leased = without_withdrawn(_group, _leased);
+            _is_exhausted = false;
+        END IF;
+
         _startable = _startable || without_held(_group, _leased);
-        EXIT WHEN cardinality(_leased) < _wanted OR cardinality(_startable) = _limit;
+        EXIT WHEN _is_exhausted OR cardinality(_startable) = _limit;
         _wanted = _limit - cardinality(_startable);
     END LOOP;
     RETURN _startable;
@@ -135,25 +147,7 @@ BEGIN
 
     IF _turn IS NOT NULL AND cardinality(_leased) > 0 THEN
         UPDATE groups SET last_turn_ms = _turn + (cardinality(_leased) - 1) * _interval WHERE id = _group.id;
+        INSERT INTO job_last_claims VALUES (_group.id, _token) ON CONFLICT (group_id) DO UPDATE SET token = _token;
     END IF;
     RETURN _leased;
 END $$;
-
--- clean_jobs also deletes the holds of jobs that have ended or are gone, and the keys that free_key had to leave.
-ALTER FUNCTION clean_jobs RENAME TO clean_job_rows;
-ALTER FUNCTION clean_job_rows RESET ALL;
-CREATE FUNCTION clean_jobs() RETURNS boolean LANGUAGE plpgsql AS $$
-DECLARE
-    _hold job_holds;
-BEGIN
-    FOR _hold IN
-        DELETE FROM job_holds WHERE ctid = ANY (ARRAY(
-            SELECT ctid FROM job_holds WHERE job_id >= '' AND NOT is_unfinished(queue, job_id) FOR UPDATE SKIP LOCKED
-        )) RETURNING *
-    LOOP
-        PERFORM free_key(_hold.queue, _hold.job_id);
-    END LOOP;
-    RETURN clean_job_rows();
-END $$;
-
-PERFORM configure_entry_points('clean_jobs');

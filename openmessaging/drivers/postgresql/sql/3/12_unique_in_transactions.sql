@@ -178,8 +178,10 @@ BEGIN
         RETURN false;
     END IF;
 
-    IF _request ? 'newest_call' THEN -- A burst cannot end while its lock is shared, but it can be cancelled.
-        RETURN NOT EXISTS (SELECT FROM job_rows WHERE queue = _queue AND id = _holder AND is_cancelled);
+    IF _request ? 'newest_call' THEN -- A burst cannot end while its lock is shared, but it can be cancelled or expire.
+        RETURN NOT EXISTS (
+            SELECT FROM job_rows WHERE queue = _queue AND id = _holder AND (is_cancelled OR NOT is_live(state))
+        );
     END IF;
     RETURN holds_key(_lock) AND (_request ? 'joins_run' OR awaits_claim(_queue, _holder));
 END $$;

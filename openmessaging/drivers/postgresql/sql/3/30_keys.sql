@@ -108,6 +108,8 @@ BEGIN
         DELETE FROM message_keys
         WHERE queue_id = _queue.id AND partition = _partition AND message_offset BETWEEN _first AND _offset - 1;
     END IF;
+
+    PERFORM trim_tombstones(_name, _partition, _offset);
     RETURN trim_partition(_name, _partition, _offset);
 END $$;
 
