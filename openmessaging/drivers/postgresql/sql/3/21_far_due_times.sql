@@ -6,7 +6,8 @@ CREATE OR REPLACE VIEW jobs AS SELECT
     regexp_replace(queue, '^default://', '') AS queue,
     task,
     shown_state(state, leased_until_ms, is_cancelled, now_ms) AS state,
-    CASE state WHEN 'waiting' THEN greatest(attempt - 1, 0) ELSE attempt END AS attempt,
+    CASE state WHEN 'waiting' THEN greatest(attempt - 1, 0) ELSE begun_attempt(state, attempt, attempts, keep_ms) END
+        AS attempt,
     (SELECT coalesce(c->'args', '[]') FROM body_as_json(newest_call) c WHERE NOT c @? '$.secret_args.*[*]') AS args,
     (SELECT coalesce(c->'kwargs', '{}') FROM body_as_json(newest_call) c WHERE NOT c @? '$.secret_kwargs.*[*]')
         AS kwargs,
