@@ -63,6 +63,9 @@ BEGIN
             PERFORM apply_pause(_queue, _id, _fields, now_ms());
         END IF;
         PERFORM apply_record(_queue, _id, _report, _body, now_ms());
+        IF _fields ? 'has_call' THEN
+            UPDATE job_rows SET call = _body WHERE queue = _queue AND id = _id AND call IS NULL;
+        END IF;
     END IF;
     IF NOT _route.to_side_queues THEN
         RETURN;
