@@ -8,6 +8,7 @@ from typing import Any, Literal, NoReturn, TypeVar, overload
 
 from openmessaging.model.jobs.call import job_id_of
 from openmessaging.model.message import Message, body_too_large
+from openmessaging.model.timing import MAX_SECONDS, Seconds, seconds
 from openmessaging.runtime.listener import ListenerContext, Refusal
 from openmessaging.tasks.arguments import values
 from openmessaging.tasks.arguments.annotations import converter
@@ -22,21 +23,35 @@ PROGRESS_INTERVAL = 0.25
 """Seconds between two records of a job's progress."""
 MAX_CHECKPOINT_BYTES = 64 << 10
 NO_NEW_CHECKPOINT = "the job was suspended without a new checkpoint. Call save_checkpoint before suspend"
+_SHORTEST_POSTPONEMENT = 0.001
+"""Without any delay, a postponed job would overtake those that are already waiting."""
 
 T = TypeVar("T")
-Operation = Literal["load_checkpoint", "save_checkpoint", "report_wait", "end_wait"]
+Operation = Literal["load_checkpoint", "save_checkpoint", "was_interrupted", "report_wait", "end_wait"]
 """What a job can ask of its worker."""
 
 
 class Suspended(BaseException):
-    """Raised by `JobContext.suspend`. It is no `Exception`, so that a task's own error handling lets it pass."""
+    """Raised by `JobContext.suspend` and `postpone`. It is no `Exception`, so a task's error handling lets it pass."""
+
+    def __init__(self, delay: float = 0.0) -> None:
+        super().__init__(delay)
+        self.delay = delay
+        """The seconds for which the job is postponed, or 0 after `suspend`."""
 
 
 def is_suspension(failure: BaseException) -> bool:
-    """Whether an exception only says that the job is suspended. A task group wraps what its members raise."""
+    """Whether an exception only says that the job is suspended or postponed. A task group may wrap it."""
     if isinstance(failure, BaseExceptionGroup):
         return all(map(is_suspension, failure.exceptions))
     return isinstance(failure, Suspended)
+
+
+def postponement_in(suspension: BaseException) -> float:
+    """Return the seconds for which a suspension postpones its job. Of several in a task group, the longest counts."""
+    if isinstance(suspension, BaseExceptionGroup):
+        return max(map(postponement_in, suspension.exceptions))
+    return suspension.delay if isinstance(suspension, Suspended) else 0.0
 
 
 class WorkerLink:
@@ -63,9 +78,9 @@ def only_for_tasks(method: str) -> Refusal:
     return Refusal(f"a listener cannot use {method}, since only the jobs of tasks resume. Declare it with @app.task")
 
 
-def needs_kept_state(task: str | None) -> Refusal:
-    """Return the error for a task that uses checkpoints although nothing is kept of its jobs."""
-    return Refusal(f"{task} cannot use checkpoints with keep_results=None. Remove that option")
+def needs_kept_state(task: str | None, feature: str = "checkpoints") -> Refusal:
+    """Return the error for a task that asks for its job's state although nothing is kept of its jobs."""
+    return Refusal(f"{task} cannot use {feature} with keep_results=None. Remove that option")
 
 
 class JobContext:
@@ -187,6 +202,50 @@ class JobContext:
             raise only_for_tasks("suspend")
         raise Suspended
 
+    def postpone(self, seconds: Seconds) -> NoReturn:
+        """End this run, and have the task called again after some time, without using up an attempt.
+
+        ```python
+        if response.status_code == 429:
+            current_job().postpone(int(response.headers["Retry-After"]))
+        ```
+
+        A job can postpone itself any number of times, until it is cancelled or its `ttl` has passed. This method works
+        by raising an exception, which `except Exception` does not catch.
+
+        Args:
+            seconds: The time until the next run. More than a year counts as a year, and less than 0 as 0.
+
+        Raises:
+            OMSRuntimeException: `seconds` is not a number or a `timedelta` (`ErrorKind.BAD_ARGUMENT`).
+            Reject: The caller is a listener. Only the jobs of tasks can be postponed.
+        """
+        if type(self._link) is WorkerLink:
+            raise only_for_tasks("postpone")
+        raise Suspended(_postponement(seconds))
+
+    def was_interrupted(self) -> bool:
+        """Return whether an earlier run of this job was cut short, by a worker's shutdown or by a crash.
+
+        ```python
+        if current_job().was_interrupted():
+            remove_partial_export()
+        ```
+
+        `attempt` does not tell this, because a shutdown uses up no attempt. A run that has raised an exception, passed
+        its time limit, or called `suspend` or `postpone` was not interrupted. This method reads the job's history from
+        the store, and waits through an outage.
+
+        Raises:
+            asyncio.CancelledError: The job is `cancelled`.
+            Reject: The caller is a listener, or the task has `keep_results=None`.
+        """
+        return bool(self._link.call("was_interrupted"))
+
+    async def awas_interrupted(self) -> bool:
+        """Return from asyncio whether an earlier run was cut short. See `was_interrupted`."""
+        return bool(await self._link.acall("was_interrupted"))
+
     def _encode_checkpoint(self, value: Any) -> bytes:
         # A value that comes back changed would otherwise show only after a crash.
         try:
@@ -212,6 +271,11 @@ class JobContext:
         except (TypeError, ValueError) as cause:
             step = "Give load_checkpoint a default of the class that was saved"
             raise ValueError(f"the checkpoint of the job {self.id} cannot be read: {cause}. {step}") from None
+
+
+def _postponement(given: Seconds) -> float:
+    """Convert the argument of `postpone`. It often comes from another server, so any number is accepted."""
+    return min(max(seconds(given, "seconds"), _SHORTEST_POSTPONEMENT), MAX_SECONDS)
 
 
 def _read_checkpoint(data: bytes, kind: type) -> Any:

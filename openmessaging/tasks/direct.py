@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import time
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from copy import copy
@@ -18,7 +20,11 @@ from openmessaging.tasks.context import (
     current,
     current_job,
     is_suspension,
+    postponement_in,
 )
+
+MAX_EAGER_POSTPONEMENTS = 100
+"""Eager mode waits for no delay, so a task that waits for a time or for another process would never end."""
 
 
 class LocalLink(WorkerLink):
@@ -41,6 +47,8 @@ class LocalLink(WorkerLink):
         if self._refusal is not None:
             raise self._refusal
 
+        if operation == "was_interrupted":
+            return False
         if operation == "save_checkpoint":
             [self.checkpoint] = arguments
         return self.checkpoint
@@ -60,13 +68,17 @@ def job_without_worker() -> JobContext:
 
 
 class DirectCall:
-    """One call of a task's function, which is repeated at once whenever it suspends itself.
+    """One call of a task's function, which is repeated whenever it suspends or postpones itself.
 
-    With a `link`, it continues from the checkpoint of an earlier call.
+    Eager mode gives a `link`. The call then continues from the checkpoint of an earlier one, and waits for no delay.
     """
 
     def __init__(self, function: Callable[[], Any], link: LocalLink | None = None) -> None:
         self._function = function
+        self._is_eager = link is not None
+        self._postponements = 0
+        self._pause = 0.0
+        """The seconds to wait before the function is called again."""
 
         # Inside another job it has that job's id and progress. With its checkpoint too, a second call would skip work.
         self._job = copy(current_job())
@@ -81,10 +93,16 @@ class DirectCall:
                 result = self._function()
                 return self._await(result) if iscoroutine(result) else result
 
+            if self._pause:
+                time.sleep(self._pause)
+
     async def _await(self, coroutine: Awaitable[Any]) -> Any:
         while True:
             with self._until_suspended():
                 return await coroutine
+
+            if self._pause:
+                await asyncio.sleep(self._pause)
             coroutine = self._function()
 
     @contextmanager
@@ -96,8 +114,23 @@ class DirectCall:
         except BaseException as failure:
             if not is_suspension(failure):
                 raise
-            if self._link.checkpoint == earlier:
+
+            delay = postponement_in(failure)
+            self._pause = 0.0 if self._is_eager else delay
+            if delay:
+                self._check_postponement()
+            elif self._link.checkpoint == earlier:
                 raise RuntimeError(NO_NEW_CHECKPOINT) from failure
         finally:
             with suppress(ValueError):  # The garbage collector closes a coroutine in another context.
                 current.reset(token)
+
+    def _check_postponement(self) -> None:
+        """Raise if the function must not be called again after it has postponed itself."""
+        if self._job.cancelled:  # The job that has called the task is stopped.
+            raise asyncio.CancelledError
+
+        self._postponements += 1
+        if self._is_eager and self._postponements > MAX_EAGER_POSTPONEMENTS:
+            text = f"an eager job has postponed itself more than {MAX_EAGER_POSTPONEMENTS} times"
+            raise RuntimeError(f"{text}. Run it with a worker or under SyncTestApp, where delays hold")

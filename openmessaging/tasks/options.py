@@ -57,6 +57,7 @@ class TaskOptions(_Common, total=False):
     limit: Limit | None
     rate_limit: float | str | None
     run_in: Literal["process", "thread"]
+    at_most_once: bool
 
 
 class SendOptions(_Common, total=False):
@@ -89,6 +90,7 @@ class Options(msgspec.Struct, frozen=True):
     run_in: Annotated[Literal["process", "thread"], _process_or_thread] = "process"
     limit: Annotated[Limit | None, _limit] = None
     debounce: Annotated[Debounce | None, _debounce] = None
+    at_most_once: Annotated[bool, _flag] = False
 
 
 def checked(call: str, given: Mapping[str, Any], known: Collection[str]) -> dict[str, Any]:
@@ -114,6 +116,26 @@ def checked(call: str, given: Mapping[str, Any], known: Collection[str]) -> dict
         is_switched_off = value is None and NoneType in get_args(kind)
         fields[name] = None if is_switched_off else check(value, name)
     return fields
+
+
+def options_of_task(task: str, defaults: Options, own: Mapping[str, Any]) -> Options:
+    """Return the app's options with a task's own `checked` ones. Raises `ErrorKind.BAD_ARGUMENT` if they conflict."""
+    options = msgspec.structs.replace(defaults, **own)
+    if not options.at_most_once:
+        return options
+
+    if "retry" in own:
+        raise never_retried(task)
+    if options.keep_results is None:  # Most brokers cannot tell a job that has started from one that was prefetched.
+        text = f"at_most_once needs the state of jobs, which {task} does not keep"
+        raise bad_argument(text, next_step="Remove its keep_results=None", field="keep_results")
+    return msgspec.structs.replace(options, retry=Backoff(max_delivery=1))
+
+
+def never_retried(task: str) -> Exception:
+    """Return the error for a `retry` that is given to a task with `at_most_once`."""
+    step = "Remove retry=, or give the task at_most_once=False"
+    return bad_argument(f"{task} cannot have both at_most_once and retry", next_step=step, field="retry")
 
 
 def kept_for(given: Seconds | None, field: str = "keep_results") -> float | None:
@@ -177,6 +199,12 @@ def _priority(given: Any, field: str) -> int:
     if isinstance(given, bool) or not isinstance(given, int) or not 1 <= given <= 10:
         raise _wrong(field, given, "a whole number from 1 (lowest) to 10 (highest)")
     return int(given)
+
+
+def _flag(given: Any, field: str) -> bool:
+    if not isinstance(given, bool):
+        raise _wrong(field, given, "True or False")
+    return given
 
 
 def _flag_or_name(given: Any, field: str) -> bool | str:

@@ -38,7 +38,7 @@ from openmessaging.runtime.listener import ListenerContext, name_of, yields
 from openmessaging.tasks.arguments.parameters import Parameters
 from openmessaging.tasks.context import JobContext
 from openmessaging.tasks.definition import TaskDefinition, task_name
-from openmessaging.tasks.options import TaskOptions, checked, kept_for
+from openmessaging.tasks.options import TaskOptions, checked, kept_for, options_of_task
 from openmessaging.tasks.steps import Step
 from openmessaging.tasks.task import Task, new_task
 
@@ -110,6 +110,9 @@ class Declarations(JobMethods, ScheduleMethods):
             retry: How many attempts a job gets, and the exponential back-off between them. After its last attempt, the
                 job becomes a dead letter. `oms.Backoff(max_delivery=1)` turns retries off. Default: 16 attempts, with a
                 delay that doubles from one second up to five minutes.
+            at_most_once: With True, no job is started twice. After an exception, a crash or a shutdown that cuts it
+                short, it becomes a dead letter, which you can retry by hand. It replaces the app's `retry`, and cannot
+                be combined with the task's own, or with `keep_results=None`. Default: False.
             max_processing: The time limit of one attempt, in seconds. An attempt that takes longer is stopped and
                 counts as failed. None removes the limit. Default: 900.
             priority: Higher priorities run first, from 1 to 10. Default: 5.
@@ -155,7 +158,8 @@ class Declarations(JobMethods, ScheduleMethods):
             _refuse_injection(function, parameters)
 
             def add(app: Declared) -> None:
-                made = TaskDefinition(title, function, parameters, replace(app.tasks.defaults, **own), on_error or {})
+                merged = options_of_task(title, app.tasks.defaults, own)
+                made = TaskDefinition(title, function, parameters, merged, on_error or {})
                 app.tasks.group = app.group
                 _make_room(app, made)
                 _warn_if_unread(app, made)

@@ -25,6 +25,7 @@ from openmessaging.tasks.worker import policy
 from openmessaging.tasks.worker.claimed import ClaimedJob
 from openmessaging.tasks.worker.finisher import Finisher
 from openmessaging.tasks.worker.policy import Verdict
+from openmessaging.tasks.worker.postponing import used_attempts
 
 if TYPE_CHECKING:
     from openmessaging.tasks.store.emulated.runs import Run, Runs
@@ -151,7 +152,8 @@ class Admission:
             return False
 
         if self._runs.is_readable:
-            job.attempt = policy.next_attempt(job, owner, now_ms() - self._services.queue.retention * 1000)
+            attempt = policy.next_attempt(job, owner, now_ms() - self._services.queue.retention * 1000)
+            job.attempt = max(attempt, used_attempts(job.message) + 1)
             self._begin_run(job, is_suspect=True)
         return True
 

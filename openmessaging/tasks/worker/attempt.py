@@ -14,12 +14,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Any
 
 from msgspec.structs import replace
 
+from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.jobs.call import DEFAULT_QUEUE, JOIN, Routing
-from openmessaging.model.jobs.types import LOST, ClaimStatus, JobHeartbeat, JobOutcome, JobState
+from openmessaging.model.jobs.types import INTERRUPTED, LOST, ClaimStatus, JobHeartbeat, JobOutcome, JobState
 from openmessaging.model.spi import Capability
 from openmessaging.runtime.aio.consuming.message import ReceivedMessage, release, settle_first
 from openmessaging.runtime.interceptor import (
@@ -35,7 +37,7 @@ from openmessaging.runtime.listener import Refusal
 from openmessaging.runtime.sending import is_pending
 from openmessaging.tasks.arguments.parameters import ArgumentMismatch
 from openmessaging.tasks.definition import TaskDefinition
-from openmessaging.tasks.worker import policy
+from openmessaging.tasks.worker import policy, postponing
 from openmessaging.tasks.worker.admission import Admission
 from openmessaging.tasks.worker.claimed import ClaimedJob, read_job
 from openmessaging.tasks.worker.execution import Execution
@@ -45,6 +47,8 @@ from openmessaging.tasks.worker.report import REPORT, AttemptReport
 from openmessaging.tasks.worker.services import WorkerServices
 from openmessaging.tasks.worker.steps import revive
 from openmessaging.tasks.worker.triage import Triage
+
+_NOT_REPEATED = "and its task has at_most_once=True. Check what the run has done before you retry the job"
 
 
 class JobAttempt:
@@ -69,7 +73,7 @@ class JobAttempt:
             with around(interceptors, "process", [self.message], self._queue.group_name):
                 await self._work_or_fail(interceptors)
         except asyncio.CancelledError:
-            release([self.message])
+            self._return_message()
             raise
         except Exception as failure:  # It comes from an interceptor's `around`.
             if not is_pending(self.message):
@@ -80,6 +84,16 @@ class JobAttempt:
             if self._admission is not None:
                 self._admission.close(has_lost_job=self._has_lost_job)
             self._services.slots.forget(self)
+
+    def _return_message(self) -> None:
+        """Give the job back without an outcome. If it must not be repeated, its attempt counts, so that it fails."""
+        execution = self._execution
+        if execution is None or not execution.has_started or not _is_at_most_once(execution.job):
+            release([self.message])
+            return
+
+        with suppress(OMSRuntimeException):  # It is settled or lost already.
+            self.message.lease.nack([self.message.leased_offset], 0.0, INTERRUPTED)
 
     async def _work_or_fail(self, interceptors: Sequence[ConsumerInterceptor]) -> None:
         """Run the job and store its outcome, between the interceptors' hooks for before and after a message."""
@@ -108,6 +122,9 @@ class JobAttempt:
             run_post(interceptors, ON_ERROR, self.message, context, failure)
 
     async def _is_admitted(self, job: ClaimedJob) -> bool:
+        if postponing.is_waiting_copy(job.message):
+            await postponing.pass_on(job, self._services)
+            return False
         return self._admission is None or job.has_run or await self._admission.admit(job)
 
     async def _fail(self, failure: BaseException) -> None:
@@ -143,6 +160,7 @@ class JobAttempt:
         # This is not done earlier, because an interceptor may change the message.
         if self._job is None:
             self._job = read_job(self.message, self._services.tasks, self._services.client.full_name)
+            self._job.attempt += postponing.used_attempts(self.message)
         return self._job
 
     # ---- running -----------------------------------------------------------------------------------------------------
@@ -152,12 +170,7 @@ class JobAttempt:
     ) -> BaseException | None:
         """Call a job's task. Returns its failure for the caller to store, or None if the outcome is stored."""
         services = self._services
-
-        # A job is delivered after its last attempt if that attempt's worker has died. Pulsar also counts deliveries
-        # that were only prefetched, so it lacks `COUNT`, and there a job without records always gets one more attempt.
-        is_count_exact = job.has_run or Capability.COUNT in services.client.capabilities
-        if job.attempt > job.retry.max_delivery and is_count_exact:
-            raise Refusal(LOST)
+        self._check_attempts_left(job, task)
 
         execution = Execution(job, attributes, policy.time_limit(job, task))
         self._execution = execution
@@ -181,6 +194,19 @@ class JobAttempt:
 
         return await self._store_outcome(job, execution)
 
+    def _check_attempts_left(self, job: ClaimedJob, task: TaskDefinition) -> None:
+        """Raise `Refusal` for a job that is delivered after its last attempt, because that attempt's worker died."""
+        if task.options.at_most_once:
+            job.retry = task.options.retry  # No sender may give the job more attempts.
+            if job.attempt > 1:
+                raise Refusal(f"{LOST}, {_NOT_REPEATED}")
+
+        # Pulsar also counts deliveries that were only prefetched, so it lacks `COUNT`, and there a job without records
+        # always gets one more attempt.
+        is_count_exact = job.has_run or Capability.COUNT in self._services.client.capabilities
+        if job.attempt > job.retry.max_delivery and is_count_exact:
+            raise Refusal(LOST)
+
     async def _store_outcome(self, job: ClaimedJob, execution: Execution) -> BaseException | None:
         """Store how an execution has ended. A failure is returned instead, for the caller to store."""
         if execution.is_lost:
@@ -195,11 +221,30 @@ class JobAttempt:
             await self._finisher.finish(job, JobOutcome(JobState.CANCELLED))
         elif execution.result is not None:
             await self._finisher.succeed(job, execution.result)
-        elif is_pending(job.message):
-            await self._finisher.finish(job, JobOutcome(JobState.WAITING))
-        else:  # It was acknowledged early, so it cannot be given back.
+        elif execution.is_cut_short() and _is_at_most_once(job):
+            return Refusal(f"{INTERRUPTED}, {_NOT_REPEATED}")
+        elif not is_pending(job.message):  # It was acknowledged early, so it cannot be given back.
             await self._finisher.finish(job, JobOutcome(JobState.FAILED, error=LOST))
+        elif execution.postponement:
+            await self._postpone(job, execution.postponement)
+        else:
+            await self._finisher.finish(job, JobOutcome(JobState.WAITING, interrupted=execution.is_cut_short()))
         return None
+
+    async def _postpone(self, job: ClaimedJob, delay: float) -> None:
+        """Have a job wait as its task has asked. One that was just cancelled ends now, and not after that wait."""
+        services = self._services
+        outcome = JobOutcome(JobState.WAITING, delay=delay)
+        status = await services.outages.retry(self._store.heartbeat, self._queue, job.message, job.inquiry())
+
+        if status is ClaimStatus.CANCELLED:
+            await self._finisher.finish(job, JobOutcome(JobState.CANCELLED))
+        elif not postponing.needs_copy(job, delay, services):
+            await self._finisher.finish(job, outcome)
+        elif await postponing.replace_with_copy(job, delay, services) is ClaimStatus.LOST:
+            self._report.lost()
+        else:
+            self._report.stored(outcome, was_returned=False)
 
     async def _start(self, job: ClaimedJob, task: TaskDefinition, execution: Execution) -> None:
         """Record the start of the attempt. If it must not start after all, this stops the execution."""
@@ -231,3 +276,7 @@ class JobAttempt:
         source = self._services.client.queue(self._services.tasks, DEFAULT_QUEUE)
         inquiry = JobHeartbeat(replace(job.claim(), lease_id=0, keep=None))
         return await self._store.heartbeat(source, job.message, inquiry) is ClaimStatus.CANCELLED
+
+
+def _is_at_most_once(job: ClaimedJob) -> bool:
+    return job.definition is not None and job.definition.options.at_most_once

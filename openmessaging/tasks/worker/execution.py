@@ -28,7 +28,7 @@ from openmessaging.system.fork import exit_if_forked
 from openmessaging.system.loops import settle
 from openmessaging.system.user_threads import ThreadCall, left_running, still_running
 from openmessaging.tasks.arguments.parameters import TaskResult
-from openmessaging.tasks.context import ATTRIBUTE, NO_NEW_CHECKPOINT, is_suspension
+from openmessaging.tasks.context import ATTRIBUTE, NO_NEW_CHECKPOINT, is_suspension, postponement_in
 from openmessaging.tasks.worker.claimed import ClaimedJob
 
 logger = logging.getLogger("openmessaging.app")
@@ -67,6 +67,10 @@ class Execution(Call):
         self.is_timed = False
         """Whether the time limit is running. It is not while the call waits for a child process."""
         self.result: TaskResult | None = None
+        self.has_started = False
+        """Whether the task's code may have begun."""
+        self.postponement: float | None = None
+        """The seconds for which the task has postponed its job. It is 0 if the task has only suspended it."""
         self.is_lost = False
         self.is_given_back = False
         """Whether it was stopped so that another worker can run the job."""
@@ -105,6 +109,7 @@ class Execution(Call):
             runs_here = self.job.definition is None or not self.job.definition.runs_in_child
             if runs_here and not self.is_stopped():
                 await self.count_attempt()
+                self.has_started = not self.is_stopped()
 
             # It may have been stopped during that wait.
             if not self.is_stopped():
@@ -124,6 +129,7 @@ class Execution(Call):
     def _failure_of(self, raised: BaseException) -> BaseException | None:
         """Return the failure that an exception of the task stands for, if any."""
         if is_suspension(raised):
+            self.postponement = postponement_in(raised)
             return self._failure_of_suspension()
         if self.is_debugged and is_debugger_quit(raised):  # A retry would open the debugger again at once.
             return Refusal("the debugger was quit. Run the job again with `oms job retry`")
@@ -131,13 +137,18 @@ class Execution(Call):
 
     def _failure_of_suspension(self) -> Exception | None:
         """Return the failure for a job that suspends itself without progress, since it could otherwise run for ever."""
-        if self.has_new_checkpoint or self.is_shutting_down:
+        if self.postponement or self.has_new_checkpoint or self.is_shutting_down:
             return None
         return RuntimeError(NO_NEW_CHECKPOINT)
 
-    def count_attempt(self) -> Awaitable[None]:
+    async def count_attempt(self) -> None:
         """Make a crash of the worker count as an attempt from now on. The pool calls this once it has a child."""
-        return begin([self.job.message])
+        await begin([self.job.message])
+        self.has_started = True
+
+    def is_cut_short(self) -> bool:
+        """Return whether a shutdown has stopped the task after it began, and before it suspended its job."""
+        return self.is_given_back and self.has_started and self.postponement is None
 
     def is_stopping(self) -> bool:
         """Return whether the worker is shutting down, or the time limit is near. Any thread may call this."""

@@ -7,15 +7,16 @@ import concurrent.futures
 import threading
 from collections.abc import Awaitable, Callable
 from contextvars import Context
-from functools import cached_property
+from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from openmessaging.model.errors import OMSUnsupportException
-from openmessaging.model.jobs.types import ClaimStatus, JobHeartbeat
+from openmessaging.model.jobs.types import AttemptRecord, ClaimStatus, JobHeartbeat
 from openmessaging.runtime.listener import Refusal
 from openmessaging.system.loops import runs_here
 from openmessaging.tasks.context import Operation, WorkerLink, needs_kept_state
 from openmessaging.tasks.worker.execution import AwaitedJob, Execution
+from openmessaging.tasks.worker.history import earlier_runs, has_interruption
 
 if TYPE_CHECKING:
     from openmessaging.tasks.worker.services import WorkerServices
@@ -111,6 +112,15 @@ class ExecutionLink(WorkerLink):
 
             self._checkpoint = data
             execution.has_new_checkpoint = data != self._first_checkpoint
+
+    async def was_interrupted(self) -> bool:
+        """Return whether the job's history has a run that was cut short."""
+        job = self._execution.job
+        if job.keep is None:
+            raise needs_kept_state(job.task, "was_interrupted")
+
+        runs: list[AttemptRecord] = await self._ask_store(partial(earlier_runs, self._services.store), job)
+        return has_interruption(runs, job.attempt)
 
     async def report_wait(self, job_id: str, queue: str, is_running: bool) -> None:
         """Note that the job waits for another."""

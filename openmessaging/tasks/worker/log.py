@@ -30,6 +30,7 @@ _ENDINGS = {
     "returned": (logging.INFO, "was nacked or rejected by middleware"),
     "moved": (logging.DEBUG, "is moved to the queue of its task"),
     "postponed": (logging.DEBUG, "is postponed"),
+    "self-postponed": (logging.INFO, "has postponed itself"),
     "expired": (logging.WARNING, "is dropped: its ttl has ended"),
     "lost": (logging.WARNING, "has lost its lease: its outcome is stored already, or is dropped"),
     "failed": (logging.WARNING, "was interrupted, and will not be retried"),
@@ -59,6 +60,8 @@ class JobLog:
             return
 
         level, event = _ENDINGS[report.outcome]
+        if report.outcome == "self-postponed":
+            event += f" for {report.retry_seconds:.1f} s"
         self._write(job_logger if level <= logging.INFO else logger, level, job, report, event)
 
     def _failed(self, job: ClaimedJob, report: AttemptReport, failure: BaseException) -> None:

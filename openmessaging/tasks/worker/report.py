@@ -46,7 +46,7 @@ class AttemptReport(msgspec.Struct, gc=False):
         if was_returned:
             self.outcome = "returned"
         elif outcome.state is JobState.WAITING:
-            self.outcome = "postponed" if outcome.error else "interrupted"
+            self.outcome = _kind_of_wait(outcome)
         elif outcome.moved_to is not None:
             self.outcome = "moved"
         elif outcome.error == EXPIRED:
@@ -57,3 +57,11 @@ class AttemptReport(msgspec.Struct, gc=False):
     def lost(self) -> None:
         """Note that the job is no longer this worker's."""
         self.outcome = "lost"
+
+
+def _kind_of_wait(outcome: JobOutcome) -> str:
+    if outcome.error:
+        return "postponed"
+    if outcome.delay:
+        return "self-postponed"
+    return "interrupted"

@@ -31,6 +31,7 @@ from openmessaging.runtime.state import STOPPED_RECEIVING
 from openmessaging.system.supervisor import count_failures, supervise
 from openmessaging.tasks.client import JobClient
 from openmessaging.tasks.definition import GROUP_RETRY, TaskDefinition, TaskRegistry
+from openmessaging.tasks.store.emulated.store import EmulatedJobStore
 from openmessaging.tasks.store.interface import LEASE_SECONDS
 from openmessaging.tasks.worker.attempt import JobAttempt
 from openmessaging.tasks.worker.deadlocks import deadlocks_of
@@ -329,6 +330,7 @@ class Worker(Consumer):
             heartbeats=Heartbeats(store, self._queue, self._subscription, self._executions),
             outages=Outages(self._queue, intervals.retry),
             runs=self._subscription.runs,
+            can_delay_uncounted=self._subscription.can_release_uncounted and not isinstance(store, EmulatedJobStore),
             held=HeldDeliveries(),
             slots=AttemptSlots(self._share, self._gathering, self._wake),
             peers=Peers(self._access_point, store, self._queue),

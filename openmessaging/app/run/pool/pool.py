@@ -198,6 +198,9 @@ class Pool:
                 finally:
                     self._put_back(child)
 
+                if answer is None and isinstance(call, Execution):
+                    call.has_started = False
+
             if call.cancelled:
                 raise asyncio.CancelledError
 
@@ -207,7 +210,7 @@ class Pool:
             if isinstance(answer, TaskReturned):
                 return answer.result
             if isinstance(answer, TaskSuspended):
-                raise Suspended
+                raise Suspended(answer.delay)
             assert isinstance(answer, Returned)
             return result_of(answer, message)
 

@@ -145,7 +145,9 @@ class TaskReturned(Answer):
 
 
 class TaskSuspended(Answer):
-    """The task has called `JobContext.suspend`."""
+    """The task has called `JobContext.suspend` or `postpone`."""
+
+    delay: float
 
 
 class Raised(Answer):

@@ -63,7 +63,7 @@ from openmessaging.system.machine import used_memory
 from openmessaging.system.pipes import write_utf8
 from openmessaging.system.signals import SIGNALS, Signals
 from openmessaging.system.threads import Job
-from openmessaging.tasks.context import ATTRIBUTE, JobContext, current, is_suspension
+from openmessaging.tasks.context import ATTRIBUTE, JobContext, current, is_suspension, postponement_in
 from openmessaging.tasks.definition import TaskDefinition
 
 logger = logging.getLogger("openmessaging.app")
@@ -253,7 +253,7 @@ class _Server:
         except BaseException as failure:
             exit_if_forked(self._pid, failure)
             if is_suspension(failure):
-                return TaskSuspended(False)
+                return TaskSuspended(False, postponement_in(failure))
 
             self._debugger.explain(failure)
             return Raised.of(failure)
