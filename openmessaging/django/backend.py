@@ -127,6 +127,8 @@ class Backend(BaseTaskBackend):
         adapter = self._registry.adapters[task.module_path]
         if self.app.tasks.restricted and task.queue_name not in adapter.options.queue:
             raise InvalidTask(f"With restrict_tasks, {task.name} runs only in the queue {adapter.options.queue[0]!r}.")
+        if adapter.options.limit is not None and task.queue_name != adapter.options.queue[0]:
+            raise InvalidTask(f"With a limit, {task.name} runs only in the queue {adapter.options.queue[0]!r}.")
         return adapter
 
     def _require_results(self) -> None:

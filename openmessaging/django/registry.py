@@ -12,18 +12,15 @@ from importlib import import_module
 from types import ModuleType
 from typing import Any
 
-from django.conf import settings
 from django.tasks.base import DEFAULT_TASK_QUEUE_NAME, Task
 from django.tasks.exceptions import InvalidTask, InvalidTaskBackend
 from django.utils.module_loading import autodiscover_modules
 
 from openmessaging.app.application import App
 from openmessaging.django.calling import Adapter
+from openmessaging.django.options import check_options, with_keys_for
 from openmessaging.model.errors import OMSRuntimeException
-from openmessaging.tasks.options import checked
 
-TASK_OPTIONS = ("retry", "max_processing", "keep_results", "ttl", "run_in", "on_commit", "connection")
-"""Queue, priority and time are Django's to give."""
 _lock = threading.RLock()
 _registries: list[Registry] = []
 
@@ -49,18 +46,14 @@ class Registry:
             if isinstance(self._imports, str):
                 raise TypeError(f'"imports" must be a list. Write [{self._imports!r}]')
             for each in (self._defaults, *self._overrides.values()):
-                for name in set(each) - set(TASK_OPTIONS):
-                    raise TypeError(f"tasks have no option {name!r} here. Choose from {', '.join(TASK_OPTIONS)}")
-                checked("tasks", each, TASK_OPTIONS)
-                if (database := each.get("connection")) not in (None, *settings.DATABASES):
-                    raise TypeError(f'"connection" must be a key of DATABASES, such as "default", not {database!r}')
+                check_options(each)
             options["tasks"] = {name: value for name, value in self._defaults.items() if name != "connection"}
             self.app = App(**options)
         except (TypeError, OMSRuntimeException) as cause:
             raise InvalidTaskBackend(f"the OPTIONS of TASKS[{alias!r}]: {cause}") from cause
 
     def declare(self, task: Task) -> Adapter:
-        """Declare a task, unless it is known. Raises InvalidTask if another has its path."""
+        """Declare a task, unless it is known. Raises InvalidTask if another has its path, or its options do not fit."""
         name = task.module_path
         with _lock:
             if name not in self.adapters:
@@ -70,9 +63,7 @@ class Registry:
                 if not self._accepts(task):
                     raise InvalidTask(f"{name} belongs to the backend {task.backend!r}, and restrict_tasks is set.")
 
-                options = {**self._defaults, **self._overrides.get(name, {}), "queue": self._queues_of(task)}
-                database = options.pop("connection", None)
-                self.adapters[name] = Adapter(task, self._alias, self.app, options, database)
+                self.adapters[name] = self._new_adapter(task)
             known = self.adapters[name]
             if task.name == "<lambda>" or (
                 known.task.func is task.func and known.task.takes_context != task.takes_context
@@ -81,6 +72,14 @@ class Registry:
             if known.task.func is not task.func:  # its module was loaded again
                 known.task = task
             return known
+
+    def _new_adapter(self, task: Task) -> Adapter:
+        options = {**self._defaults, **self._overrides.get(task.module_path, {}), "queue": self._queues_of(task)}
+        database = options.pop("connection", None)
+        try:
+            return Adapter(task, self._alias, self.app, with_keys_for(task, options), database)
+        except OMSRuntimeException as cause:
+            raise InvalidTask(f"the OPTIONS of TASKS[{self._alias!r}]: {cause}") from cause
 
     def _accepts(self, task: Task) -> bool:
         return not self.app.tasks.restricted or task.backend == self._alias

@@ -25,7 +25,9 @@ from openmessaging.dashboard import Dashboard
 from openmessaging.django import registry
 from openmessaging.django.backend import app_of
 from openmessaging.django.calling import priority_of
+from openmessaging.django.options import TASK_OPTIONS
 from openmessaging.django.results import StoredError
+from openmessaging.jobs import Debounce, Limit
 from openmessaging.model.errors import unsupported
 from openmessaging.testing import SyncTestApp
 
@@ -196,6 +198,51 @@ def test_what_the_sender_refuses(shop, start, monkeypatch):
         shop.echo.using(priority=1).enqueue(1)
 
 
+@pytest.mark.parametrize("key", ["failures", lambda failures, kind: failures])
+def test_a_limit_takes_its_key_from_the_tasks_arguments(shop, start, key):
+    test = start(overrides={shop.flaky.module_path: {"limit": Limit(key=key, rate="1/m")}})
+    results = [shop.flaky.enqueue(0), shop.flaky.enqueue(failures=0), shop.flaky.enqueue(-1)]
+
+    def statuses():
+        test.settle()
+        return [shop.flaky.get_result(result.id).status for result in results]
+
+    assert statuses() == ["SUCCESSFUL", "READY", "SUCCESSFUL"]
+    test.advance(61)
+    assert statuses() == ["SUCCESSFUL"] * 3
+    with pytest.raises(InvalidTask, match="With a limit"):
+        shop.flaky.using(queue_name="mails").enqueue(0)
+
+
+@pytest.mark.parametrize(("key", "jobs"), [(None, 2), ("value", 1)])
+def test_debouncing_ignores_the_time_of_the_send(shop, start, key, jobs):
+    test = start(overrides={shop.echo.module_path: {"debounce": Debounce(5, key=key)}})
+    ids = {shop.echo.enqueue(1).id}
+    test.advance(1)
+    ids.add(shop.echo.enqueue(value=1).id)
+    newest = shop.echo.enqueue(1, page=2)
+    test.advance(6)
+
+    assert len(ids | {newest.id}) == jobs
+    assert shop.echo.get_result(newest.id).return_value == [1, {"page": 2}]
+
+
+def test_a_rate_limit_holds_for_each_queue(shop, start):
+    test = start(tasks={"rate_limit": "1/m"})
+    shop.echo.enqueue(1)
+    second = shop.echo.enqueue(2)
+    test.settle()
+    assert shop.echo.get_result(second.id).status == "READY"
+
+    test.advance(61)
+    assert shop.echo.get_result(second.id).status == "SUCCESSFUL"
+
+
+def test_a_key_must_be_a_parameter(shop, start):
+    with pytest.raises(InvalidTask, match=r"'user' is not a parameter of .*echo\(value, more\)"):
+        start(overrides={shop.echo.module_path: {"limit": Limit(key="user")}})
+
+
 def test_without_results(shop, start):
     start(tasks={"keep_results": None})
     assert not default_task_backend.supports_get_result
@@ -274,7 +321,7 @@ def test_the_names_that_settings_and_commands_rely_on(monkeypatch):
     assert import_string("openmessaging.django.workers.default") is backend.app
     del sys.modules["openmessaging.django.workers"]
     assert get_commands()["oms_run"] == "openmessaging.django"
-    assert set(registry.TASK_OPTIONS) >= {"retry", "max_processing", "keep_results", "ttl", "run_in", "on_commit"}
+    assert set(TASK_OPTIONS) >= {"retry", "max_processing", "keep_results", "ttl", "run_in", "on_commit"}
 
 
 def test_restricted_tasks_run_only_in_their_own_queue(shop, start):
