@@ -20,6 +20,8 @@ HORIZON = 0.1
 """Seconds of work that a consumer fetches ahead: enough to hide a round trip."""
 CLEANUP = (1.0, 5.0)
 """A cancelled call gets its time limit once more to end, but at least and at most these seconds."""
+STOPPING_FROM = 0.8
+"""The fraction of its time limit after which `JobContext.stopping` tells a job to come to an end."""
 
 
 class Call(ListenerContext):
@@ -47,6 +49,23 @@ class Call(ListenerContext):
     """Set if it exceeded its time limit."""
     on_lease_lost: Callable[[], object] | None = None
     """Tells the child process that runs it, if there is one."""
+    is_shutting_down = False
+    """Whether the worker that runs it as a job has been told to stop."""
+    on_stopping: Callable[[], object] | None = None
+    """Called once `is_stopping` is true, to tell a child process."""
+
+    def is_stopping(self) -> bool:
+        """Return whether the worker is shutting down, or the time limit is near. Any thread may call this."""
+        return self.is_shutting_down or (self.is_timed and self.now() >= self.since + self.limit * STOPPING_FROM)
+
+    def announce_stop(self) -> float:
+        """Call `on_stopping` if that is due. Returns the time of the next check."""
+        if not self.is_stopping():
+            return self.since + self.limit * STOPPING_FROM
+
+        if self.on_stopping is not None:
+            self.on_stopping()
+        return self.since + self.limit
 
     def enter_debugger(self) -> None:
         """Note that it has come to a breakpoint in a terminal, and lift its time limit."""

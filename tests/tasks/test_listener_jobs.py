@@ -8,7 +8,7 @@ import pytest
 
 import openmessaging as oms
 from openmessaging.app.declare.listener import job_queue
-from openmessaging.jobs import Job, JobContext
+from openmessaging.jobs import Job, JobContext, current_job
 from openmessaging.testing import TestApp
 from tests.waiting import PATIENCE, until, until_async
 
@@ -31,6 +31,28 @@ async def start(app, value="x", queue="jobs", **fields):
 
 async def reaches(app, job_id, state, **where):
     return await until_async(lambda: app.job(job_id, **where), lambda job: job.state == state)
+
+
+@pytest.mark.parametrize("is_coroutine", [True, False])
+async def test_current_job_is_the_listeners_job_and_refuses_to_resume(app, is_coroutine):
+    def work(job: JobContext):
+        assert current_job() is job
+        if job.attempt == 1:
+            raise oms.Retry
+
+        for resume in (job.load_checkpoint, lambda: job.save_checkpoint(1), job.suspend):
+            with pytest.raises(oms.Reject, match="a listener cannot use"):
+                resume()
+        return job.id, job.attempt, job.stopping
+
+    async def awork(job: JobContext):
+        return work(job)
+
+    app.listener("jobs", keep_results=60, retry=TWICE)(awork if is_coroutine else work)
+    async with TestApp(app) as test:
+        job_id = await start(app)
+        await test.advance(11)
+        assert (await app.job(job_id)).result == [job_id, 2, False]
 
 
 async def test_a_job_waits_runs_is_done_and_expires(app):

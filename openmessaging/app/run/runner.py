@@ -89,6 +89,7 @@ class AppResources(Connection):
         self._schemas: bool | str | Registry = False
         self._stack = AsyncExitStack()
         self._postponed = PostponedSteps()
+        self._trackers: list[Tracker] = []
         self._cron_reports: dict[str, CronReports] = {}
         self.chosen = chosen
         """What runs here; None if the app only sends."""
@@ -287,6 +288,8 @@ class AppResources(Connection):
         """Stop listeners, services and windows, all at once."""
         self.ready = False
         await self._postponed.cancel()
+        while self._trackers:
+            self._trackers.pop().announce_shutdown()
 
         parts = [*self.consumers.values(), *self.endpoints.values(), *([self.router] if self.router else [])]
         jobs, self.windows = self.windows, []
@@ -433,6 +436,7 @@ class AppResources(Connection):
             state = await self.jobs.state_connection()
             for queue in map(self.access_point.full, listener.queues):
                 tracker = Tracker(listener, queue, state, self.producer, call)
+                self._trackers.append(tracker)
                 self._stack.push_async_callback(tracker.stop)
                 consumer.add_interceptor(tracker)
                 await consumer.bind_queue(queue, tracker.serve, batch=listener.takes_batches)

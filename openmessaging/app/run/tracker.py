@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import astuple
 
 from openmessaging.app.declare.listener import Listener, job_queue
+from openmessaging.app.run.listener_job import ListenerJob
 from openmessaging.app.run.results import is_to_send, replies_of
 from openmessaging.model.errors import ErrorKind, OMSRuntimeException
 from openmessaging.model.formats.secrets import names_secret, secrets_in
@@ -24,6 +25,7 @@ from openmessaging.model.timing import MAX_SECONDS
 from openmessaging.runtime.aio.consuming.message import ReceivedMessage
 from openmessaging.runtime.aio.consuming.results import send_result
 from openmessaging.runtime.aio.primitives import Future
+from openmessaging.runtime.calls import Call
 from openmessaging.runtime.failures import class_and_traceback
 from openmessaging.runtime.interceptor import ConsumerInterceptor, InterceptContext
 from openmessaging.runtime.last_attempt import is_last_delivery
@@ -32,7 +34,7 @@ from openmessaging.runtime.packer import process_name
 from openmessaging.runtime.sending import is_pending, send_and_ack, send_in_order
 from openmessaging.system.supervisor import supervise
 from openmessaging.tasks.arguments.masking import WHOLE_VALUE
-from openmessaging.tasks.context import ATTRIBUTE, PROGRESS_INTERVAL, JobContext
+from openmessaging.tasks.context import ATTRIBUTE, PROGRESS_INTERVAL, current
 from openmessaging.tasks.job import encode_value
 from openmessaging.tasks.store.base import StateConnection, state_message
 from openmessaging.tasks.store.emulated.cancellations import Cancellations
@@ -51,7 +53,7 @@ _MAX_WAIT = 10.0
 class _Run:
     """One call of the listener."""
 
-    def __init__(self, messages: Sequence[ReceivedMessage], context: ListenerContext, now: float) -> None:
+    def __init__(self, messages: Sequence[ReceivedMessage], context: Call, now: float) -> None:
         self.messages = messages
         self.context = context
         self.reported = now
@@ -59,6 +61,8 @@ class _Run:
         self.progress = "", b""
         self.is_due = False
         """Whether a record of its progress is on its way."""
+        self.timer: asyncio.TimerHandle | None = None
+        """Tells its child process when the time limit is near."""
 
 
 class Tracker(ConsumerInterceptor):
@@ -90,6 +94,7 @@ class Tracker(ConsumerInterceptor):
         self._worker = process_name()
         self._runs: set[_Run] = set()
         self._watcher: asyncio.Task[None] | None = None
+        self._is_shutting_down = False
 
     @property
     def _task_name(self) -> str:
@@ -125,6 +130,13 @@ class Tracker(ConsumerInterceptor):
             last = is_last_delivery(error, message, self._listener.retry.max_delivery)
             self._post(self._failure_records(message, JobState.FAILED if last else JobState.RETRYING, error))
 
+    def announce_shutdown(self) -> None:
+        """Tell the running jobs that the worker shuts down, and those that are about to start."""
+        self._is_shutting_down = True
+        for run in self._runs:
+            run.context.is_shutting_down = True
+            run.context.announce_stop()
+
     async def stop(self) -> None:
         """Stop watching for cancellations."""
         if self._watcher is not None:
@@ -132,16 +144,13 @@ class Tracker(ConsumerInterceptor):
             await asyncio.wait([self._watcher])
 
     async def _run(self, messages: list[ReceivedMessage], context: ListenerContext) -> Any:
+        assert isinstance(context, Call)
         run = _Run(messages, context, self._loop.time())
-        context.attributes[ATTRIBUTE] = JobContext(messages[0], context, partial(self._on_progress, run))
-        self._runs.add(run)
         if self._watcher is None or self._watcher.done():
             self._watcher = supervise("listener-job-watcher", self._watch)
         try:
-            try:
+            with self._running(run):
                 return await self._call(messages if self._listener.takes_batches else messages[0], context)
-            finally:
-                self._runs.discard(run)
         except BaseException as failure:
             if context.cancelled and not context.timed_out:
                 # A listener may heed its cancellation before the interruption arrives, which must not end this instead.
@@ -159,6 +168,35 @@ class Tracker(ConsumerInterceptor):
             if isinstance(failure, Retry) and failure.delay:
                 await self._keep_records_for(min(failure.delay, MAX_SECONDS))
             raise
+
+    @contextmanager
+    def _running(self, run: _Run) -> Iterator[None]:
+        """Keep a run on record while it lasts, and give it its job. The call of a batch is no single job."""
+        call = run.context
+        call.is_shutting_down = self._is_shutting_down
+        job = ListenerJob(run.messages[0], call, partial(self._on_progress, run), call.is_stopping)
+        call.attributes[ATTRIBUTE] = job
+        token = None if self._listener.takes_batches else current.set(job)
+
+        self._runs.add(run)
+        if self._listener.run_in == "process":
+            self._watch_time_limit(run)
+
+        try:
+            yield
+        finally:
+            self._runs.discard(run)
+            if run.timer is not None:
+                run.timer.cancel()
+            if token is not None:
+                with suppress(ValueError):  # The garbage collector closes a coroutine in another context.
+                    current.reset(token)
+
+    def _watch_time_limit(self, run: _Run) -> None:
+        call = run.context
+        seconds_left = call.announce_stop() - call.now()
+        if not call.is_stopping():  # The limit begins anew after a wait for a child, so one timer is not enough.
+            run.timer = self._loop.call_later(max(seconds_left, PROGRESS_INTERVAL), self._watch_time_limit, run)
 
     async def _keep_records_for(self, delay: float) -> None:
         queue = job_queue(self._listener, self._queue)

@@ -148,10 +148,9 @@ class Child(asyncio.Protocol):
         self._status.flags[BEGUN] = 0
         self._had_begun = True  # Unless `watch` finds otherwise, a second run is a second attempt.
         self.jobs += 1
-        if isinstance(call, Execution):
-            self._status.flags[STOPPING] = call.is_shutting_down
-            call.on_stopping = partial(self._set_flag, STOPPING, self.jobs)
-        else:
+        self._status.flags[STOPPING] = call.is_shutting_down
+        call.on_stopping = partial(self._set_flag, STOPPING, self.jobs)
+        if not isinstance(call, Execution):
             call.on_lease_lost = partial(self._set_flag, LEASE_LOST, self.jobs)
             self._status.flags[LEASE_LOST] = call.lease_lost
 

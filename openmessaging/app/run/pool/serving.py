@@ -32,6 +32,7 @@ from openmessaging.app.run import orm
 from openmessaging.app.run.debugger import BreakpointHook
 from openmessaging.app.run.handler import apply_rules, handler, with_rules
 from openmessaging.app.run.injection import own_thread
+from openmessaging.app.run.listener_job import ListenerJob
 from openmessaging.app.run.pool import importing, logs, windows
 from openmessaging.app.run.pool.calls import ChildContext, ChildJob, Reports, returned
 from openmessaging.app.run.pool.inherited import Inherited
@@ -266,10 +267,14 @@ class _Server:
         """Call a function inside its middleware and rules."""
         callee = self._functions[request.function]
         context = ChildContext(request, reports, self._status)
-        job = JobContext(context.message, context, reports.progress)
         if isinstance(callee, TaskDefinition):
+            job = JobContext(context.message, context, reports.progress)
             job._link = reports
-        context.attributes[ATTRIBUTE] = job
+            context.attributes[ATTRIBUTE] = job
+        elif callee.keep_results is not None:
+            job = ListenerJob(context.message, context, reports.progress, reports.is_stopping)
+            context.attributes[ATTRIBUTE] = job
+            current.set(job)
 
         result = _in_loop(lambda: self._handler(callee)(context.message, context))
         return returned(callee, result) if isinstance(callee, Listener) else TaskReturned(False, result)

@@ -343,6 +343,22 @@ async def test_a_listener_in_a_child_has_its_message_context_and_results(app, ke
     assert sorted(got) == [("in", "bad", "k"), ("in", "reject", "k"), *sent]
 
 
+@pytest.mark.parametrize("run_in", ["thread", "process"])
+@pytest.mark.parametrize("cause", ["shutdown", "time limit"])
+async def test_a_listeners_job_is_told_that_it_is_stopping(app, notes, run_in, cause):
+    @app.listener("in", run_in=run_in, retry=ONCE, keep_results=60, max_processing=None if cause == "shutdown" else 4)
+    def work():
+        job = oms.jobs.current_job()
+        notes.add(f"{job.id} {job.stopping}")
+        until(lambda: job.stopping)
+        notes.add(job.cancelled)
+
+    async with app:
+        sent = await app.send("in", "x")
+        await notes.at_least(1 if cause == "shutdown" else 2)
+    assert notes() == [f"{sent.message_id} False", "False"]
+
+
 async def test_a_cron_function_runs_in_a_child(app, notes):
     app.cron(every=1, name="tick", run_in="process", skip_if_running=True)(lambda: notes.add(os.getpid()))
     async with app:
