@@ -33,6 +33,7 @@ QUEUE |= {"config": {"retention": "keep"}, "lanes": [], "delayed": 0, "expired":
 GROUP = {"name": "kitchen", "queue": ORDERS, "lag": 1, "in_flight": 0, "retrying": 0, "floors": [0, 0]}
 GROUP |= {"dead_letter_queue": f"{ORDERS}.kitchen.dead-letter", "oldest_ms": BORN, "config": CONFIG, "expired": 0}
 JOB = {"state": "done", "attempt": 1, "progress": "null", "result": '{"total":7}', "error": None, "exception": None}
+NEW_TASK_JOB = {"task": "shop.welcome", "namespace": "default", "call": b"{}", "token": "7" * 24, "job_id": "welcome-7"}
 WORKERS = ["default://tasks", "default"]
 RECORDS = "default://tasks.default.job-states.external"
 NOTES = "default://tasks.default.job-notes.external"
@@ -157,6 +158,8 @@ CALLS: list[tuple[str, list[Any], Any]] = [
     ("cluster_transfer", ["b"], STATUS | {"role": "follower", "term": 4, "leader": "b", "serving": False}),
     ("find_job", [MESSAGE_ID, "default://tasks", "default", 5.0], JOB),
     ("cancel_job", [MESSAGE_ID, "default://tasks", None], False),
+    ("route_task", ["shop.welcome", "default", None, None], {"queue": "default://mails", "group": "default"}),
+    ("enqueue_task", [NEW_TASK_JOB], {"job_id": "welcome-7", "queue": "default://mails"}),
     ("enqueue_jobs", [*WORKERS, [OUTGOING | {"destination": WORKERS[0]}], {"unique_key": DIGEST}, 0], "job-1"),
     ("heartbeat_jobs", [*WORKERS, [{"claim": CLAIM, "worker": "host:7", "call": b"{}"}]], ["held"]),
     ("finish_jobs", [*WORKERS, [{"claim": CLAIM, "outcome": {"state": "done", "result": VALUE}}]], ["held"]),

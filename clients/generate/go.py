@@ -16,7 +16,7 @@ CALLED = """
     limit_group open_producer prepare end_transaction check_transactions cancel_delayed reschedule_delayed list_delayed
     peek begin_copy advance_copy end_copy open_view renew_view close_view create_route delete_route pause_route
     list_routes create_schedule list_schedules pause_schedule delete_schedule post services subscribe unsubscribe flush
-    move open_mailbox close_mailbox read_page find_job cancel_job resume_leases poll_checks
+    move open_mailbox close_mailbox read_page find_job cancel_job route_task enqueue_task resume_leases poll_checks
 """
 """The operations that the client calls."""
 USED = [OPERATIONS[name] for name in CALLED.split()]

@@ -54,6 +54,7 @@ type Producer struct {
 	requester     requester
 	own           *ownTransactions
 	failures      failureLog
+	routes        taskRoutes
 	warnedOfDelay atomic.Bool
 	line          turn // of the senders that wait for room, so that a broadcast wakes only the first
 

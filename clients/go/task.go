@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 	"unicode/utf8"
 
@@ -14,6 +15,9 @@ import (
 )
 
 const (
+	defaultTaskQueue = "tasks"
+	taskProperty     = "task.name"
+
 	// jobWait is how long the server holds one call while a job has not ended.
 	jobWait = 30 * time.Second
 	// jobPause is the least time between two such calls.
@@ -26,8 +30,8 @@ var (
 	ErrJobCancelled = errors.New("oms: the job was cancelled")
 )
 
-// TaskCall is a call of a task of a Python app. Only Task is required. The task's own retries and time limit apply,
-// but not its defaults for the fields below.
+// TaskCall is a call of a task of a Python app. Only Task is required. A field that is left out is as the task
+// declares it, once a worker has run. The task's retries, time limit, uniqueness and debounce apply too.
 type TaskCall struct {
 	// Task is the task's name, such as "shop.welcome".
 	Task string
@@ -35,34 +39,47 @@ type TaskCall struct {
 	// converts them to the annotated types of the parameters.
 	Args   []any
 	Kwargs map[string]any
-	// Queue is one of the app's queues of tasks. The default is "tasks".
+	// Queue is one of the app's queues of tasks. The default is the task's own, or "tasks" until a worker has run.
 	Queue string
-	// Group is the app's group, which keeps the result. The default is "default".
+	// Group is the app's group, which keeps the result. It is needed only until a worker has run, unless it is "default".
 	Group string
-	// Delay is the time before which the job does not begin. A negative one is none.
+	// Delay is the time before which the job does not begin. A negative one is none, whatever the task declares.
 	Delay time.Duration
-	// TTL is the time, from the end of the delay, after which no attempt begins. Zero means no limit.
+	// TTL is the time, from the end of the delay, after which no attempt begins.
 	TTL time.Duration
-	// Priority is 1 (lowest) to 10. Zero means the default, 5.
+	// Priority is 1 (lowest) to 10.
 	Priority int
+	// Unique is a key that only one unfinished job of the task can have. While one has it, Enqueue returns that job.
+	Unique string
+	// JobID is an id of your own. If a known job has it, the error matches [ErrAlreadyExists].
+	JobID string
 }
 
-func (c TaskCall) message() (*Message, error) {
+func (c TaskCall) check() error {
 	switch {
 	case c.Task == "" || utf8.RuneCountInString(c.Task) > 255 || !printable(c.Task):
-		return nil, badArgument("task", "%q is not the name of a task", c.Task).advise("Give one such as shop.welcome")
+		return badArgument("task", "%q is not the name of a task", c.Task).advise("Give one such as shop.welcome")
 	case c.TTL < 0:
-		return nil, badArgument("ttl", "TTL is negative")
+		return badArgument("ttl", "TTL is negative")
 	case c.Priority < 0 || c.Priority > 10:
-		return nil, badArgument("priority", "Priority is %d, not 1 to 10", c.Priority)
+		return badArgument("priority", "Priority is %d, not 1 to 10", c.Priority)
 	}
-	body, err := jobs.WriteCall(c.Args, c.Kwargs, c.TTL)
+	return checkName("group", cmp.Or(c.Group, "default"))
+}
+
+// message returns the call's message. What the call leaves out is taken from its route.
+func (c TaskCall) message(route wire.TaskRoute) (*Message, error) {
+	ttl := cmp.Or(c.TTL, time.Duration(route.TtlMS)*time.Millisecond)
+	// A worker moves a job from the default queue to its task's own, unless the job says that it was meant to be there.
+	namesDefaultQueue := strings.HasSuffix(c.Queue, "://"+defaultTaskQueue)
+	body, err := jobs.WriteCall(c.Args, c.Kwargs, ttl, namesDefaultQueue)
 	if err != nil {
 		return nil, badArgument("args", "the arguments of %s cannot be encoded: %v", c.Task, err).because(err)
 	}
 	return &Message{
-		Destination: cmp.Or(c.Queue, "tasks"), Data: body, Properties: map[string]any{"task.name": c.Task},
-		Delay: c.Delay, Priority: c.Priority,
+		Destination: route.Queue, Data: body, Properties: map[string]any{taskProperty: c.Task},
+		Delay:    cmp.Or(c.Delay, time.Duration(route.DelayMS)*time.Millisecond),
+		Priority: cmp.Or(c.Priority, int(route.Priority)),
 	}, nil
 }
 
@@ -72,28 +89,53 @@ type JobHandle struct {
 	queue, group, id string
 }
 
-// Enqueue sends a call as [Producer.Send] does. No worker has to run yet.
+// Enqueue stores a job, and returns its handle. For a task that is unique or debounced, that may be an earlier job's.
+// No worker has to run yet. It resends after a disconnect, and fails as [Producer.Send] does.
 func (p *Producer) Enqueue(ctx context.Context, call TaskCall) (*JobHandle, error) {
-	group := cmp.Or(call.Group, "default")
-	m, err := call.message()
-	if err = cmp.Or(err, checkName("group", group)); err != nil {
+	err := cmp.Or(call.check(), p.checkStarted())
+	if err == nil && call.Queue != "" {
+		call.Queue, err = p.point.fullName(call.Queue)
+	}
+	if err != nil {
 		return nil, err
 	}
+
+	ctx, cancel := p.point.bound(ctx)
+	defer cancel()
+	route, err := p.route(ctx, call)
+	if err != nil {
+		return nil, err
+	}
+	m, err := call.message(route)
+	if err != nil {
+		return nil, err
+	}
+	call.Group = cmp.Or(call.Group, wire.Value(route.Group), "default")
+
+	if route.MergesJobs || call.Unique != "" || call.JobID != "" {
+		job, err := p.enqueueAtServer(ctx, call, m)
+		if err != nil {
+			return nil, err
+		}
+		return &JobHandle{p.point, job.Queue, call.Group, job.JobID}, nil
+	}
+
 	sent, err := p.Send(ctx, m)
 	if err != nil {
 		return nil, err
 	}
-	return &JobHandle{p.point, sent.Destination, group, sent.MessageID()}, nil
+	return &JobHandle{p.point, sent.Destination, call.Group, sent.MessageID()}, nil
 }
 
-// Job returns the handle of a job that any program has enqueued, without asking the server. An empty queue or group
-// has the default of [TaskCall]. For a listener that keeps results, a job's id is that of its message.
+// Job returns the handle of a job that any program has enqueued, without asking the server. An empty queue stands
+// for that of the job's task, and an empty group for "default". For a listener that keeps results, a job's id is that of
+// its message.
 func (a *AccessPoint) Job(queue, group, id string) (*JobHandle, error) {
 	if id == "" || !printable(id) {
 		return nil, badArgument("job_id", "%q is not the id of a job", id)
 	}
 	group = cmp.Or(group, "default")
-	queue, err := a.fullName(cmp.Or(queue, "tasks"))
+	queue, err := a.fullName(cmp.Or(queue, defaultTaskQueue))
 	if err = cmp.Or(err, checkName("group", group)); err != nil {
 		return nil, err
 	}

@@ -122,6 +122,55 @@ func TestTaskCallsAndValues(t *testing.T) {
 	}
 }
 
+func TestACallObeysItsTasksDeclaration(t *testing.T) {
+	needsServer(t)
+	server := serve(t.TempDir())
+	defer server.kill()
+	mq := connect(t, server.URL)
+	producer := started(mq.CreateProducer(oms.ProducerConfig{}))
+	enqueue := func(call oms.TaskCall) *oms.JobHandle { return must(producer.Enqueue(ctx, call)) }
+
+	early := enqueue(oms.TaskCall{Task: "shop.echo", Args: []any{1}, Unique: "early"})
+	defer work(server.URL)()
+	wantResult(t, early, "1")
+	wantResult(t, enqueue(oms.TaskCall{Task: "shop.echo", Args: []any{1}, Queue: "texts"}), "1")
+
+	check(mq.ResourceManager().PauseGroup(ctx, "texts", "default"))
+	wantResult(t, enqueue(oms.TaskCall{Task: "shop.text", Args: []any{1}, Queue: "tasks"}), "1")
+	watcher := started(mq.CreatePullConsumer(oms.ConsumerConfig{Group: "watcher"}, "texts"))
+	paused := enqueue(oms.TaskCall{Task: "shop.text", Args: []any{2}})
+	m := must(watcher.Receive(ctx))
+	for m.ID() != paused.ID() {
+		m = must(watcher.Receive(ctx))
+	}
+	wantJSON(t, m.Data, `{"args":[2],"ttl":3600}`)
+	if m.Priority != 9 {
+		t.Errorf("the priority is %d", m.Priority)
+	}
+	check(mq.ResourceManager().ResumeGroup(ctx, "texts", "default"))
+	wantResult(t, paused, "2")
+	wantResult(t, must(mq.Job("", "", paused.ID())), "2")
+
+	for _, calls := range [][3]oms.TaskCall{
+		{{Task: "shop.export", Args: []any{7}}, {Task: "shop.export", Kwargs: map[string]any{"customer": 7, "month": 1}}, {Task: "shop.export", Args: []any{8}}},
+		{{Task: "shop.index", Args: []any{1, "a"}}, {Task: "shop.index", Args: []any{1, "b"}}, {Task: "shop.index", Args: []any{2, "b"}}},
+		{{Task: "shop.hang", Unique: "a"}, {Task: "shop.hang", Unique: "a"}, {Task: "shop.hang", Unique: "b"}},
+	} {
+		first, same, other := enqueue(calls[0]), enqueue(calls[1]), enqueue(calls[2])
+		if same.ID() != first.ID() || other.ID() == first.ID() {
+			t.Errorf("%+v have the ids %s, %s and %s", calls, first.ID(), same.ID(), other.ID())
+		}
+		if !must(first.Cancel(ctx)) || !must(other.Cancel(ctx)) {
+			t.Errorf("%+v have ended", calls)
+		}
+	}
+
+	chosen := oms.TaskCall{Task: "shop.export", Args: []any{9}, Delay: -1, JobID: "export-9"}
+	wantResult(t, enqueue(chosen), "9")
+	_, err := producer.Enqueue(ctx, chosen)
+	wantError(t, err, oms.ErrAlreadyExists)
+}
+
 func TestTasksOfAPythonWorker(t *testing.T) {
 	needsServer(t)
 	store := t.TempDir()

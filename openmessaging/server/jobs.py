@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from contextlib import suppress
 
 from openmessaging.endpoint.spi import Driver
 from openmessaging.model.destination import DEFAULT_NAMESPACE
-from openmessaging.model.errors import OMSRuntimeException, bad_argument
+from openmessaging.model.errors import OMSDestinationException, OMSRuntimeException, OMSSecurityException, bad_argument
 from openmessaging.model.jobs.operations import LONGEST_WAIT
+from openmessaging.model.jobs.types import JobState
 from openmessaging.runtime.aio.producing.producer import Producer
 from openmessaging.server.http.clients import RequestAccessPoint
+from openmessaging.server.task_senders import TaskSenders
 from openmessaging.system.supervisor import supervise
 from openmessaging.tasks.arguments import values
 from openmessaging.tasks.catalog import Catalog
@@ -24,7 +27,10 @@ _KEEP = 600.0
 class Jobs:
     """Implements `JobCalls`. Each call gets the client's guarded driver, and so has that client's rights."""
 
-    def __init__(self) -> None:
+    def __init__(self, own_driver: Callable[[], Driver]) -> None:
+        self.senders = TaskSenders(own_driver, self.catalog)
+        self.route_task = self.senders.route_task
+        self.enqueue_task = self.senders.enqueue_task
         self.borrowed: tuple[Catalog, Producer] | None = None
         """Outside `oms serve`, what all requests use. Then there is nothing to close."""
         self._catalogs: dict[Driver, tuple[Catalog, Producer]] = {}
@@ -65,6 +71,7 @@ class Jobs:
         if not wait >= 0:
             raise bad_argument(f"wait: {wait} is not a duration", next_step="Give 0 or more seconds", field="wait")
         catalog = await self.catalog(driver)
+        queue = await self._queue_with(catalog, job_id, queue, group)
         _, job = await catalog.find(job_id, queue, group, min(wait, LONGEST_WAIT))
         progress, result = (values.write(each).decode() for each in (job.progress, job.result))
         exception = job.attempts[-1].exception if job.attempts else None
@@ -72,7 +79,21 @@ class Jobs:
 
     async def cancel_job(self, driver: Driver, job_id: str, queue: str, group: str | None) -> bool:
         """See `JobCalls.cancel_job`."""
-        return await (await self.catalog(driver)).cancel(job_id, queue, group)
+        catalog = await self.catalog(driver)
+        return await catalog.cancel(job_id, await self._queue_with(catalog, job_id, queue, group), group)
+
+    async def _queue_with(self, catalog: Catalog, job_id: str, queue: str, group: str | None) -> str:
+        """Return the queue in which to look for a job. A client that does not know it names the default queue."""
+        others = await self.senders.queues_beside(queue)
+        if not others:
+            return queue
+
+        for candidate in (queue, *others):
+            with suppress(OMSDestinationException, OMSSecurityException):
+                found_in, job = await catalog.record(job_id, candidate, group)
+                if found_in is not None and job.state is not JobState.UNKNOWN:
+                    return found_in.name
+        return queue
 
     async def _sweep(self) -> None:
         while True:

@@ -151,7 +151,7 @@ class Node:
         if self._jobs is None:
             from openmessaging.server.jobs import Jobs  # it loads the app layer, which most servers never need
 
-            self._jobs = Jobs()
+            self._jobs = Jobs(lambda: self.driver)
         return self._jobs
 
     async def _close_jobs(self) -> None:

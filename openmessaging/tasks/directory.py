@@ -1,6 +1,7 @@
-"""The table in which workers publish the queues of their tasks, for a server that is asked to enqueue one by name.
+"""The table in which workers publish the queues and declarations of their tasks, for senders that have only a name.
 
-Each app has one row, whose key is its title. An app that uses only the default queue needs none.
+Each app has one row, whose key is its title. An app whose tasks are all in the default queue and declare nothing for
+their senders does not create the table.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ from contextlib import suppress
 
 import msgspec
 
+from openmessaging.model.destination import full_name, split_name
 from openmessaging.model.errors import (
     OMSDestinationException,
     OMSRuntimeException,
@@ -22,73 +24,127 @@ from openmessaging.model.jobs.call import DEFAULT_QUEUE, stored_ms
 from openmessaging.model.message import Message
 from openmessaging.model.spi import Driver
 from openmessaging.runtime.aio.access_point import AccessPoint
+from openmessaging.tasks.declaration import Declaration, declaration_of
 from openmessaging.tasks.definition import TaskRegistry
 from openmessaging.tasks.store.emulated.index import Index
 
 logger = logging.getLogger("openmessaging.app")
 TABLE = "app.task-queues"
+_NOTHING_DECLARED = Declaration()
 
 
-class AppQueues(msgspec.Struct, frozen=True):
-    """The queues of an app's tasks."""
+class PublishedApp(msgspec.Struct, frozen=True):
+    """The row of an app. Workers and servers of 0.5.0 write and read only the first two fields."""
 
     queues: dict[str, str]
     """For each task that does not declare the default queue, the full name of its first queue."""
     reads_default: bool
     """Whether another task of the app declares the default queue."""
+    group: str | None = None
+    reads: list[str] = []
+    """The full names of all its task queues."""
+    tasks: dict[str, Declaration] = {}
+    first_queues: dict[str, str] = {}
+    """For each task that declares the default queue after another, the full name of that other one."""
+
+    def queue_of(self, task: str) -> str | None:
+        """Return a task's first queue, unless that is the default queue or the app does not have the task."""
+        return self.queues.get(task) or self.first_queues.get(task)
+
+    @property
+    def is_plain(self) -> bool:
+        """Whether a sender that knows nothing of the app enqueues its tasks correctly."""
+        has_options = any(each != _NOTHING_DECLARED for each in self.tasks.values())
+        return not (self.queues or self.first_queues or has_options)
+
+
+class Destination(msgspec.Struct, frozen=True):
+    """Where the job of a task goes, and what applies to it there."""
+
+    queue: str
+    """The queue's full name."""
+    group: str | None = None
+    """The group of the app that has published `declaration`. None if no app has."""
+    declaration: Declaration = _NOTHING_DECLARED
+    declares_default: bool = False
+    """Whether the task also declares the default queue."""
 
 
 class _Row(msgspec.Struct, frozen=True):
     offset: int
     stored_ms: int
-    app: AppQueues
+    app: PublishedApp
 
 
 class TaskDirectory:
-    """Reads the table of an access point's namespace."""
+    """Reads the tables of a system, of which each namespace has its own."""
 
-    def __init__(self, access_point: AccessPoint, driver: Driver) -> None:
-        self._driver = driver
-        self._default_queue = access_point.full(DEFAULT_QUEUE)
-        self._index = Index(driver, access_point.full(TABLE), _add_row)
+    def __init__(self, driver: Driver) -> None:
+        self.driver = driver
+        self._indexes: dict[str, Index[_Row]] = {}
 
-    async def apps(self) -> dict[str, AppQueues]:
-        """Return the rows by title."""
+    async def apps(self, namespace: str) -> dict[str, PublishedApp]:
+        """Return the rows by title, the newest first."""
+        table = full_name(TABLE, namespace)
         try:
-            info = await self._driver.describe_queue(self._index.queue)
+            info = await self.driver.describe_queue(table)
         except OMSDestinationException:
             return {}
 
+        if table not in self._indexes:
+            self._indexes[table] = Index(self.driver, table, _add_row)
+
         rows: dict[str, _Row] = {}
         for partition, (start, end) in enumerate(info.offsets):
-            rows.update(await self._index.entries(partition, start, end))
-        return {title: row.app for title, row in rows.items()}
+            rows.update(await self._indexes[table].entries(partition, start, end))
 
-    async def queue_of(self, task: str) -> str:
-        """Return the full name of a task's queue, or that of the default queue if no other is known.
+        newest_first = sorted(rows, key=lambda title: (rows[title].stored_ms, rows[title].offset), reverse=True)
+        return {title: rows[title].app for title in newest_first}
 
-        Raises `ErrorKind.BAD_ARGUMENT` if several apps have the task in different queues.
+    async def destination(self, task: str, namespace: str, queue: str | None, group: str | None) -> Destination:
+        """Return the destination of a job whose sender may have named the queue, in full, and the app's group.
+
+        Raises `ErrorKind.BAD_ARGUMENT` if it has not, and several apps have the task in different queues.
         """
-        apps = (await self.apps()).values()
-        owners = [app for app in apps if task in app.queues]
+        apps = list((await self.apps(namespace)).values())
+        if queue is None:
+            queue = await self._queue_of(task, apps, full_name(DEFAULT_QUEUE, namespace), group)
+        elif (other_namespace := split_name(queue)[0]) != namespace:
+            apps += (await self.apps(other_namespace)).values()
+
+        # If several apps remain, the newest counts: an app that has changed its title has left its old row behind.
+        for app in apps:
+            if task in app.tasks and queue in app.reads and group in (None, app.group):
+                return Destination(queue, app.group, app.tasks[task], declares_default=task not in app.queues)
+        return Destination(queue)
+
+    async def _queue_of(self, task: str, apps: list[PublishedApp], default_queue: str, group: str | None) -> str:
+        """Return a task's queue, or the default queue if no other is known."""
+        in_group = [app for app in apps if task in app.tasks and app.group == group]
+        owners = [app for app in in_group or apps if app.queue_of(task)]
         if not owners:
-            return self._default_queue
+            return default_queue
 
-        # Another app reads the default queue then, and may have a task of the same name.
-        if not any(app.reads_default for app in owners) and await self._default_queue_has_groups():
-            return self._default_queue
+        is_settled = in_group or any(app.reads_default for app in owners)
+        if not is_settled and await self._may_run_in(default_queue, task, apps):
+            return default_queue
 
-        queues = {app.queues[task] for app in owners}
+        queues = {app.queue_of(task) or default_queue for app in owners}
         if len(queues) > 1:
             raise bad_argument(f"several apps have a task {task}", next_step="Name its queue", field="queue")
         return queues.pop()
 
-    async def _default_queue_has_groups(self) -> bool:
+    async def _may_run_in(self, default_queue: str, task: str, apps: list[PublishedApp]) -> bool:
+        """Return whether the default queue has a group that may have a task of this name."""
         try:
-            info = await self._driver.describe_queue(self._default_queue)
+            groups = set((await self.driver.describe_queue(default_queue)).groups)
         except OMSDestinationException:
             return False
-        return bool(info.groups)
+
+        readers = [app for app in apps if default_queue in app.reads]
+        with_task = {app.group for app in readers if task in app.tasks}
+        without_task = {app.group for app in readers} - with_task
+        return bool(groups - without_task)
 
 
 async def publish_queues(title: str, tasks: TaskRegistry, access_point: AccessPoint) -> None:
@@ -96,40 +152,47 @@ async def publish_queues(title: str, tasks: TaskRegistry, access_point: AccessPo
     if not tasks.by_name or not access_point.is_own:
         return
 
-    current = _queues_of(tasks, access_point)
-    directory = TaskDirectory(access_point, await access_point.get_driver())
+    current = _row_of(tasks, access_point)
+    directory = TaskDirectory(await access_point.get_driver())
     try:
-        published = await directory.apps()
-        if published.get(title) == current:
+        published = await directory.apps(access_point.namespace)
+        if published.get(title) == current or (current.is_plain and not published):
             return
 
         if not published:
             with unless_exists():
                 await access_point.resource_manager().create_queue(TABLE, compact=True)
-
-        body = b"" if current is None else msgspec.json.encode(current)
-        await access_point.send(TABLE, body, key=title)
+        await access_point.send(TABLE, msgspec.json.encode(current), key=title)
     except OMSRuntimeException as failure:
-        if current is None:
+        if current.is_plain:
             return
 
         reason = str(failure)
         if isinstance(failure, OMSSecurityException):  # The server names only the first right that is missing.
             reason = f"grant this account 'browse,send,manage {access_point.full(TABLE)}'"
-        logger.warning("HTTP senders must name the queue of each task, since this worker cannot publish it: %s", reason)
+        text = "HTTP, Go and C++ senders must give each task's queue and options, since this worker cannot publish them"
+        logger.warning("%s: %s", text, reason)
 
 
-def _queues_of(tasks: TaskRegistry, access_point: AccessPoint) -> AppQueues | None:
+def _row_of(tasks: TaskRegistry, access_point: AccessPoint) -> PublishedApp:
     default_queue = access_point.full(DEFAULT_QUEUE)
     queues = {}
+    first_queues = {}
     for name, task in tasks.by_name.items():
         declared = [access_point.full(queue) for queue in task.queues]
         if default_queue not in declared:
             queues[name] = declared[0]
+        elif default_queue != declared[0]:
+            first_queues[name] = declared[0]
 
-    if not queues:
-        return None
-    return AppQueues(queues, reads_default=len(queues) < len(tasks.by_name))
+    return PublishedApp(
+        queues,
+        reads_default=len(queues) < len(tasks.by_name),
+        group=tasks.group,
+        reads=sorted(map(access_point.full, tasks.queues)),
+        tasks={name: declaration_of(task) for name, task in tasks.by_name.items()},
+        first_queues=first_queues,
+    )
 
 
 def _add_row(rows: dict[str, _Row], message: Message) -> None:
@@ -138,5 +201,5 @@ def _add_row(rows: dict[str, _Row], message: Message) -> None:
     rows.pop(title, None)
 
     with suppress(ValueError):  # An empty body deletes the row.
-        app = msgspec.json.decode(message.data, type=AppQueues)
+        app = msgspec.json.decode(message.data, type=PublishedApp)
         rows[title] = _Row(message.offset or 0, stored_ms(message), app)

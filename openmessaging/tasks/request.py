@@ -8,8 +8,7 @@ from __future__ import annotations
 
 import hashlib
 import os
-from collections.abc import Container, Iterator, Mapping
-from typing import Any
+from collections.abc import Container, Iterator
 
 import msgspec
 from msgspec.structs import replace
@@ -18,9 +17,8 @@ from openmessaging.model.jobs.call import NEWEST_VERSION, Burst, GroupStep, Step
 from openmessaging.model.jobs.records import unique_lock_key
 from openmessaging.runtime import clock
 from openmessaging.tasks.arguments.parameters import Parameters
-from openmessaging.tasks.definition import TaskDefinition, TaskRegistry, task_name
 from openmessaging.tasks.limits import Debounce, key_of, times_of
-from openmessaging.tasks.options import Options, SendOptions, checked
+from openmessaging.tasks.options import Options
 
 
 class EnqueueRequest(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -133,19 +131,3 @@ def with_lock(step: TaskStep, request: EnqueueRequest, now_ms: int) -> TaskStep:
     burst = Burst(key=request.unique, run_key=_digest(request.unique), until_ms=latest_due_ms)
     lock = unique_lock_key(burst.run_key, step.id)
     return replace(step, call=replace(step.call, notes=[lock], burst=burst, version=NEWEST_VERSION))
-
-
-def request_by_name(tasks: TaskRegistry, name: str, call: TaskCall, given: Mapping[str, Any]) -> EnqueueRequest:
-    """Return the request for a task that is known only by its name. This adds a placeholder for it to `tasks`."""
-    task = TaskDefinition(task_name(_placeholder, name), _placeholder, _ANY_PARAMETERS, tasks.defaults)
-    tasks.add(task)
-
-    options = replace(task.options, **checked("using", given, SendOptions.__annotations__))
-    return single_request(name, task.parameters, call, options, given)
-
-
-def _placeholder(*args: Any, **kwargs: Any) -> object:
-    """Stand in for a task's function, which only the workers have."""
-
-
-_ANY_PARAMETERS = Parameters(_placeholder, {})

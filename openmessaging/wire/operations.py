@@ -25,7 +25,7 @@ from openmessaging.model.jobs.keys import KeyedReads
 from openmessaging.model.jobs.operations import JobOperations
 from openmessaging.wire.cluster import ClusterStatus
 from openmessaging.wire.frames import ProtocolError
-from openmessaging.wire.jobs import JobStatus
+from openmessaging.wire.jobs import EnqueuedTask, JobStatus, NewTaskJob, TaskRoute
 
 
 class Operation(msgspec.Struct, frozen=True):
@@ -209,10 +209,18 @@ class JobCalls(Protocol):
     def cancel_job(self, job_id: str, queue: str, group: str | None = None) -> bool:
         """Cancel a job that waits or runs. Returns False if it is done, failed or unknown."""
 
+    def route_task(self, task: str, namespace: str, queue: str | None = None, group: str | None = None) -> TaskRoute:
+        """Return where the jobs of a task go and what it declares, for a sender that may have named a queue."""
+
+    def enqueue_task(self, job: NewTaskJob) -> EnqueuedTask:
+        """Enqueue a job that is unique or debounced, or has a chosen id, as its task is declared."""
+
 
 JOB_OPERATIONS = {
     "find_job": Operation(errors=(1404, 1405)),
     "cancel_job": Operation(writes=True, idempotent=True, errors=(1404, 1405)),
+    "route_task": Operation(),
+    "enqueue_task": Operation(writes=True, idempotent=True, errors=(1404, 1405, 1406, 1411, 1412, 1416)),
 }
 JOB_STORE_OPERATIONS = {
     "enqueue_jobs": Operation(writes=True, idempotent=True, errors=(1404, 1405, 1406, 1411, 1412, 1416)),

@@ -5,7 +5,7 @@ from collections import Counter
 from datetime import datetime, timedelta
 
 import openmessaging as oms
-from openmessaging.jobs import current_job
+from openmessaging.jobs import Debounce, current_job
 
 app = oms.App("memory://replaced", tasks={"queue": ["tasks", "mails"], "retry": oms.Backoff(0.01, max_delivery=3)})
 calls: Counter[str] = Counter()
@@ -38,6 +38,20 @@ async def flaky(failures: int) -> int:
 async def hang() -> None:
     current_job().progress((1, 2))
     await asyncio.Event().wait()
+
+
+@app.task(name="shop.text", queue="texts", priority=9, ttl=3600)
+async def text(number: int) -> int:
+    return number
+
+
+@app.task(name="shop.export", queue="texts", unique=True, delay=3600)
+async def export(customer: int, month: int = 1) -> int:
+    return customer
+
+
+@app.task(name="shop.index", debounce=Debounce(3600, key="page"))
+async def index(page: int, title: str) -> None: ...
 
 
 @app.listener("baskets", keep_results=3600)

@@ -6,6 +6,7 @@
 #include "outbox.hpp"
 #include "own_transactions.hpp"
 #include "send_failures.hpp"
+#include "task_routes.hpp"
 
 namespace oms {
 namespace detail {
@@ -79,6 +80,7 @@ struct Producer::State final : detail::Member {
     const std::shared_ptr<detail::SendFailures> failures = std::make_shared<detail::SendFailures>(client);
     const std::shared_ptr<detail::OwnTransactions> own;
     mutable std::atomic<bool> warned_of_delay = false;
+    detail::TaskRoutes task_routes;
 
     std::mutex mutex;
     std::condition_variable settled;

@@ -119,6 +119,12 @@ void put(Writer& out, const Refused& value);
 void get(Reader& in, Refused& value);
 void put(Writer& out, const JobStatus& value);
 void get(Reader& in, JobStatus& value);
+void put(Writer& out, const TaskRoute& value);
+void get(Reader& in, TaskRoute& value);
+void put(Writer& out, const EnqueuedTask& value);
+void get(Reader& in, EnqueuedTask& value);
+void put(Writer& out, const NewTaskJob& value);
+void get(Reader& in, NewTaskJob& value);
 using Operator = decltype(Route::operators)::value_type;
 void get(Reader& in, Operator& value);
 

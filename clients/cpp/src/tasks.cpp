@@ -14,6 +14,9 @@ namespace {
 using detail::JsonValue;
 using JsonType = JsonValue::Type;
 
+constexpr const char* default_task_queue = "tasks";
+constexpr const char* task_property = "task.name";
+
 bool looks_tagged(const JsonValue& value) {
     return value.type == JsonType::object && value.members.size() == 1 && value.members[0].name.starts_with('$');
 }
@@ -69,7 +72,8 @@ void add_arguments(JsonValue& body, const std::string& field, std::string_view t
     if (!arguments.members.empty()) body.members.push_back(std::move(arguments));
 }
 
-Message message_of_call(const TaskCall& call) {
+/// Checks a call, and returns its body with only the arguments.
+JsonValue checked_body(const TaskCall& call) {
     const auto require = [](bool holds, const std::string& field, const std::string& wanted) {
         if (!holds)
             detail::fail(Code::bad_parameter, "the call's " + field + " is wrong", "Give " + wanted + ".", field);
@@ -85,10 +89,72 @@ Message message_of_call(const TaskCall& call) {
     JsonValue body{JsonType::object};
     add_arguments(body, "args", call.args, JsonType::array);
     add_arguments(body, "kwargs", call.kwargs, JsonType::object);
-    if (call.ttl) body.members.push_back({JsonType::number, std::to_string(call.ttl->count()) + "e-3", {}, "ttl"});
+    return body;
+}
+
+std::optional<std::string> unless_empty(const std::string& text) {
+    if (text.empty()) return std::nullopt;
+    return text;
+}
+
+/// Where a call goes, and what its task declares. `queue` is the full name of the call's, or empty.
+wire::TaskRoute route_of_call(Producer::State& producer, const TaskCall& call, const std::string& queue,
+                              const detail::Deadline& deadline) {
+    const std::string name_space = producer.client->current_namespace();
+    const detail::TaskRoutes::Key key{call.task, name_space, queue, call.group};
+    if (auto recent = producer.task_routes.get(key)) return *std::move(recent);
+
+    wire::op::RouteTask ask{call.task, name_space, unless_empty(queue)};
+    if (call.group != "default") ask.group = call.group;
+
+    wire::TaskRoute route;
+    try {
+        route = producer.client->call(ask, deadline);
+    } catch (const RuntimeException& error) {
+        if (error.field() != "operation") throw;
+        // A server before 0.6.0 knows no declarations.
+        route.queue = ask.queue.value_or(detail::full_name(default_task_queue, name_space));
+    }
+    producer.task_routes.put(key, route);
+    return route;
+}
+
+/// What the call leaves out is taken from its route.
+Message message_of_call(const TaskCall& call, JsonValue body, const wire::TaskRoute& route) {
+    if (const Duration ttl = call.ttl.value_or(Duration{route.ttl_ms}); ttl.count() > 0) {
+        body.members.push_back({JsonType::number, std::to_string(ttl.count()) + "e-3", {}, "ttl"});
+    }
+    // A worker moves a job from the default queue to its task's own, unless the job says that it was meant to be there.
+    if (!call.queue.empty() && route.queue.ends_with(std::string{"://"} + default_task_queue)) {
+        body.members.push_back({JsonType::string, "chosen", {}, "routing"});
+    }
+
     Header header{.priority = call.priority};
-    if (call.delay.count() > 0) header.delay_time = call.delay;
-    return {call.queue, body.dump(), std::move(header), {{"task.name", call.task}}};
+    if (!header.priority && route.priority != 0) header.priority = static_cast<int>(route.priority);
+    const Duration delay = call.delay.count() == 0 ? Duration{route.delay_ms} : call.delay;
+    if (delay.count() > 0) header.delay_time = delay;
+    return {route.queue, body.dump(), std::move(header), {{task_property, call.task}}};
+}
+
+/// Has the server store the job of a message. `job` has the fields that a message does not.
+wire::EnqueuedTask enqueue_at_server(detail::Client& client, wire::NewTaskJob job, const Message& message,
+                                     const detail::Deadline& deadline) {
+    job.call.bytes = message.data();
+    job.token = detail::random_hex(24);
+    job.delay_ms = message.header().delay_time.value_or(Duration{0}).count();
+    job.priority = message.header().priority;
+    for (const auto& [name, value] : message.properties()) {
+        const auto* text = std::get_if<std::string>(&value);
+        if (text != nullptr && name != task_property) job.properties[name] = *text;
+    }
+
+    try {
+        return client.call(wire::op::EnqueueTask{std::move(job)}, deadline);
+    } catch (const RuntimeException& error) {
+        if (error.field() != "operation") throw;
+        throw UnsupportException(Code::bad_request, "unique and job_id need a server from 0.6.0 on",
+                                 "Upgrade the server.", "operation");
+    }
 }
 
 JobState job_state_named(std::string_view name) {
@@ -147,9 +213,35 @@ struct JobHandle::State {
 };
 
 JobHandle Producer::enqueue(const TaskCall& call, const Wait& wait) {
-    const auto sent = send(message_of_call(call), wait);
+    State& self = detail::state_of(state_);
+    JsonValue body = checked_body(call);
+    const auto deadline = self.deadline(wait);
+    self.running();
+
+    const std::string name_space = self.client->current_namespace();
+    const std::string queue = call.queue.empty() ? "" : detail::full_name(call.queue, name_space);
+    const auto route = route_of_call(self, call, queue, deadline);
+    const Message message = message_of_call(call, std::move(body), route);
+    const std::string group = route.group.value_or(call.group);
+    const bool is_plain = !route.merges_jobs && call.unique.empty() && call.job_id.empty();
+
+    const auto store = [&](detail::Outbox& outbox, std::span<const Message> one) -> wire::EnqueuedTask {
+        self.check(one, !self.options.name.empty());
+        if (is_plain) {
+            const auto sent = outbox.send(one.front(), deadline);
+            return {sent.message_id(), sent.destination()};
+        }
+
+        wire::NewTaskJob job{.task = call.task, .namespace_ = name_space, .queue = unless_empty(queue), .group = group};
+        if (one.front().destination() != route.queue) job.queue = one.front().destination();
+        job.unique = unless_empty(call.unique);
+        job.job_id = unless_empty(call.job_id);
+        return enqueue_at_server(*self.client, std::move(job), one.front(), deadline);
+    };
+    const auto stored = self.intercepted({&message, 1}, store);
+
     using Job = JobHandle::State;
-    return JobHandle{std::make_shared<Job>(Job{state_->client, sent.message_id(), sent.destination(), call.group})};
+    return JobHandle{std::make_shared<Job>(Job{self.client, stored.job_id, stored.queue, group})};
 }
 
 JobHandle::JobHandle(AccessPoint& access_point, std::string id, std::string_view queue, std::string group) {
@@ -158,6 +250,7 @@ JobHandle::JobHandle(AccessPoint& access_point, std::string id, std::string_view
     }
     detail::check_name(group, "group");
     const auto client = detail::Client::of(access_point);
+    if (queue.empty()) queue = default_task_queue;
     state_ = std::make_shared<State>(
         State{client, std::move(id), detail::full_name(queue, client->current_namespace()), std::move(group)});
 }

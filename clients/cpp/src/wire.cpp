@@ -1299,6 +1299,88 @@ void get(Reader& in, JobStatus& value) {
     }
 }
 
+void put(Writer& out, const TaskRoute& value) {
+    out.map(6);
+    out.text("queue"); put(out, value.queue);
+    out.text("group"); put(out, value.group);
+    out.text("delay_ms"); put(out, value.delay_ms);
+    out.text("ttl_ms"); put(out, value.ttl_ms);
+    out.text("priority"); put(out, value.priority);
+    out.text("merges_jobs"); put(out, value.merges_jobs);
+}
+
+void get(Reader& in, TaskRoute& value) {
+    static constexpr std::string_view names[] = {"queue", "group", "delay_ms", "ttl_ms", "priority", "merges_jobs"};
+    MapFields fields(in, names, 0b1);
+    while (fields.next()) {
+        switch (fields.place()) {
+            case 0: get(in, value.queue); break;
+            case 1: get(in, value.group); break;
+            case 2: get(in, value.delay_ms); break;
+            case 3: get(in, value.ttl_ms); break;
+            case 4: get(in, value.priority); break;
+            case 5: get(in, value.merges_jobs); break;
+            default: in.skip();
+        }
+    }
+}
+
+void put(Writer& out, const EnqueuedTask& value) {
+    out.map(3);
+    out.text("job_id"); put(out, value.job_id);
+    out.text("queue"); put(out, value.queue);
+    out.text("is_new"); put(out, value.is_new);
+}
+
+void get(Reader& in, EnqueuedTask& value) {
+    static constexpr std::string_view names[] = {"job_id", "queue", "is_new"};
+    MapFields fields(in, names, 0b11);
+    while (fields.next()) {
+        switch (fields.place()) {
+            case 0: get(in, value.job_id); break;
+            case 1: get(in, value.queue); break;
+            case 2: get(in, value.is_new); break;
+            default: in.skip();
+        }
+    }
+}
+
+void put(Writer& out, const NewTaskJob& value) {
+    out.map(11);
+    out.text("task"); put(out, value.task);
+    out.text("namespace"); put(out, value.namespace_);
+    out.text("call"); put(out, value.call);
+    out.text("token"); put(out, value.token);
+    out.text("queue"); put(out, value.queue);
+    out.text("group"); put(out, value.group);
+    out.text("properties"); put(out, value.properties);
+    out.text("delay_ms"); put(out, value.delay_ms);
+    out.text("priority"); put(out, value.priority);
+    out.text("unique"); put(out, value.unique);
+    out.text("job_id"); put(out, value.job_id);
+}
+
+void get(Reader& in, NewTaskJob& value) {
+    static constexpr std::string_view names[] = {"task", "namespace", "call", "token", "queue", "group", "properties", "delay_ms", "priority", "unique", "job_id"};
+    MapFields fields(in, names, 0b1111);
+    while (fields.next()) {
+        switch (fields.place()) {
+            case 0: get(in, value.task); break;
+            case 1: get(in, value.namespace_); break;
+            case 2: get(in, value.call); break;
+            case 3: get(in, value.token); break;
+            case 4: get(in, value.queue); break;
+            case 5: get(in, value.group); break;
+            case 6: get(in, value.properties); break;
+            case 7: get(in, value.delay_ms); break;
+            case 8: get(in, value.priority); break;
+            case 9: get(in, value.unique); break;
+            case 10: get(in, value.job_id); break;
+            default: in.skip();
+        }
+    }
+}
+
 void get(Reader& in, Operator& value) {
     const auto tag = tag_of(in, "kind");
     if (tag == "filter") return get(in, value.emplace<Filter>());
@@ -1954,5 +2036,26 @@ Bytes op::CancelJob::arguments() const {
 }
 
 op::CancelJob::Result op::CancelJob::read(const Blob& value) { return decode<Result>(value); }
+
+Bytes op::RouteTask::arguments() const {
+    Writer out;
+    out.array(4);
+    put(out, task);
+    put(out, namespace_);
+    put(out, queue);
+    put(out, group);
+    return out.take();
+}
+
+op::RouteTask::Result op::RouteTask::read(const Blob& value) { return decode<Result>(value); }
+
+Bytes op::EnqueueTask::arguments() const {
+    Writer out;
+    out.array(1);
+    put(out, job);
+    return out.take();
+}
+
+op::EnqueueTask::Result op::EnqueueTask::read(const Blob& value) { return decode<Result>(value); }
 
 }  // namespace oms::wire

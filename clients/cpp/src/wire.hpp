@@ -464,6 +464,58 @@ struct JobStatus {
     std::optional<std::string> exception{};
 };
 
+/// Where the jobs of a task go, and the options that it declares for them.
+struct TaskRoute {
+    /// The queue's full name.
+    std::string queue{};
+    /// The group of the app that has the task, if a worker has published it.
+    std::optional<std::string> group{};
+    /// The delay of a job; 0 for none.
+    std::int64_t delay_ms{};
+    /// How long after its due time a job may begin; 0 for no limit.
+    std::int64_t ttl_ms{};
+    /// The priority of a job; 0 for the default.
+    std::int64_t priority{};
+    /// Whether the task is unique or debounced. Its jobs are then enqueued with `enqueue_task`, and not sent.
+    bool merges_jobs{};
+};
+
+/// The job that stands for the call of a task.
+struct EnqueuedTask {
+    /// The job's id.
+    std::string job_id{};
+    /// The queue's full name.
+    std::string queue{};
+    /// false for an earlier job with the same unique key, or of the same burst.
+    bool is_new{true};
+};
+
+/// The call of a task. An option that is not given is as the task declares it.
+struct NewTaskJob {
+    /// The task's name.
+    std::string task{};
+    /// The sender's namespace, in which the task is looked up.
+    std::string namespace_{};
+    /// The body of a call, of which `args`, `kwargs` and `ttl` are used.
+    Blob call{};
+    /// 24 random hexadecimal digits in lower case, which are the same when the operation is repeated.
+    std::string token{};
+    /// The queue's full name.
+    std::optional<std::string> queue{};
+    /// The app's group. It is needed until a worker has run.
+    std::optional<std::string> group{};
+    /// The user's properties for the job's message.
+    std::map<std::string, std::string, std::less<>> properties{};
+    /// The job's delay; 0 for none.
+    std::optional<std::int64_t> delay_ms{};
+    /// The job's priority, from 1 to 10.
+    std::optional<std::int64_t> priority{};
+    /// A key that only one waiting or running job of the task can have.
+    std::optional<std::string> unique{};
+    /// An id of the sender's choice. One that is in use is refused.
+    std::optional<std::string> job_id{};
+};
+
 Bytes encode(const Hello& body);
 Bytes encode(const Welcome& body);
 Bytes encode(const Send& body);
@@ -1104,6 +1156,27 @@ struct CancelJob {
     std::optional<std::string> group{};
     using Result = bool;
     static constexpr Declared declared{"cancel_job", true, 0, ""};
+    [[nodiscard]] Bytes arguments() const;
+    static Result read(const Blob& value);
+};
+
+/// Return where the jobs of a task go and what it declares, for a sender that may have named a queue.
+struct RouteTask {
+    std::string task{};
+    std::string namespace_{};
+    std::optional<std::string> queue{};
+    std::optional<std::string> group{};
+    using Result = TaskRoute;
+    static constexpr Declared declared{"route_task", true, 0, ""};
+    [[nodiscard]] Bytes arguments() const;
+    static Result read(const Blob& value);
+};
+
+/// Enqueue a job that is unique or debounced, or has a chosen id, as its task is declared.
+struct EnqueueTask {
+    NewTaskJob job{};
+    using Result = EnqueuedTask;
+    static constexpr Declared declared{"enqueue_task", true, 0, ""};
     [[nodiscard]] Bytes arguments() const;
     static Result read(const Blob& value);
 };

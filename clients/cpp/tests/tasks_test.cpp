@@ -96,6 +96,34 @@ TEST_F(Tasks, ValuesStatesAndCancelling) {
     EXPECT_EQ(end_of(elsewhere, {200ms}), "timeout");
 }
 
+TEST_F(Tasks, ACallObeysItsTasksDeclaration) {
+    const auto early = producer.enqueue({.task = "shop.echo", .args = "[1]", .unique = "early"});
+    const oms::testing::Worker worker{server.url()};
+    EXPECT_EQ(early.result(), "1");
+
+    const auto routed = producer.enqueue({"shop.text", "[2]"});
+    EXPECT_EQ(routed.result(), "2");
+    EXPECT_EQ(oms::JobHandle(access_point, routed.id(), "texts").result(), "2");
+    EXPECT_EQ(oms::JobHandle(access_point, routed.id()).result(), "2");
+
+    resources.pause_group("texts", "default");
+    EXPECT_EQ(producer.enqueue({.task = "shop.text", .args = "[3]", .queue = "tasks"}).result(), "3");
+    resources.resume_group("texts", "default");
+
+    const auto id_of = [&](const oms::TaskCall& call) { return producer.enqueue(call).id(); };
+    const auto exported = id_of({"shop.export", "[7]"});
+    EXPECT_EQ(id_of({"shop.export", "[]", R"({"customer": 7, "month": 1})"}), exported);
+    EXPECT_NE(id_of({"shop.export", "[8]"}), exported);
+
+    const auto indexed = id_of({"shop.index", R"([1, "a"])"});
+    EXPECT_EQ(id_of({"shop.index", R"([1, "b"])"}), indexed);
+    EXPECT_NE(id_of({"shop.index", R"([2, "b"])"}), indexed);
+
+    const oms::TaskCall chosen{.task = "shop.export", .args = "[9]", .delay = -1s, .job_id = "export-9"};
+    EXPECT_EQ(producer.enqueue(chosen).result(), "9");
+    EXPECT_THROW(producer.enqueue(chosen), oms::DestinationException);
+}
+
 TEST_F(Tasks, OfAPythonWorker) {
     const auto early = producer.enqueue({"shop.echo", R"([{"$date":"no date"}])"});
     const auto expired = producer.enqueue({.task = "shop.hang", .ttl = 1ms});

@@ -10,7 +10,8 @@ from openmessaging.model.jobs.types import Intervals
 from openmessaging.tasks.admin import selection
 from openmessaging.tasks.admin.selection import error_pattern, select
 from openmessaging.tasks.admin.statistics import ErrorGroups, series_by_task
-from openmessaging.tasks.by_name import enqueue_by_name
+from openmessaging.tasks.by_name import NamedCall, enqueue_by_name
+from openmessaging.tasks.directory import Destination
 from tests.tasks.admin.conftest import on_every_store
 from tests.waiting import ENDLESS, PATIENCE, until_async
 
@@ -58,7 +59,9 @@ async def test_a_row_masks_the_secrets_that_only_the_worker_knows_of(billing, ea
         raise ValueError
 
     async with billing.app:
-        job_id, _ = await enqueue_by_name(billing.catalog, billing.queue, None, "sign_in", TaskCall(["sesame"]), {})
+        job_id, _ = await enqueue_by_name(
+            billing.catalog, NamedCall("sign_in", TaskCall(["sesame"])), Destination(billing.queue)
+        )
         await billing.app.job(job_id, wait=PATIENCE)
         assert [job.arguments for job in await billing.listed()] == ['"**********"']
 

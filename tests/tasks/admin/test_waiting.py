@@ -7,7 +7,8 @@ from openmessaging.jobs import Debounce, Limit, group
 from openmessaging.model.jobs.call import TaskCall
 from openmessaging.tasks import presence
 from openmessaging.tasks.admin.waiting import wait_reasons
-from openmessaging.tasks.by_name import enqueue_by_name
+from openmessaging.tasks.by_name import NamedCall, enqueue_by_name
+from openmessaging.tasks.directory import Destination
 from tests.tasks.admin.conftest import on_every_store
 from tests.waiting import PATIENCE, until_async
 
@@ -38,7 +39,7 @@ async def test_its_time_its_retry_and_an_unknown_task(billing, each_job_store):
         [row] = await billing.listed(search=retrying.id)
         assert reason.until_ms == row.retry_ms == row.since_ms + HOUR * 1000
 
-        unknown, _ = await enqueue_by_name(billing.catalog, billing.queue, None, "gone", TaskCall(), {})
+        unknown, _ = await enqueue_by_name(billing.catalog, NamedCall("gone", TaskCall()), Destination(billing.queue))
         [reason] = await waits_for(billing, unknown, "task")
         assert "has no task gone" in reason.text
 

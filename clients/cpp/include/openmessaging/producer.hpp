@@ -113,7 +113,8 @@ public:
     /// Waits until all earlier sends are stored or have failed. It does not throw their errors.
     void flush(const Wait& wait = {});
 
-    /// Sends the call of a task of a Python app, as `send` does. No worker has to run yet.
+    /// Stores a job for a task of a Python app, and throws as `send` does. No worker has to run yet. For a task that is
+    /// unique or debounced, the handle may be an earlier job's.
     JobHandle enqueue(const TaskCall& call, const Wait& wait = {});
 
     [[nodiscard]] Transaction transaction();

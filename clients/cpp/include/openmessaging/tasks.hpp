@@ -5,7 +5,8 @@
 
 namespace oms {
 
-/// What `Producer::enqueue` sends. The task's own retries and time limit apply, but not its defaults for these fields.
+/// What `Producer::enqueue` sends. A field that is left out is as the task declares it, once a worker has run. The
+/// task's retries, time limit, uniqueness and debounce apply too.
 struct TaskCall {
     /// The task's name, such as `shop.welcome`.
     std::string task{};
@@ -13,16 +14,20 @@ struct TaskCall {
     std::string args = "[]";
     /// The arguments by name, as a JSON object.
     std::string kwargs = "{}";
-    /// One of the app's queues of tasks.
-    std::string queue = "tasks";
-    /// The app's group, which keeps the result.
+    /// One of the app's queues of tasks. The default is the task's own, or `tasks` until a worker has run.
+    std::string queue{};
+    /// The app's group, which keeps the result. Once a worker has run, `default` stands for that of the task's app.
     std::string group = "default";
-    /// The time before which the job does not begin; none if it is negative.
+    /// The time before which the job does not begin; none if it is negative, whatever the task declares.
     Duration delay{0};
     /// The time, from the end of the delay, after which no attempt begins.
     std::optional<Duration> ttl{};
     /// 1 (lowest) to 10.
     std::optional<int> priority{};
+    /// A key that only one unfinished job of the task can have. While one has it, `enqueue` returns that job.
+    std::string unique{};
+    /// An id of your own. If a known job has it, `enqueue` throws 1406.
+    std::string job_id{};
 };
 
 /// A job that has failed for good. `reason()` has its error.
@@ -53,7 +58,7 @@ struct JobStatus {
 class JobHandle {
 public:
     /// Refers to a job by its id, without asking the server. For a listener that keeps results, that is the message's
-    /// id.
+    /// id. With the queue `tasks`, the job is also found in its task's own.
     JobHandle(AccessPoint& access_point, std::string id, std::string_view queue = "tasks",
               std::string group = "default");
 

@@ -9,14 +9,19 @@ import (
 	"time"
 )
 
-// WriteCall returns the body of a task's message.
-func WriteCall(args []any, kwargs map[string]any, ttl time.Duration) ([]byte, error) {
+// WriteCall returns the body of a task's message. With isChosen, it says that the sender has named the queue.
+func WriteCall(args []any, kwargs map[string]any, ttl time.Duration, isChosen bool) ([]byte, error) {
 	type call struct {
-		Args   []any          `json:"args,omitempty"`
-		Kwargs map[string]any `json:"kwargs,omitempty"`
-		TTL    float64        `json:"ttl,omitempty"`
+		Args    []any          `json:"args,omitempty"`
+		Kwargs  map[string]any `json:"kwargs,omitempty"`
+		TTL     float64        `json:"ttl,omitempty"`
+		Routing string         `json:"routing,omitempty"`
 	}
-	body, err := json.Marshal(call{args, kwargs, ttl.Seconds()})
+	routing := ""
+	if isChosen {
+		routing = "chosen"
+	}
+	body, err := json.Marshal(call{args, kwargs, ttl.Seconds(), routing})
 	if err != nil || !mayHaveTags(body) {
 		return body, err
 	}

@@ -617,6 +617,45 @@ func (v *Done) Decode(r *Reader) {
 	}
 }
 
+// EnqueuedTask: The job that stands for the call of a task.
+type EnqueuedTask struct {
+	JobID string
+	Queue string
+	IsNew bool
+}
+
+// Encode writes v.
+func (v EnqueuedTask) Encode(w *Writer) {
+	w.Map(3)
+	w.Text("job_id")
+	w.Text(v.JobID)
+	w.Text("queue")
+	w.Text(v.Queue)
+	w.Text("is_new")
+	w.Bool(v.IsNew)
+}
+
+// Decode reads v.
+func (v *EnqueuedTask) Decode(r *Reader) {
+	*v = EnqueuedTask{IsNew: true}
+	var seen uint64
+	for range r.Map() {
+		switch string(r.TextBytes()) {
+		case "job_id":
+			v.JobID = r.Text()
+			seen |= 1 << 0
+		case "queue":
+			v.Queue = r.Text()
+			seen |= 1 << 1
+		case "is_new":
+			v.IsNew = r.Bool()
+		default:
+			r.Skip(1)
+		}
+	}
+	r.require(seen, 2, "EnqueuedTask")
+}
+
 // Fetch: A request for at most max_messages and about max_bytes, waiting up to wait_ms.
 type Fetch struct {
 	Subscription int64
@@ -1070,6 +1109,87 @@ func (v *LeaseOf) Decode(r *Reader) {
 			r.Skip(1)
 		}
 	}
+}
+
+// NewTaskJob: The call of a task. An option that is not given is as the task declares it.
+type NewTaskJob struct {
+	Task       string
+	Namespace  string
+	Call       []byte
+	Token      string
+	Queue      *string
+	Group      *string
+	Properties map[string]string
+	DelayMS    *int64
+	Priority   *int64
+	Unique     *string
+	JobID      *string
+}
+
+// Encode writes v.
+func (v NewTaskJob) Encode(w *Writer) {
+	w.Map(11)
+	w.Text("task")
+	w.Text(v.Task)
+	w.Text("namespace")
+	w.Text(v.Namespace)
+	w.Text("call")
+	w.Bytes(v.Call)
+	w.Text("token")
+	w.Text(v.Token)
+	w.Text("queue")
+	writePointer((*Writer).Text)(w, v.Queue)
+	w.Text("group")
+	writePointer((*Writer).Text)(w, v.Group)
+	w.Text("properties")
+	writeMap((*Writer).Text, (*Writer).Text)(w, v.Properties)
+	w.Text("delay_ms")
+	writePointer((*Writer).Int)(w, v.DelayMS)
+	w.Text("priority")
+	writePointer((*Writer).Int)(w, v.Priority)
+	w.Text("unique")
+	writePointer((*Writer).Text)(w, v.Unique)
+	w.Text("job_id")
+	writePointer((*Writer).Text)(w, v.JobID)
+}
+
+// Decode reads v.
+func (v *NewTaskJob) Decode(r *Reader) {
+	*v = NewTaskJob{}
+	var seen uint64
+	for range r.Map() {
+		switch string(r.TextBytes()) {
+		case "task":
+			v.Task = r.Text()
+			seen |= 1 << 0
+		case "namespace":
+			v.Namespace = r.Text()
+			seen |= 1 << 1
+		case "call":
+			v.Call = r.Bytes()
+			seen |= 1 << 2
+		case "token":
+			v.Token = r.Text()
+			seen |= 1 << 3
+		case "queue":
+			v.Queue = readPointer((*Reader).Text)(r)
+		case "group":
+			v.Group = readPointer((*Reader).Text)(r)
+		case "properties":
+			v.Properties = readMap((*Reader).Text, (*Reader).Text)(r)
+		case "delay_ms":
+			v.DelayMS = readPointer((*Reader).Int)(r)
+		case "priority":
+			v.Priority = readPointer((*Reader).Int)(r)
+		case "unique":
+			v.Unique = readPointer((*Reader).Text)(r)
+		case "job_id":
+			v.JobID = readPointer((*Reader).Text)(r)
+		default:
+			r.Skip(1)
+		}
+	}
+	r.require(seen, 4, "NewTaskJob")
 }
 
 // OutgoingBatch: A batch to send: full queue name, partition (nil: the driver picks one) and the encoded
@@ -2357,6 +2477,59 @@ func (v *TableView) Decode(r *Reader) {
 		}
 	}
 	r.require(seen, 2, "TableView")
+}
+
+// TaskRoute: Where the jobs of a task go, and the options that it declares for them.
+type TaskRoute struct {
+	Queue      string
+	Group      *string
+	DelayMS    int64
+	TtlMS      int64
+	Priority   int64
+	MergesJobs bool
+}
+
+// Encode writes v.
+func (v TaskRoute) Encode(w *Writer) {
+	w.Map(6)
+	w.Text("queue")
+	w.Text(v.Queue)
+	w.Text("group")
+	writePointer((*Writer).Text)(w, v.Group)
+	w.Text("delay_ms")
+	w.Int(v.DelayMS)
+	w.Text("ttl_ms")
+	w.Int(v.TtlMS)
+	w.Text("priority")
+	w.Int(v.Priority)
+	w.Text("merges_jobs")
+	w.Bool(v.MergesJobs)
+}
+
+// Decode reads v.
+func (v *TaskRoute) Decode(r *Reader) {
+	*v = TaskRoute{}
+	var seen uint64
+	for range r.Map() {
+		switch string(r.TextBytes()) {
+		case "queue":
+			v.Queue = r.Text()
+			seen |= 1 << 0
+		case "group":
+			v.Group = readPointer((*Reader).Text)(r)
+		case "delay_ms":
+			v.DelayMS = r.Int()
+		case "ttl_ms":
+			v.TtlMS = r.Int()
+		case "priority":
+			v.Priority = r.Int()
+		case "merges_jobs":
+			v.MergesJobs = r.Bool()
+		default:
+			r.Skip(1)
+		}
+	}
+	r.require(seen, 1, "TaskRoute")
 }
 
 // Timing: The delay and expiry of a batch's messages.
@@ -3840,6 +4013,57 @@ func (v *CancelJobCall) Encode(w *Writer) {
 // DecodeResult reads the result.
 func (v *CancelJobCall) DecodeResult(r *Reader) {
 	v.Result = r.Bool()
+}
+
+// RouteTaskCall: Return where the jobs of a task go and what it declares, for a sender that may have named a
+// queue.
+type RouteTaskCall struct {
+	Task      string
+	Namespace string
+	Queue     *string
+	Group     *string
+	Result    TaskRoute
+}
+
+// Traits describes the operation.
+func (*RouteTaskCall) Traits() Traits {
+	return Traits{"route_task", true, 0, ""}
+}
+
+// Encode writes the arguments.
+func (v *RouteTaskCall) Encode(w *Writer) {
+	w.Array(4)
+	w.Text(v.Task)
+	w.Text(v.Namespace)
+	writePointer((*Writer).Text)(w, v.Queue)
+	writePointer((*Writer).Text)(w, v.Group)
+}
+
+// DecodeResult reads the result.
+func (v *RouteTaskCall) DecodeResult(r *Reader) {
+	v.Result.Decode(r)
+}
+
+// EnqueueTaskCall: Enqueue a job that is unique or debounced, or has a chosen id, as its task is declared.
+type EnqueueTaskCall struct {
+	Job    NewTaskJob
+	Result EnqueuedTask
+}
+
+// Traits describes the operation.
+func (*EnqueueTaskCall) Traits() Traits {
+	return Traits{"enqueue_task", true, 0, ""}
+}
+
+// Encode writes the arguments.
+func (v *EnqueueTaskCall) Encode(w *Writer) {
+	w.Array(1)
+	v.Job.Encode(w)
+}
+
+// DecodeResult reads the result.
+func (v *EnqueueTaskCall) DecodeResult(r *Reader) {
+	v.Result.Decode(r)
 }
 
 // ResumeLeasesCall: After a reconnect, keep the holder's leases that are named or have ids up to keep_up_to, and

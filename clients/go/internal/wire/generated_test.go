@@ -1082,6 +1082,48 @@ func (v *CancelJobCall) EncodeResult(w *Writer) {
 }
 
 // Decode reads the arguments.
+func (v *RouteTaskCall) Decode(r *Reader) {
+	*v = RouteTaskCall{}
+	for i := range r.fields(2) {
+		switch i {
+		case 0:
+			v.Task = r.Text()
+		case 1:
+			v.Namespace = r.Text()
+		case 2:
+			v.Queue = readPointer((*Reader).Text)(r)
+		case 3:
+			v.Group = readPointer((*Reader).Text)(r)
+		default:
+			r.Skip(1)
+		}
+	}
+}
+
+// EncodeResult writes the result.
+func (v *RouteTaskCall) EncodeResult(w *Writer) {
+	v.Result.Encode(w)
+}
+
+// Decode reads the arguments.
+func (v *EnqueueTaskCall) Decode(r *Reader) {
+	*v = EnqueueTaskCall{}
+	for i := range r.fields(1) {
+		switch i {
+		case 0:
+			v.Job.Decode(r)
+		default:
+			r.Skip(1)
+		}
+	}
+}
+
+// EncodeResult writes the result.
+func (v *EnqueueTaskCall) EncodeResult(w *Writer) {
+	v.Result.Encode(w)
+}
+
+// Decode reads the arguments.
 func (v *ResumeLeasesCall) Decode(r *Reader) {
 	*v = ResumeLeasesCall{}
 	for i := range r.fields(2) {
@@ -1236,6 +1278,10 @@ func newCall(name string) call {
 		return new(FindJobCall)
 	case "cancel_job":
 		return new(CancelJobCall)
+	case "route_task":
+		return new(RouteTaskCall)
+	case "enqueue_task":
+		return new(EnqueueTaskCall)
 	case "resume_leases":
 		return new(ResumeLeasesCall)
 	case "poll_checks":

@@ -7,15 +7,13 @@ from typing import Annotated, Any
 import msgspec
 from msgspec import Meta
 
-from openmessaging.endpoint.security import Action
-from openmessaging.model.jobs.call import DEFAULT_QUEUE, Routing, TaskCall
+from openmessaging.model.jobs.call import TaskCall
 from openmessaging.model.spi import Backoff
 from openmessaging.server.http.api.jobs import catalog_of
 from openmessaging.server.http.protocol.request import Request, Response, invalid_body, respond
 from openmessaging.server.http.protocol.router import Route, tagged
 from openmessaging.tasks.arguments import values
-from openmessaging.tasks.by_name import enqueue_by_name, queue_of
-from openmessaging.tasks.catalog import Catalog
+from openmessaging.tasks.by_name import NamedCall
 from openmessaging.tasks.options import SendOptions
 
 
@@ -65,35 +63,17 @@ _OPTIONS = [name for name in SendOptions.__annotations__ if name in NewJob.__str
 async def enqueue(request: Request) -> Response:
     """POST /v1/jobs"""
     new: NewJob = request.input
-    catalog = await catalog_of(request)
-    queue, routing = await _destination(request, catalog)
     options = {name: value for name in _OPTIONS if (value := getattr(new, name)) is not None}
     if new.due_timestamp is not None:
         options["deliver_at"] = new.due_timestamp / 1000
 
     kwargs = {name: _value(value) for name, value in new.kwargs.items()}
-    call = TaskCall(list(map(_value, new.args)), kwargs, routing=routing)
-    job_id, is_new = await enqueue_by_name(catalog, queue, new.group, new.task, call, options)
-    return respond(request, EnqueuedJob(job_id, queue), 201 if is_new else 200, [("location", f"/v1/jobs/{job_id}")])
+    call = NamedCall(new.task, TaskCall(list(map(_value, new.args)), kwargs), options, new.group)
 
-
-async def _destination(request: Request, catalog: Catalog) -> tuple[str, Routing]:
-    """Return the full name of a new job's queue, and what a worker should do if that is not its task's."""
-    new: NewJob = request.input
-    access_point = catalog.access_point
-    if new.queue is not None:
-        return access_point.full(new.queue), Routing.CHOSEN
-
-    # The queue is looked up with the server's rights. The job is then sent with the client's.
-    node = request.app.node
-    server_catalog = await node.jobs.catalog(node.driver)
-    queue = await queue_of(server_catalog, new.task)
-    if queue != access_point.full(DEFAULT_QUEUE):
-        return queue, Routing.CHOSEN
-
-    identity = request.identity
-    may_send_anywhere = identity.everything or identity.mask(f"{access_point.namespace}://") & Action.SEND
-    return queue, Routing.MOVABLE if may_send_anywhere else Routing.UNMOVABLE
+    namespace = (await catalog_of(request)).access_point.namespace
+    destination, job = await request.app.node.jobs.senders.enqueue(request.driver, call, namespace, new.queue)
+    status = 201 if job.is_new else 200
+    return respond(request, EnqueuedJob(job.id, destination.queue), status, [("location", f"/v1/jobs/{job.id}")])
 
 
 def _value(given: Any) -> msgspec.Raw:
@@ -113,7 +93,8 @@ ROUTES: list[Route] = tagged(
         status=201, other_statuses=(200,), errors=(1404, 1405, 1406, 1413, 1416),
         answer_headers={"location": "The job's URL."},
         summary="Enqueue a task",
-        description="With 200, the id is that of an earlier job with the same `unique`. The worker checks the "
-        "arguments. The delay, ttl, priority and uniqueness that the task declares are not known here.",
+        description="With 200, the id is that of an earlier job with the same unique key, or of the same burst. "
+        "What the request leaves out is as the task declares it, once a worker has run. The worker checks the "
+        "arguments.",
     ),
 )  # fmt: skip
