@@ -51,6 +51,8 @@ class JobLease(HeldJob):
         self._subscription = subscription
 
         self._has_started = False
+        self._is_acknowledged_first = False
+        """Whether the message is settled before the task is called, as for a job that runs at most once."""
         self._is_counted = True
         self._is_renewing = False
         self._unstored_start: JobHeartbeat | None = None
@@ -130,7 +132,8 @@ class JobLease(HeldJob):
         attempts = self._attempts(is_counted=state is not JobState.WAITING)
         receipt = self._receipt(claim)
         delay_ms = round(delay * 1000)
-        update = JobUpdate(claim.job_id, receipt, action, attempts, delay_ms, writes, skipped=not self._has_started)
+        is_skipped = not (self._has_started or self._is_acknowledged_first)
+        update = JobUpdate(claim.job_id, receipt, action, attempts, delay_ms, writes, skipped=is_skipped)
         status = await self._subscription.update(update)
 
         self.reported = None  # This ends a reference cycle, so that the job's arguments are freed now.
@@ -201,6 +204,11 @@ class JobLease(HeldJob):
 
     def ack(self, _lease_id: int, _offsets: Sequence[int] | None) -> None:
         """Acknowledge the message, while its job may go on."""
+        self._is_acknowledged_first = True
+        self._settle_in_background(JobState.DONE)
+
+    def pass_over(self) -> None:
+        """Acknowledge a message that is only for another group. It does not count against a rate."""
         self._settle_in_background(JobState.DONE)
 
     def nack(self, _lease_id: int, _offsets: Sequence[int] | None, delay: float | None, _reason: str) -> None:

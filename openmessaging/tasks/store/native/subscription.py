@@ -117,7 +117,7 @@ class TableSubscription:
 
         properties = job.record.properties or {}
         if dead_letter.is_for_another(properties, self.spec.destination, self.spec.group):
-            lease.ack(lease.id, None)
+            lease.pass_over()
             return None
         properties.pop(dead_letter.ONLY_FOR, None)
         properties.pop(dead_letter.ONLY_IN, None)
