@@ -4,9 +4,13 @@ import asyncio
 import sys
 
 import pytest
+from msgspec.structs import replace
 
 import openmessaging as oms
 from openmessaging.drivers.postgresql import migrations
+from openmessaging.model.jobs.table import JobWithdrawal, JobWrites
+from openmessaging.model.jobs.types import JobState
+from tests.drivers.postgresql.jobs import GROUP, QUEUE, message, open_jobs, update_of
 from tests.drivers.postgresql.test_driver import take
 from tests.drivers.postgresql.test_traps import transaction
 from tests.released import FOURTH, environment, released, run
@@ -151,3 +155,27 @@ async def test_a_check_does_not_repair_a_renamed_schema(direct_url, schema, sql)
 
     with pytest.raises(oms.OMSRuntimeException, match=r"was renamed.*`oms upgrade`"):
         await errors_of_check(f"{direct_url}_renamed")
+
+
+async def test_jobs_of_version_2_can_be_run_now_and_withdrawn(server, direct_url, dsn, schema, sql, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(migrations, "VERSION", 2)
+        async with open_jobs(direct_url) as jobs:
+            await jobs.send(message("retrying"), message("waiting"))
+            await jobs.claim(1)
+            retry = update_of(jobs.claimed["retrying"], "retrying", delay_ms=3_600_000)
+            [record] = retry.writes.records
+            retry.writes.records = [replace(record, report=replace(record.report, delay_ms=retry.delay_ms))]
+            await jobs.source.update([retry])
+    assert sql("SELECT version FROM installation") == [(2,)]
+
+    [(tables,)] = sql(TABLES)
+    async with transaction(dsn) as writer:
+        await writer.execute(f"LOCK {tables} IN ROW EXCLUSIVE MODE")
+        server.execute(f"SET lock_timeout = '5s'; {migrations.script(schema, after=2)}", role="oms")
+
+    async with open_jobs(direct_url) as jobs:
+        withdrawal = JobWithdrawal("waiting", JobState.CANCELLED, None, 0, JobWrites())
+        assert await jobs.table.withdraw(QUEUE, GROUP, [withdrawal]) == ["withdrawn"]
+        assert await jobs.table.run_now(QUEUE, "retrying")
+        assert await jobs.claim() == ["retrying"]

@@ -79,3 +79,16 @@ BEGIN
         PERFORM send_to_side_queue(_queue || '.' || _group || '.job-cancellations', _id, '{}', '', _route, _is_joined);
     END IF;
 END $$;
+
+-- A worker that emulates the job store sends such records through the side queue of states.
+ALTER FUNCTION apply_side_message RENAME TO apply_side_change;
+CREATE FUNCTION apply_side_message(_queue text, _source text, _message messages) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    _fields jsonb = parse_json(_message.fields::text);
+BEGIN
+    IF _source LIKE '%.job-states' AND NOT _fields ? 'job.copy' THEN
+        PERFORM apply_pause(_queue, body_as_text(_message.key), report, _message.stored_ms)
+        FROM body_as_json(convert_to(_fields->>'job', 'UTF8')) report WHERE report->>'state' = 'waiting';
+    END IF;
+    PERFORM apply_side_change(_queue, _source, _message);
+END $$;

@@ -12,12 +12,6 @@ CREATE TABLE job_waits (
 );
 CREATE INDEX ON job_waits (due_ms) WHERE due_ms > 0; -- The condition keeps queries by job from using it.
 
-INSERT INTO job_waits (job_id, group_id, partition, message_offset, due_ms)
-SELECT job.id, g.id, d.partition, d.message_offset, visible_ms
-FROM job_queues q JOIN groups g ON g.queue = q.name AND g.name = q.owner JOIN deliveries d ON d.group_id = g.id,
-    message_of(g.queue_id, d.partition, d.message_offset), identify_job(fields) job
-WHERE token IS NULL AND visible_ms > (SELECT now_ms()) ON CONFLICT DO NOTHING;
-
 -- Returns the id of the group that owns the rows of a queue, or null before its first worker.
 CREATE FUNCTION owner_id(_queue text) RETURNS bigint LANGUAGE plpgsql STABLE AS $$
 DECLARE
@@ -50,13 +44,33 @@ BEGIN
     RETURN (SELECT due_ms FROM job_waits WHERE job_id = _id AND group_id = owner_id(_queue) AND is_postponed);
 END $$;
 
--- Makes the delivery of a retrying or postponed job visible now. The group is locked.
-CREATE FUNCTION end_wait(_group groups, _id text) RETURNS void LANGUAGE plpgsql AS $$
+-- Searches the postponed deliveries of a group for a job's. That is necessary if the job was put off before this
+-- version, or by a worker that emulates the job store.
+CREATE FUNCTION find_wait(_group groups, _id text) RETURNS job_waits LANGUAGE plpgsql AS $$
 DECLARE
     _now bigint = now_ms();
     _wait job_waits;
 BEGIN
-    DELETE FROM job_waits WHERE job_id = _id AND group_id = _group.id RETURNING * INTO _wait;
+    SELECT d.partition, d.message_offset INTO _wait.partition, _wait.message_offset FROM (
+        SELECT partition, message_offset FROM deliveries
+        WHERE group_id = _group.id AND visible_ms > _now AND token IS NULL ORDER BY partition, visible_ms
+    ) d, message_of(_group.queue_id, d.partition, d.message_offset), identify_job(fields) job
+    WHERE job.id = _id LIMIT 1;
+    RETURN _wait;
+END $$;
+
+-- Makes the delivery of a retrying or postponed job visible now. The group is locked.
+CREATE FUNCTION end_wait(_group groups, _job job_rows) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    _now bigint = now_ms();
+    _is_backing_off boolean = _job.since_ms + (_job.attempts->-1->>'delay_ms')::bigint > _now;
+    _may_be_emulated boolean = _job.attempt > 0 AND (route_of(_group.queue, _group.name)).to_side_queues;
+    _wait job_waits;
+BEGIN
+    DELETE FROM job_waits WHERE job_id = _job.id AND group_id = _group.id RETURNING * INTO _wait;
+    IF NOT FOUND AND (_is_backing_off OR _may_be_emulated) THEN
+        _wait = find_wait(_group, _job.id);
+    END IF;
 
     UPDATE deliveries SET visible_ms = _now
     WHERE group_id = _group.id AND partition = _wait.partition AND message_offset = _wait.message_offset
@@ -71,31 +85,33 @@ CREATE FUNCTION run_job_now(_queue text, _id text) RETURNS boolean LANGUAGE plpg
 DECLARE
     _now bigint = now_ms();
     _group groups;
-    _message_id text;
+    _job job_rows;
 BEGIN
     PERFORM FROM queues WHERE name = _queue FOR NO KEY UPDATE;
     SELECT * INTO _group FROM groups WHERE id = owner_id(_queue) FOR NO KEY UPDATE;
     PERFORM apply_newest_call(_queue, _id);
+
+    SELECT * INTO _job FROM job_rows WHERE queue = _queue AND id = _id AND message_id IS NOT NULL
+    AND shown_state(state, leased_until_ms, is_cancelled, _now) IN ('waiting', 'retrying') FOR NO KEY UPDATE;
+    IF NOT FOUND THEN
+        RETURN false;
+    END IF;
+
+    PERFORM end_wait(_group, _job);
+    IF EXISTS (SELECT FROM pending WHERE message_id = _job.message_id) THEN
+        PERFORM reschedule_message(_queue, _job.message_id, _now);
+    END IF;
 
     UPDATE job_rows SET
         due_ms = CASE WHEN due_ms > _now THEN _now ELSE due_ms END,
         attempts = CASE
             WHEN state = 'retrying' AND attempts <> '[]' THEN with_ending(attempts, '{"delay_ms": 0}') ELSE attempts
         END
-    WHERE queue = _queue AND id = _id AND message_id IS NOT NULL
-    AND shown_state(state, leased_until_ms, is_cancelled, _now) IN ('waiting', 'retrying')
-    RETURNING message_id INTO _message_id;
-    IF NOT FOUND THEN
-        RETURN false;
-    END IF;
-
-    PERFORM end_wait(_group, _id);
-    IF EXISTS (SELECT FROM pending WHERE message_id = _message_id) THEN
-        PERFORM reschedule_message(_queue, _message_id, _now);
-    END IF;
+    WHERE queue = _queue AND id = _id;
     RETURN true;
 END $$;
 
+-- Deletes some of the waits that are over, and returns whether there may be more.
 CREATE FUNCTION sweep_waits(_limit int) RETURNS boolean LANGUAGE plpgsql AS $$
 DECLARE
     _now bigint = now_ms();
