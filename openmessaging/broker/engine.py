@@ -48,11 +48,14 @@ from openmessaging.model.driver.ranges import group_out_of_range
 from openmessaging.model.driver.replay import Refused
 from openmessaging.model.driver.schedule import ScheduleSpec
 from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, bad_argument, error
+from openmessaging.model.jobs.records import NOTES
 from openmessaging.model.limits import MAX_BATCH_BYTES
 from openmessaging.model.spi import GroupConfig, OutgoingBatch
 from openmessaging.model.timing import MAX_SECONDS, check_nack_delay
 from openmessaging.storage.timer_index import TimerIndex
 
+_BACKLOG = 1_000
+"""More waiting messages than this, without an attempt, are a backlog and not what a consumer has released."""
 _MAX_DEAD_LETTERS = 1_000
 """A tick stops expiring leases after this many dead letters, or when its entry is full."""
 
@@ -323,6 +326,10 @@ class Engine(State):
             return
 
         wanted = plan.messages
+        self._serve_retries_behind_backlog(plan, retrying)
+        if plan.messages < wanted:
+            return
+
         self._serve_due(plan, retrying, wanted, 0, 0)  # Released messages are due at time 0.
 
         # Retries and new messages have separate round robins, or a partition might always be asked for the same kind.
@@ -335,6 +342,20 @@ class Engine(State):
         else:
             self._serve_due(plan, retrying, wanted, 1, plan.now_ms)
             self._serve_new(plan, cursors)
+
+    def _serve_retries_behind_backlog(self, plan: FetchPlan, cursors: Sequence[Cursor]) -> None:
+        """Give due retries every other turn where many messages wait ahead of them.
+
+        Withdrawing a job passes over all new messages before it, which then wait as released ones do.
+        """
+        for cursor in cursors:
+            waiting = cursor.waiting
+            has_backlog = cursor.keys is None and waiting.size - waiting.retries > _BACKLOG
+            if has_backlog and waiting.retries and cursor.last_retry_turn < cursor.last_new_turn:
+                spans = waiting.due_retries(plan.now_ms, plan.messages)
+                if spans:
+                    self._serve_runs(plan, cursor, [(span.start, span.end, span.attempt) for span in spans])
+                    return
 
     def _serve_due(self, plan: FetchPlan, cursors: Sequence[Cursor], wanted: int, first_ms: int, last_ms: int) -> None:
         """Of each cursor's first `wanted` waiting messages, lease those due from `first_ms` to `last_ms`."""
@@ -464,7 +485,21 @@ class Engine(State):
         """Make unhandled messages visible at once, without counting the attempt. Raises as `decide_ack`."""
         lease = self.held(group_id, lease_id)
         spans = None if offsets is None else held_ranges(lease, offsets)
-        return Entry(now_ms, (Retry(lease_id, spans, 0, counted=False), *claims.refund_released(lease, spans)))
+        refunds = (*self._refund_rate(lease, spans), *claims.refund_released(lease, spans))
+        return Entry(now_ms, (Retry(lease_id, spans, 0, counted=False), *refunds))
+
+    def _refund_rate(self, lease: HeldLease, released: list[tuple[int, int]] | None) -> list[ops.Throttle]:
+        """Return the operation, if any, that gives back the turns of jobs which are released before they start."""
+        group = lease.group
+        if group.throttle is None or lease.has_started_job:
+            return []
+
+        runs_tasks = f"{group.queue.name}.{group.name}{NOTES}" in self.queues
+        if not runs_tasks:
+            return []
+
+        count = ranges.size(lease.left) if released is None else sum(end - start for start, end in released)
+        return throttle.refund(group, [lease] * count)
 
     def decide_extend(self, now_ms: int, group_id: int, lease_id: int, invisible_time: float) -> Entry:
         """Set a lease's deadline to `invisible_time` seconds from now.

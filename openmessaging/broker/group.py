@@ -127,6 +127,12 @@ class HeldLease:
     """As in `Lease`."""
     grace_until_ms: int = 0
     """After a downtime, the lease does not expire before this time, so that its holder can reconnect; soft state."""
+    leased_ms: int = 0
+    """When it was granted, or 0 if that is not known; soft state."""
+    is_first: bool = False
+    """Whether its messages are known never to have been delivered before; soft state."""
+    has_started_job: bool = False
+    """Whether a worker has reported the start of one of its jobs; soft state."""
 
     def copy(self) -> HeldLease:
         """Return a lease with the same hard state, which later changes of this one do not affect."""

@@ -343,7 +343,11 @@ class State:
 
         before = group.throttle
         group.throttle = operation if operation.paused or operation.rate_limit else None
-        may_be_less_strict = before is not None and (before.paused or before.rate_limit != operation.rate_limit)
+        if before is None:
+            return
+
+        is_refund = operation.next_ms < before.next_ms
+        may_be_less_strict = before.paused or before.rate_limit != operation.rate_limit or is_refund
         if may_be_less_strict:
             self.woken.add(group.id)
 
@@ -363,7 +367,7 @@ class State:
             for lease_id in cursor.leases:
                 del self.leases[lease_id]
 
-    def _lease(self, operation: ops.Lease, _: int) -> None:
+    def _lease(self, operation: ops.Lease, now_ms: int) -> None:
         lease_id = operation.lease_id
         self.next_lease_id = lease_id + 1
 
@@ -373,15 +377,19 @@ class State:
             group.priorities.record_served(*group.priorities.decided)
 
         start, end = operation.start, operation.end
+        is_first = start >= cursor.next
         cursor.deliver(start, end)
         if cursor.keys is not None:
             cursor.keys.delivered(start, end)
 
         attempt = operation.attempt
         deadline_ms = operation.deadline_ms
-        self.add_lease(
-            HeldLease(lease_id, group, cursor, [start, end], attempt, deadline_ms, operation.remote, operation.holder)
+        lease = HeldLease(
+            lease_id, group, cursor, [start, end], attempt, deadline_ms, operation.remote, operation.holder
         )
+        lease.leased_ms = now_ms
+        lease.is_first = is_first
+        self.add_lease(lease)
 
     def _deliver_direct(self, operation: ops.DeliverDirect, _: int) -> None:
         group = self.groups.get(operation.group_id)

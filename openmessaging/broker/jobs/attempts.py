@@ -24,6 +24,7 @@ from openmessaging.broker.jobs.queues import JobQueues, partition_for
 from openmessaging.broker.jobs.reader import MessageReader
 from openmessaging.broker.limits import claims
 from openmessaging.broker.queue import Partition
+from openmessaging.broker.receiving import throttle
 from openmessaging.broker.receiving.dead_letter import add_dead_letters
 from openmessaging.broker.runner import Runner
 from openmessaging.broker.stored import UNREADABLE_MS
@@ -114,8 +115,10 @@ class Attempts:
             return statuses
 
         queues.add_records(draft, records)
-        if queues.group is not None and queues.group.limits is not None:
-            skipped = [receipt for receipt, job in held.items() if job.outcome.skipped]
+        skipped = [receipt for receipt, job in held.items() if job.outcome.skipped and job.claim.lease_id]
+        if skipped and queues.group is not None:
+            leases = [self._engine.leases[lease_id] for lease_id, _ in skipped]
+            draft.operations += throttle.refund(queues.group, leases)
             draft.operations += claims.refund_starts(queues.group, skipped)
 
         log_index = self._runner.stage_locked(draft.entry(), reserved=False, write=Write.OUTCOME)
@@ -130,7 +133,14 @@ class Attempts:
         """
         job_queue = self._engine.queues.get(queue)
         workers = job_queue.groups.get(group) if job_queue else None
-        if workers is None or workers.limits is None:
+        if workers is None:
+            return False
+
+        if workers.throttle is not None:
+            for heartbeat in heartbeats:
+                if heartbeat.worker and (lease := self._engine.leases.get(heartbeat.claim.lease_id)):
+                    lease.has_started_job = True
+        if workers.limits is None:
             return False
 
         begins = False
@@ -180,7 +190,9 @@ class Attempts:
             return
 
         for heartbeat in heartbeats:
-            runner.first_attempts.start(queues.stem, heartbeat, now_ms)
+            lease = self._engine.leases.get(heartbeat.claim.lease_id)
+            if lease is not None and lease.is_first:  # A job that was given back may have a history.
+                runner.first_attempts.start(queues.stem, heartbeat, now_ms)
         runner.sync_later_locked()
 
     def _running_entry(self, queues: JobQueues, heartbeats: list[JobHeartbeat], now_ms: int) -> Entry:
@@ -192,14 +204,14 @@ class Attempts:
     def _add_consequences(self, draft: Draft, queues: JobQueues, job: FinishedJob) -> None:
         """Add the messages that a finished attempt sends, and clean up its checkpoint and its cancellation."""
         for batch in job.batches:
-            draft.send(batch, _sole_group(draft, queues, batch))
+            draft.send(batch, sole_group(draft, queues, batch))
         if self.checkpoints.in_use:
             self.checkpoints.end_attempt(draft, queues, job)
 
         # The next worker of a job that was moved looks for its cancellation here.
         has_ended = job.outcome.state in ENDED and not job.outcome.moved_to
         if has_ended and self._is_cancelled(queues, job.claim.job_id):
-            queues.set_cancelled(draft, job.claim.job_id, False)
+            queues.set_cancelled(draft, [job.claim.job_id], False)
 
     def _end_delivery(self, draft: Draft, lease: HeldLease, job: FinishedJob) -> None:
         """Settle a job's message, make it a dead letter, or have it delivered again."""
@@ -263,7 +275,7 @@ class _CancelledIds:
         self.position = position
 
 
-def _sole_group(draft: Draft, queues: JobQueues, outgoing: OutgoingBatch) -> int | None:
+def sole_group(draft: Draft, queues: JobQueues, outgoing: OutgoingBatch) -> int | None:
     """Return the id of a worker's group, if the other groups of a queue must skip a batch that the worker sends there.
 
     Their own workers would skip it too, but only after it has counted against their limits.

@@ -13,7 +13,7 @@ from openmessaging.broker.jobs.checkpoints import delete_checkpoint
 from openmessaging.broker.jobs.indexer import GroupIndex
 from openmessaging.broker.jobs.lookups import describe_job, list_notes
 from openmessaging.broker.jobs.queues import REDRIVE_GROUP, JobQueues, partition_for
-from openmessaging.broker.jobs.states import IndexedJob, dead_letter_of
+from openmessaging.broker.jobs.states import LIVE, IndexedJob, Status, dead_letter_of
 from openmessaging.broker.runner import Runner
 from openmessaging.model import dead_letter
 from openmessaging.model.batch import encode_own
@@ -32,9 +32,9 @@ from openmessaging.model.jobs.records import (
     waiting_key,
 )
 from openmessaging.model.jobs.types import JobState
+from openmessaging.model.message import Record
 from openmessaging.model.spi import Backoff, GroupConfig, OutgoingBatch
 
-_LIVE = (JobState.WAITING, JobState.RUNNING, JobState.RETRYING)
 _REDRIVE_CONFIG = GroupConfig(invisible_time=3600.0, backoff=Backoff(max_delivery=1_000_000))
 
 
@@ -76,22 +76,27 @@ def revoke(runner: Runner, job_id: str, index: GroupIndex) -> bool:
         return False
 
     job, status = found
-    if status.state not in _LIVE:
+    if status.state not in LIVE:
         return status.state is JobState.CANCELLED
-    if _is_cancelled(index, job):
+    if is_marked(index, job):
         return True
 
+    draft = _draft(runner, index)
+    index.queues.set_cancelled(draft, [job_id], True)
+    index.queues.add_records(draft, [request_to_cancel(index, job, status)])
+    runner.stage_locked(draft.entry(), reserved=False, write=Write.OUTCOME)
+    return True
+
+
+def request_to_cancel(index: GroupIndex, job: IndexedJob, status: Status) -> Record:
+    """Return the record that goes with a job's row in the cancellations."""
     # Without an attempt, the record is only a request to the worker of a running job. This one has lost its worker.
     attempt = 0
     if job.recorded and job.recorded.state is JobState.RUNNING and status.state is not JobState.RUNNING:
         attempt = job.recorded.attempt
 
-    draft = _draft(runner, index)
     keep = index.queues.require_states().config.get("retention_age") or 0.0
-    index.queues.set_cancelled(draft, job_id, True)
-    index.queues.add_records(draft, [new_record(job_id, Report(JobState.CANCELLED, keep, attempt, task=job.task))])
-    runner.stage_locked(draft.entry(), reserved=False, write=Write.OUTCOME)
-    return True
+    return new_record(job.id, Report(JobState.CANCELLED, keep, attempt, task=job.task))
 
 
 def retry(runner: Runner, job_id: str, index: GroupIndex) -> bool:
@@ -148,7 +153,8 @@ def _draft(runner: Runner, index: GroupIndex) -> Draft:
     return Draft(runner.engine, runner.engine.limits, index.now_ms)
 
 
-def _is_cancelled(index: GroupIndex, job: IndexedJob) -> bool:
+def is_marked(index: GroupIndex, job: IndexedJob) -> bool:
+    """Return whether someone has cancelled a job that has yet to be taken from its queue."""
     return job.cancellation is not None and index.queues.exists(job.cancellation)
 
 
@@ -167,8 +173,8 @@ def _free_id(draft: Draft, index: GroupIndex, job_id: str) -> None:
         if is_known or is_on_record:
             raise id_in_use(job_id, status.state if is_known else "over, but still on record")
 
-        if _is_cancelled(index, job):
-            index.queues.set_cancelled(draft, job_id, False)
+        if is_marked(index, job):
+            index.queues.set_cancelled(draft, [job_id], False)
 
     delete_checkpoint(draft, index, job_id)
     for key, taken_ms in _locks(index, f"id:{job_id}"):
@@ -186,7 +192,7 @@ def _free_key(draft: Draft, index: GroupIndex, digest: str) -> IndexedJob | None
 
         if found is not None:
             job, status = found
-            is_live = status.state in _LIVE and not _is_cancelled(index, job)
+            is_live = status.state in LIVE and not is_marked(index, job)
             if is_live and not is_too_late(describe_job(index, job, status), taken_ms, index.now_ms):
                 return job
         index.queues.delete_note(draft, key)

@@ -17,7 +17,7 @@ from zlib import crc32
 
 import msgspec
 
-from openmessaging.broker.jobs.states import IndexedJob, Status
+from openmessaging.broker.jobs.states import QUEUED, IndexedJob, Status
 from openmessaging.model.jobs.records import subject_of
 from openmessaging.model.jobs.types import Intervals, JobCount, JobState
 from openmessaging.system.fork import never_free_in_child
@@ -48,6 +48,9 @@ CREATE INDEX IF NOT EXISTS by_task ON jobs (owner, task, state, since_ms, tie);
 CREATE INDEX IF NOT EXISTS by_anchor ON jobs (owner, partition_id, position);
 CREATE INDEX IF NOT EXISTS by_lapse ON jobs (owner, until_ms) WHERE until_ms > 0;
 
+CREATE TABLE IF NOT EXISTS deadlines (number INTEGER PRIMARY KEY, owner, deadline_ms);
+CREATE INDEX IF NOT EXISTS by_deadline ON deadlines (owner, deadline_ms);
+
 CREATE TABLE IF NOT EXISTS notes (owner, key, subject, partition_id, position, data);
 CREATE INDEX IF NOT EXISTS by_key ON notes (owner, partition_id, key);
 CREATE INDEX IF NOT EXISTS by_subject ON notes (subject, position);
@@ -69,6 +72,7 @@ _LISTED = "(SELECT value FROM json_each(?))"
 _encode = msgspec.json.Encoder().encode
 _JOBS = msgspec.json.Decoder(list[IndexedJob])
 _COUNTS = msgspec.json.Decoder(list[tuple[int, int]])
+_NUMBERS = msgspec.json.Decoder(list[int])
 _NOTES = msgspec.json.Decoder(list[tuple[int, str]])
 
 
@@ -137,7 +141,11 @@ class Database:
         """Store rows, and delete those without a status."""
         rows = []
         deleted = []
+        with_deadline = []
         for job in jobs:
+            if job.deadline_ms:
+                with_deadline.append(job)
+
             status = job.status
             if status is None:
                 deleted.append(job.number)
@@ -150,6 +158,33 @@ class Database:
         self._insert("REPLACE INTO jobs", rows)
         if deleted:
             self._change(f"DELETE FROM jobs WHERE number IN {_LISTED}", _json(deleted))
+        if with_deadline:
+            self._put_deadlines(owner, with_deadline)
+
+    def _put_deadlines(self, owner: int, jobs: list[IndexedJob]) -> None:
+        self._drop_deadlines([job.number for job in jobs if not _may_expire(job)])
+        self._insert(
+            "REPLACE INTO deadlines", [(job.number, owner, job.deadline_ms) for job in jobs if _may_expire(job)]
+        )
+
+    def _drop_deadlines(self, numbers: list[int]) -> None:
+        if numbers:
+            self._change(f"DELETE FROM deadlines WHERE number IN {_LISTED}", _json(numbers))
+
+    def jobs_expired(self, owner: int, now_ms: int, limit: int) -> list[IndexedJob]:
+        """Some waiting and retrying rows whose ttl has passed."""
+        query = "SELECT number AS data FROM deadlines WHERE owner = ? AND deadline_ms <= ? ORDER BY deadline_ms LIMIT ?"
+        numbers = self._rows(_NUMBERS, query, owner, now_ms, limit)
+        if not numbers:
+            return []
+
+        query = f"SELECT data FROM jobs NOT INDEXED WHERE owner = ? AND number IN {_LISTED}"
+        jobs = self._rows(_JOBS, query, owner, _json(numbers))
+        expired = {job.number: job for job in jobs if _may_expire(job) and job.deadline_ms <= now_ms}
+
+        # A row may have lost its ttl, or have been changed by 0.5.0, which knows no deadlines.
+        self._drop_deadlines([number for number in numbers if number not in expired])
+        return [expired[number] for number in numbers if number in expired]
 
     def jobs_by_id(self, owner: int, ids: Iterable[str]) -> list[IndexedJob]:
         """The rows of those ids that have one."""
@@ -189,8 +224,8 @@ class Database:
         return self._rows(_COUNTS, query, intervals.start_ms, intervals.step_ms, *lower, last_ms), last_ms + 1
 
     def drop_owner(self, owner: int, limit: int) -> int:
-        """Delete some of an owner's jobs and notes, and return how many."""
-        return self._drop("jobs", "owner = ?", owner, limit) + self._drop("notes", "owner = ?", owner, limit)
+        """Delete some of an owner's rows, and return how many."""
+        return sum(self._drop(table, "owner = ?", owner, limit) for table in ("jobs", "deadlines", "notes"))
 
     # ---- notes -------------------------------------------------------------------------------------------------------
 
@@ -285,6 +320,10 @@ class Database:
 def sort_key(job_id: str, status: Status) -> tuple[int, int]:
     """A job's place in lists, which is the same on every node. Within a millisecond, the offset decides."""
     return status.since_ms, (status.anchor.offset % (1 << 30)) << 32 | crc32(job_id.encode())
+
+
+def _may_expire(job: IndexedJob) -> bool:
+    return job.deadline_ms > 0 and job.status is not None and job.status.state in QUEUED
 
 
 def _note_row(owner: int, partition_id: int, subject: str, key: str, offset: int) -> tuple[object, ...]:

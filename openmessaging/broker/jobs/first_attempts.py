@@ -63,6 +63,10 @@ class FirstAttempts:
         if not is_first or len(heartbeat.call) > _MAX_CALL_BYTES:
             return
 
+        was_delayed = b'"due_ms"' in heartbeat.call  # Only the index knows whether it was run before its time.
+        if was_delayed:
+            return
+
         if len(self._running) >= _MAX_ATTEMPTS:  # Those of dead workers never end.
             self._running.clear()
         self._running[stem, claim.job_id] = FirstAttempt(heartbeat, now_ms)

@@ -140,6 +140,14 @@ class GroupIndex(Follower):
         status = decide_status(job, self.queues, self.now_ms)
         return (job, status) if status else None
 
+    def find_all(self, ids: Collection[str]) -> dict[str, tuple[IndexedJob, Status]]:
+        """Return what `find` does for those of some jobs that have a row, with one query."""
+        found = {}
+        for job in self._load(ids).values():
+            if status := decide_status(job, self.queues, self.now_ms):
+                found[job.id] = job, status
+        return found
+
     def _catch_up(self, state: State, *, recheck: bool) -> bool:
         self.queues = JobQueues(state, self.progress.queue, self.progress.group)
         for partition in self.queues.consumed_partitions():

@@ -7,7 +7,7 @@ import re
 from openmessaging.broker.jobs.database import LARGEST, sort_key
 from openmessaging.broker.jobs.indexer import GroupIndex
 from openmessaging.broker.jobs.queues import partition_for
-from openmessaging.broker.jobs.states import IndexedJob, Pointer, Status
+from openmessaging.broker.jobs.states import QUEUED, IndexedJob, Pointer, Status, is_in_queue
 from openmessaging.model import dead_letter
 from openmessaging.model.errors import Code, bad_argument, error
 from openmessaging.model.jobs.call import task_name_of
@@ -20,6 +20,7 @@ from openmessaging.model.jobs.records import (
     report_of,
 )
 from openmessaging.model.jobs.types import (
+    ENDED,
     EXPIRED,
     LISTED_CALL_BYTES,
     LISTED_PROGRESS_BYTES,
@@ -63,14 +64,17 @@ def describe_job(index: GroupIndex, job: IndexedJob, status: Status) -> JobRecor
 
     if newest := _read(index, job.newest_call):
         found.call = newest.data
+
+    found.enqueued_ms = found.enqueued_ms or job.noted_ms
+    found.retry_ms = _retry_ms(index, status, found.retry_ms)
+    if job.was_hastened:
+        found.due_ms = job.due_ms
     return found
 
 
 def list_jobs(index: GroupIndex, state: JobState | None, task: str | None, limit: int, before: str) -> JobPage:
     """List a page of jobs. Raises `Code.BAD_PARAMETER` for an invalid limit or cursor."""
-    if limit < 1:
-        raise bad_argument(f"limit must be at least 1, not {limit}", field="limit")
-    limit = min(limit, LARGEST_PAGE)
+    limit = _page_size(limit)
     bound = _bound_of(before, index.queues.stem)
 
     jobs = []
@@ -84,6 +88,23 @@ def list_jobs(index: GroupIndex, state: JobState | None, task: str | None, limit
     calls = _listed_calls(index, [job for job, _ in newest[:limit]])
     rows = [_row(index, job, status, call) for (job, status), call in zip(newest, calls, strict=False)]
     return JobPage(rows, len(newest) > len(rows))
+
+
+def list_expired(index: GroupIndex, limit: int) -> list[str]:
+    """List the ids of queued jobs whose ttl has passed. Raises `Code.BAD_PARAMETER` for an invalid limit."""
+    limit = _page_size(limit)
+
+    # A job that a worker has claimed still counts as waiting until it starts.
+    group = index.queues.group
+    claimed = min(group.in_flight(), LARGEST_PAGE) if group else 0
+    jobs = index.database.jobs_expired(index.progress.number, index.now_ms, limit + claimed)
+    return [job.id for job in jobs if is_in_queue(job, index.queues)][:limit]
+
+
+def _page_size(limit: int) -> int:
+    if limit < 1:
+        raise bad_argument(f"limit must be at least 1, not {limit}", field="limit")
+    return min(limit, LARGEST_PAGE)
 
 
 def count_jobs(index: GroupIndex) -> list[JobCount]:
@@ -147,9 +168,18 @@ def _summary(index: GroupIndex, job: IndexedJob, status: Status) -> JobRecord:
     elif state is not JobState.CANCELLED:
         found.error = _error_of(state, report.state, report.error)
 
-    if state in (JobState.RETRYING, JobState.WAITING):
+    if state in QUEUED:
         found.retry_ms = report.retry_ms(status.since_ms)
     return found
+
+
+def _retry_ms(index: GroupIndex, status: Status, recorded_ms: int) -> int:
+    """Return when a job's next attempt is due, given what its record says. It is 0 if the job was made due earlier."""
+    if recorded_ms <= index.now_ms:
+        return recorded_ms
+
+    unsettled = index.queues.unsettled(status.anchor.partition_id, status.anchor.offset)
+    return recorded_ms if unsettled and unsettled.due_ms else 0
 
 
 def _error_of(state: JobState, reported_state: JobState, reported_error: str | None) -> str | None:
@@ -197,12 +227,18 @@ def _call_of(index: GroupIndex, job: IndexedJob) -> bytes:
         return newest.data
 
     # A worker marks the secrets that the sender did not know of, so its copy comes first.
+    call_of_end = b""
     if job.record and job.recorded:
         for offset in job.recorded.trail:
             record = index.reader.get(job.record.partition_id, offset)
             report = report_of(record.record) if record else None
-            if record and report and (report.worker or report.has_call):
+            if record and report and report.worker:
                 return record.data
+            if record and report and report.has_call:
+                call_of_end = record.data
+
+    if call_of_end and job.status and job.status.state in ENDED:
+        return call_of_end
 
     message = _message_of(index, job)
     return message.data if message and task_name_of(message) else b""
@@ -245,7 +281,7 @@ def _row(index: GroupIndex, job: IndexedJob, status: Status, call: bytes) -> Job
         cursor=f"{since_ms:012x}{tie:016x}{index.queues.stem}",
         call=call,
         run_ms=_run_ms(job) if has_begun else None,
-        retry_ms=summary.retry_ms,
+        retry_ms=_retry_ms(index, status, summary.retry_ms),
     )
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_left
+from collections.abc import Callable, Iterable, Sequence
 
 from openmessaging.broker import ranges
 from openmessaging.broker.draft import Draft
@@ -111,7 +112,7 @@ class JobQueues:
         if cursor is None or offset >= cursor.next:
             return _UNDELIVERED
         if span := cursor.waiting.at(offset):
-            return Unsettled(span.attempt)
+            return Unsettled(span.attempt, due_ms=span.visible_ms)
         return self._in_lease(cursor, offset) if offset in cursor.pending else None
 
     def _in_lease(self, cursor: Cursor, offset: int) -> Unsettled:
@@ -145,26 +146,23 @@ class JobQueues:
 
         Raises `Code.DESTINATION_NOT_FOUND` as `require_states`, and `Code.MESSAGE_BODY_TOO_LARGE` if one is too large.
         """
-        batches: dict[Partition, list[Record]] = {}
         for record in records:
             if len(record.data) > MAX_BODY_BYTES:
                 raise body_too_large(len(record.data), MAX_BODY_BYTES)
 
-            partition = partition_for(self.require_states(), record.message_key or "")
-            batch = batches.setdefault(partition, [])
-            batch.append(record)
-            if len(record.data) > _SMALL_BYTES or len(batch) == _BATCH_RECORDS:
-                _add(draft, partition, batches.pop(partition))
+        if records:
+            _add_in_batches(draft, self.require_states(), records)
 
-        for partition, batch in batches.items():
-            _add(draft, partition, batch)
-
-    def set_cancelled(self, draft: Draft, job_id: str, is_cancelled: bool) -> None:
-        """Write or delete a job's row in the cancellations. Raises `Code.DESTINATION_NOT_FOUND`."""
+    def set_cancelled(self, draft: Draft, job_ids: Sequence[str], is_cancelled: bool) -> None:
+        """Write or delete the rows of jobs in the cancellations. Raises `Code.DESTINATION_NOT_FOUND`."""
+        if not job_ids:
+            return
         if self.cancellations is None:
             text = f"there is no queue {self.stem}{CANCELLATIONS}"
             raise error(Code.DESTINATION_NOT_FOUND, text, next_step="Restart a worker, which creates it")
-        _add(draft, partition_for(self.cancellations, job_id), [Record(b"1" if is_cancelled else b"", job_id)])
+
+        body = b"1" if is_cancelled else b""
+        _add_in_batches(draft, self.cancellations, [Record(body, job_id) for job_id in job_ids])
 
     def put_note(self, draft: Draft, key: str, body: bytes, task: str | None = None) -> None:
         """Add a note to an entry. Raises `Code.MESSAGE_BODY_TOO_LARGE` if it is too large."""
@@ -177,7 +175,12 @@ class JobQueues:
 
     def delete_note(self, draft: Draft, key: str) -> None:
         """Add the deletion of a note to an entry."""
-        self.put_note(draft, key, b"")
+        self.delete_notes(draft, [key])
+
+    def delete_notes(self, draft: Draft, keys: Iterable[str]) -> None:
+        """Add the deletions of notes to an entry."""
+        if self.notes:
+            _add_in_batches(draft, self.notes, [Record(b"", key) for key in keys], subject_of)
 
 
 def partition_for(queue: Queue, key: str) -> Partition:
@@ -185,6 +188,20 @@ def partition_for(queue: Queue, key: str) -> Partition:
     if queue.count == 1:
         return queue.partitions[0]
     return queue.partitions[partition_of_key(key, queue.count)]
+
+
+def _add_in_batches(draft: Draft, queue: Queue, records: list[Record], placed_by: Callable[[str], str] = str) -> None:
+    """Add records to a queue. `placed_by` returns the part of a key that chooses the partition."""
+    batches: dict[Partition, list[Record]] = {}
+    for record in records:
+        partition = partition_for(queue, placed_by(record.message_key or ""))
+        batch = batches.setdefault(partition, [])
+        batch.append(record)
+        if len(record.data) > _SMALL_BYTES or len(batch) == _BATCH_RECORDS:
+            _add(draft, partition, batches.pop(partition))
+
+    for partition, batch in batches.items():
+        _add(draft, partition, batch)
 
 
 def _add(draft: Draft, partition: Partition, records: list[Record]) -> None:

@@ -1,8 +1,8 @@
 """Implements `JobOperations` and `KeyedReads` on a running store.
 
-The rules are in `attempts.py` (a worker's calls), `lookups.py` (queries) and `changes.py` (enqueue, cancel, retry,
-delete). This file decides which thread does the work, and what an answer waits for. Answers wait until the entries that
-they depend on are durable, except for a plain heartbeat.
+The rules are in `attempts.py` (a worker's calls), `lookups.py` (queries), `changes.py` (enqueue, cancel, retry,
+delete), `withdrawals.py` and `hastening.py`. This file decides which thread does the work, and what an answer waits
+for. Answers wait until the entries that they depend on are durable, except for a plain heartbeat.
 
 A step that finds the job index behind the log raises IndexBehind. The method then lets the event loop run, and tries
 again.
@@ -20,7 +20,7 @@ from typing import TypeVar
 from openmessaging.broker.atomic.resends import ResendSearch
 from openmessaging.broker.engine import Engine
 from openmessaging.broker.entry import Entry
-from openmessaging.broker.jobs import changes, keys, lookups
+from openmessaging.broker.jobs import changes, hastening, keys, lookups, withdrawals
 from openmessaging.broker.jobs.attempts import Attempts
 from openmessaging.broker.jobs.index import IndexBehind
 from openmessaging.broker.jobs.indexer import GroupIndex
@@ -30,7 +30,7 @@ from openmessaging.broker.limits.declaring import decide_declare
 from openmessaging.broker.runner import Runner
 from openmessaging.model.errors import Code, OMSRuntimeException
 from openmessaging.model.jobs.keys import KeyPage
-from openmessaging.model.jobs.operations import LONGEST_WAIT, FinishedJob, JobConditions, NotePage
+from openmessaging.model.jobs.operations import LONGEST_WAIT, FinishedJob, JobConditions, NotePage, WithdrawnJob
 from openmessaging.model.jobs.records import STATES
 from openmessaging.model.jobs.types import (
     CHARTED,
@@ -45,6 +45,7 @@ from openmessaging.model.jobs.types import (
     JobState,
     LimitUsage,
     TaskLimits,
+    WithdrawalStatus,
 )
 from openmessaging.model.spi import OutgoingBatch
 from openmessaging.system.loops import runs_here, settle
@@ -249,6 +250,10 @@ class JobService:
                 await asyncio.sleep(0)
         return timeline
 
+    async def list_expired_jobs(self, queue: str, group: str, limit: int) -> list[str]:
+        """List the queued jobs whose ttl has passed."""
+        return await self._query_durably(queue, group, partial(lookups.list_expired, limit=limit), recheck=True)
+
     async def list_job_notes(self, queue: str, group: str, subject: str, after: int = -1) -> NotePage:
         """List a subject's notes."""
         return await self._query_durably(queue, group, partial(lookups.list_notes, subject=subject, after=after))
@@ -340,6 +345,31 @@ class JobService:
     async def revoke_job(self, queue: str, group: str, job_id: str) -> bool:
         """Cancel a job."""
         return await self._query_durably(queue, group, partial(changes.revoke, self._runner, job_id))
+
+    async def withdraw_jobs(self, queue: str, group: str, jobs: list[WithdrawnJob]) -> list[WithdrawalStatus]:
+        """End jobs that no worker has. The lock is released after every few hundred."""
+        withdrawals.check_withdrawals(jobs)
+
+        statuses: list[WithdrawalStatus] = []
+        try:
+            while len(statuses) < len(jobs):
+                step = partial(withdrawals.withdraw, self._runner, jobs[len(statuses) :])
+                decided = await self._query(queue, group, step)
+                statuses += decided
+                if not decided:
+                    await self._confirm()
+                await asyncio.sleep(0)
+        except BaseException:
+            with self._runner.lock:  # Earlier steps have been staged.
+                self._runner.sync_later_locked()
+            raise
+
+        await self._confirm()
+        return statuses
+
+    async def run_job_now(self, queue: str, group: str, job_id: str) -> bool:
+        """Make a job due now."""
+        return await self._query_durably(queue, group, partial(hastening.run_now, self._runner, job_id))
 
     async def retry_job(self, queue: str, group: str, job_id: str) -> bool:
         """Send a failed job's dead letter back to its queue."""

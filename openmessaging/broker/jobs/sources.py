@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from abc import ABC, abstractmethod
 
 import msgspec
@@ -11,8 +12,9 @@ from openmessaging.broker.jobs.queues import JobQueues
 from openmessaging.broker.jobs.states import IndexedJob, Pointer, still_unsettled
 from openmessaging.broker.queue import Partition
 from openmessaging.broker.receiving import reserved
+from openmessaging.broker.timers.delayed_partition import DelayedPartition
 from openmessaging.model import dead_letter, timing
-from openmessaging.model.jobs.call import JOIN, TaskCall, job_id_of, read_call, redrives_of, task_name_of
+from openmessaging.model.jobs.call import JOIN, TaskCall, due_ms_of, job_id_of, read_call, redrives_of, task_name_of
 from openmessaging.model.jobs.records import apply_report, report_of, subject_of, waiting_key
 from openmessaging.model.jobs.types import ENDED
 from openmessaging.model.message import Message
@@ -73,9 +75,17 @@ class _Calls(Source):
         due_ms, expires_ms = _times_of(message)
         pointer = Pointer(self._partition.id, offset, stored_ms, _bounded(redrives_of(message)), expires_ms)
         job.messages = _with_copy(job.messages, pointer, self._queues)
-        if job.newest_call is None:
-            job.due_ms = _bounded(_delayed_call(message).due_ms) or due_ms
         _set_task(job, task_name_of(message))
+        if job.newest_call is not None:
+            return
+
+        call = _timed_call(message)
+        job.due_ms = _bounded(call.due_ms) or due_ms
+        job.deadline_ms = _deadline_of(message, call)
+
+        job.was_hastened = job.due_ms > stored_ms and not isinstance(self._partition, DelayedPartition)
+        if job.was_hastened:
+            job.due_ms = stored_ms
 
 
 class _DeadLetters(Source):
@@ -131,16 +141,20 @@ class _Notes(Source):
 
     def add(self, job: IndexedJob, offset: int, stored_ms: int, message: Message) -> None:
         # A delayed job has a note too. Its message is the better witness, since that can be purged or cancelled.
-        call = _delayed_call(message)
+        call = _timed_call(message)
         due_ms = _bounded(call.due_ms)
         is_pending_step = message.data and not due_ms
         job.note = Pointer(self._partition.id, offset, stored_ms) if is_pending_step else None
+        if is_pending_step:
+            job.noted_ms = _born_ms(message)
         _set_task(job, task_name_of(message))
 
         job.newest_call = None
         if call.burst is not None:
             job.newest_call = Pointer(self._partition.id, offset, stored_ms)
             job.due_ms = due_ms
+            job.deadline_ms = _deadline_of(message, call)
+            job.was_hastened = False
 
 
 def _id_of(message: Message) -> str | None:
@@ -174,9 +188,26 @@ def _times_of(message: Message) -> tuple[int, int]:
         return 0, 0
 
 
-def _delayed_call(message: Message) -> TaskCall:
-    """Decode the call of a delayed job. For any other message, return an empty call."""
-    if b'"due_ms"' not in message.record.data or task_name_of(message) is None:
+def _born_ms(message: Message) -> int:
+    born_ms = message.get_header("bornTimestamp")
+    return _bounded(born_ms) if isinstance(born_ms, int) else 0
+
+
+def _deadline_of(message: Message, call: TaskCall) -> int:
+    """Return when a job's ttl passes, or 0 if it has none or was retried by hand."""
+    if call.ttl is None or dead_letter.REDRIVES in (message.record.properties or {}):
+        return 0
+
+    try:
+        return _bounded(math.ceil(due_ms_of(message, call) + call.ttl * 1000))
+    except (TypeError, ValueError, OverflowError):
+        return 0
+
+
+def _timed_call(message: Message) -> TaskCall:
+    """Decode the call of a job with a delay or a ttl. For any other message, return an empty call."""
+    data = message.record.data
+    if (b'"due_ms"' not in data and b'"ttl"' not in data) or task_name_of(message) is None:
         return _NO_CALL
 
     try:

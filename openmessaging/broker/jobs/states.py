@@ -13,6 +13,10 @@ import msgspec
 from openmessaging.model.jobs.records import RecordedState
 from openmessaging.model.jobs.types import ENDED, JobState
 
+QUEUED = (JobState.WAITING, JobState.RETRYING)
+"""The states of a job whose next attempt has yet to begin."""
+LIVE = (*QUEUED, JobState.RUNNING)
+
 
 class Pointer(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Where one of a job's messages is stored."""
@@ -64,6 +68,12 @@ class IndexedJob(msgspec.Struct, array_like=True, gc=False):
     started_ms: int = 0
     newest_call: Pointer | None = None
     """The note of a debounced job, which each further enqueue replaces."""
+    deadline_ms: int = 0
+    """When its ttl passes, or 0 if it never does."""
+    was_hastened: bool = False
+    """Whether it has left the delayed messages before the due time in its call."""
+    noted_ms: int = 0
+    """When it became a pending step. This outlasts the note."""
 
 
 class Unsettled(msgspec.Struct, frozen=True, gc=False):
@@ -72,6 +82,8 @@ class Unsettled(msgspec.Struct, frozen=True, gc=False):
     deliveries: int
     """The deliveries that count as attempts, including the current one."""
     is_leased: bool = False
+    due_ms: int = 0
+    """When it can be delivered again, if it was returned with a delay."""
 
 
 class Facts(Protocol):
@@ -116,6 +128,12 @@ def decide_status(job: IndexedJob, facts: Facts, now_ms: int) -> Status | None:
 def still_unsettled(pointers: list[Pointer], facts: Facts) -> list[Pointer]:
     """Return the messages or dead letters that are not settled."""
     return [each for each in pointers if facts.unsettled(each.partition_id, each.offset)]
+
+
+def is_in_queue(job: IndexedJob, facts: Facts) -> bool:
+    """Return whether a job has a message that is not settled, and none that a worker holds."""
+    found = [facts.unsettled(each.partition_id, each.offset) for each in job.messages]
+    return any(found) and not any(each.is_leased for each in found if each)
 
 
 def dead_letter_of(job: IndexedJob, facts: Facts) -> Pointer | None:

@@ -87,6 +87,11 @@ class Lanes:
                 if span := cursor.waiting.at(offset):
                     self._add_retry(job, lane, span.visible_ms)
 
+    def hasten(self, cursor: Cursor, offset: int) -> None:
+        """Take note that a job which waited for its retry is due. Its place in the heap is dropped at the old time."""
+        if self._scan.has_read(cursor, offset):
+            self._add_retry(job_at(offset, cursor.partition.number), self._scan.lane_at(cursor, offset), 0)
+
     def _add(self, cursor: Cursor, offset: int, lane: Lane) -> None:
         """Put a job whose lane has just been read in its place."""
         job = job_at(offset, cursor.partition.number)
@@ -141,7 +146,8 @@ class Lanes:
                 self._review(lane)
             elif self._retries and self._retries[0][0] <= self._now_ms:
                 due_ms, job, lane = heappop(self._retries)
-                self._add_retry(job, lane, due_ms)
+                if self._waits_until(job, due_ms):
+                    self._add_retry(job, lane, due_ms)
             elif self._openings and self._openings[0][0] <= self._now_ms:
                 opening_ms, lane = heappop(self._openings)
                 if self._opening_ms.get(lane) == opening_ms:
@@ -150,6 +156,12 @@ class Lanes:
             else:
                 return True
         return False
+
+    def _waits_until(self, job: Job, due_ms: int) -> bool:
+        """Return whether a retry is still due at a time. It may have been withdrawn or hastened since."""
+        offset, number = place_of(job)
+        span = self._group.cursors[number].waiting.at(offset)
+        return span is not None and span.visible_ms == due_ms
 
     # ---- places and starts -------------------------------------------------------------------------------------------
 
@@ -217,7 +229,9 @@ class Lanes:
         job = turns.pop(lane)
         offset, number = place_of(job)
         cursor = self._group.cursors[number]
-        if offset < cursor.partition.start:  # Retention does not search the lanes for what it deletes.
+        # Neither retention nor a withdrawal searches the lanes for what it removes.
+        is_waiting = offset >= cursor.next or cursor.waiting.at(offset) is not None
+        if not is_waiting or job in self.leased:
             return False
 
         self._offers[job] = lane

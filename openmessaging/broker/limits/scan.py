@@ -58,6 +58,10 @@ class LaneScan:
         partitions = self._group.queue.partitions
         return {each.number: each.visible for each in partitions if self._offsets.get(each.number, 0) < each.visible}
 
+    def has_read(self, cursor: Cursor, offset: int) -> bool:
+        """Return whether the scan has passed a message."""
+        return offset < self._offsets.get(cursor.partition.number, 0)
+
     def lane_at(self, cursor: Cursor, offset: int) -> Lane:
         """Read the lane of one message."""
         (properties,), _ = self._contents.properties(cursor.partition.id, offset, offset + 1)

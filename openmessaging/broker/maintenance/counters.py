@@ -7,7 +7,17 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from openmessaging.broker import ranges
-from openmessaging.broker.entry import CommitOffset, CreateQueue, DeleteGroup, DeleteQueue, Entry, Lease, Select, Settle
+from openmessaging.broker.entry import (
+    CommitOffset,
+    CreateQueue,
+    DeleteGroup,
+    DeleteQueue,
+    Entry,
+    Lease,
+    Retry,
+    Select,
+    Settle,
+)
 from openmessaging.broker.group import Group
 from openmessaging.broker.state import State
 
@@ -55,6 +65,13 @@ class GroupCounters:
                 if placed is None and entry.placed:
                     placed = _placed_by_queue(state, entry)
                 self._settled(state, placed, operation)
+
+            elif type(operation) is Retry:
+                # A lease that is returned by its own entry only makes a job due now.
+                if last_lease is not None and last_lease.lease_id == operation.lease_id:
+                    count = self.by_group[last_lease.group_id]
+                    count.received -= 1
+                    count.redelivered -= last_lease.attempt > 1
 
             elif type(operation) is Select:
                 self.by_group[operation.group_id].received += ranges.size(operation.found)

@@ -113,7 +113,7 @@ def _extend(bounds: list[int], offsets: Sequence[int]) -> None:
             bounds += (offset, offset + 1)
 
 
-def apply_select(state: State, operation: Select, _: int) -> None:
+def apply_select(state: State, operation: Select, now_ms: int) -> None:
     """Advance a group past the scanned messages and lease the matches."""
     group = state.groups[operation.group_id]
     cursor = group.by_partition[operation.partition_id]
@@ -125,7 +125,15 @@ def apply_select(state: State, operation: Select, _: int) -> None:
         found = list(operation.found)
         state.add_lease(
             HeldLease(
-                operation.lease_id, group, cursor, found, 1, operation.deadline_ms, operation.remote, operation.holder
+                operation.lease_id,
+                group,
+                cursor,
+                found,
+                1,
+                operation.deadline_ms,
+                operation.remote,
+                operation.holder,
+                leased_ms=now_ms,
             )
         )
 

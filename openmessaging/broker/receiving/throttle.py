@@ -2,12 +2,14 @@
 
 A limited group gets one message per interval, `1 / rate_limit` (the generic cell rate algorithm). Its whole state is
 the time at which the next message may be delivered. The entry of each receive records that time, so a restart or a new
-leader continues where the last receive left off. Every delivery counts, whatever becomes of the message.
+leader continues where the last receive left off. Every delivery counts, whatever becomes of the message,
+except that of a job whose task is not called.
 """
 
 from __future__ import annotations
 
 import math
+from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
@@ -16,7 +18,7 @@ from openmessaging.broker.entry import Entry, Throttle
 from openmessaging.model.arguments.rate import BURST_MS, per_second
 
 if TYPE_CHECKING:
-    from openmessaging.broker.group import Group
+    from openmessaging.broker.group import Group, HeldLease
 
 
 def decide_pause(now_ms: int, group: Group, paused: bool) -> Entry | None:
@@ -57,6 +59,24 @@ def after(throttle: Throttle, now_ms: int, delivered: int) -> list[Throttle]:
     if delivered:
         return [replace(throttle, next_ms=_first_ms(throttle, now_ms, interval_ms) + delivered * interval_ms)]
     return [replace(throttle, next_ms=now_ms + interval_ms)] if _is_ahead(throttle, now_ms) else []
+
+
+def refund(group: Group, unused: Iterable[HeldLease]) -> list[Throttle]:
+    """The operation, if any, that gives back one turn for each item of `unused`.
+
+    A turn is lost once a later one was taken, since using it then would put two deliveries too close together.
+    """
+    throttle = group.throttle
+    if throttle is None or throttle.rate_limit is None:
+        return []
+
+    interval_ms = 1000 / throttle.rate_limit
+    next_ms = throttle.next_ms
+    for lease in unused:
+        last_turn_ms = next_ms - interval_ms
+        if 0 < last_turn_ms <= lease.leased_ms + BURST_MS:
+            next_ms = last_turn_ms
+    return [replace(throttle, next_ms=next_ms)] if next_ms < throttle.next_ms else []
 
 
 def closed_until(throttle: Throttle, now_ms: int) -> float | None:

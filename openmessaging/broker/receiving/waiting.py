@@ -179,6 +179,18 @@ class Waiting:
                 heappush(heap, (*following, 0))
         return found
 
+    def due_retries(self, now_ms: int, count: int) -> list[Span]:
+        """Return up to `count` spans that had a delay and are due, the earliest of each chunk first."""
+        found: list[Span] = []
+        for chunk in self._chunks:
+            first = bisect_right(chunk.due_times, 0)
+            last = bisect_right(chunk.due_times, now_ms + self._shift_ms)
+            for start in chunk.due_starts[first:last]:
+                found.append(self._span(chunk.row(bisect_left(chunk.starts, start))))
+                if len(found) >= count:
+                    return found
+        return found
+
     def add(self, start: int, end: int, attempt: int, visible_ms: int) -> None:
         """Add messages that are not waiting yet."""
         time = min(visible_ms, _LATEST_MS) + self._shift_ms if visible_ms > 0 else 0

@@ -341,9 +341,9 @@ class Requests:
         arguments = operation(name, JOB_STORE_OPERATIONS).read_arguments(body.arguments)
         if name == "enqueue_jobs":
             validate_outgoing(arguments[2], self._driver.max_body_bytes)
-        elif name == "finish_jobs":
-            for finished in arguments[2]:
-                validate_outgoing(finished.batches, self._driver.max_body_bytes)
+        elif name in ("finish_jobs", "withdraw_jobs"):
+            for job in arguments[2]:
+                validate_outgoing(job.batches, self._driver.max_body_bytes)
 
         is_lookup = not JOB_STORE_OPERATIONS[name].writes
         if is_lookup and self._draining:

@@ -14,7 +14,14 @@ from openmessaging.broker.jobs.queues import DEFAULT_GROUP, REDRIVE_GROUP
 from openmessaging.endpoint.security.operations import BROWSE, RECEIVE, SEND
 from openmessaging.model import dead_letter
 from openmessaging.model.jobs.keys import KeyedReads, KeyPage
-from openmessaging.model.jobs.operations import FinishedJob, JobConditions, JobOperations, NotePage, exchanges_keys
+from openmessaging.model.jobs.operations import (
+    FinishedJob,
+    JobConditions,
+    JobOperations,
+    NotePage,
+    WithdrawnJob,
+    exchanges_keys,
+)
 from openmessaging.model.jobs.records import CANCELLATIONS, NOTES, STATES
 from openmessaging.model.jobs.types import (
     ClaimStatus,
@@ -28,6 +35,7 @@ from openmessaging.model.jobs.types import (
     JobState,
     LimitUsage,
     TaskLimits,
+    WithdrawalStatus,
 )
 from openmessaging.model.spi import OutgoingBatch
 
@@ -91,9 +99,7 @@ class GuardedJobs:
 
         usage = self._usage
         if usage is not None and usage.counts:
-            own_queues = {f"{queue}.{group}{suffix}" for suffix in (STATES, NOTES, CANCELLATIONS)}
-            sends_on = any(batch.destination not in own_queues for batch in batches)
-            if sends_on or not all(each.claim.lease_id for each in finished):
+            if _sends_on(queue, group, batches) or not all(each.claim.lease_id for each in finished):
                 await self._guard.admit("finish_jobs", ())
 
             for batch in batches:
@@ -158,10 +164,34 @@ class GuardedJobs:
 
     async def revoke_job(self, queue: str, group: str, job_id: str) -> bool:
         """Needs `browse`, and `send` on the records and the cancellations."""
-        self._need_to_see("revoke_job", queue, group)
-        self._guard.need("revoke_job", SEND, f"{queue}.{group}{STATES}")
-        self._guard.need("revoke_job", SEND, f"{queue}.{group}{CANCELLATIONS}", audited=True)
+        self._need_to_cancel("revoke_job", queue, group)
         return await self._inner.revoke_job(queue, group, job_id)
+
+    async def withdraw_jobs(self, queue: str, group: str, jobs: list[WithdrawnJob]) -> list[WithdrawalStatus]:
+        """Needs the rights of `revoke_job`, and `send` for the batches. A quota applies as for `finish_jobs`."""
+        batches = [batch for each in jobs for batch in each.batches]
+        for destination in sorted({batch.destination for batch in batches}):
+            self._guard.need("withdraw_jobs", SEND, destination)
+        self._need_to_cancel("withdraw_jobs", queue, group)
+
+        usage = self._usage
+        if usage is not None and usage.counts:
+            if _sends_on(queue, group, batches):
+                await self._guard.admit("withdraw_jobs", ())
+            for batch in batches:
+                usage.take(batch.batch.count, len(batch.batch.payload))
+        return await self._inner.withdraw_jobs(queue, group, jobs)
+
+    async def list_expired_jobs(self, queue: str, group: str, limit: int) -> list[str]:
+        """Needs `browse`."""
+        self._need_to_see("list_expired_jobs", queue, group)
+        return await self._inner.list_expired_jobs(queue, group, limit)
+
+    async def run_job_now(self, queue: str, group: str, job_id: str) -> bool:
+        """Needs `browse`, and `send` on the queue."""
+        self._need_to_see("run_job_now", queue, group)
+        self._guard.need("run_job_now", SEND, queue, audited=True)
+        return await self._inner.run_job_now(queue, group, job_id)
 
     async def retry_job(self, queue: str, group: str, job_id: str) -> bool:
         """Needs `browse`, `receive` on the dead letters, and `send` on the queue."""
@@ -179,6 +209,11 @@ class GuardedJobs:
         self._guard.need(operation, BROWSE, queue)
         self._guard.need(operation, BROWSE, f"{queue}.{group or DEFAULT_GROUP}{STATES}")
 
+    def _need_to_cancel(self, operation: str, queue: str, group: str) -> None:
+        self._need_to_see(operation, queue, group)
+        self._guard.need(operation, SEND, f"{queue}.{group}{STATES}")
+        self._guard.need(operation, SEND, f"{queue}.{group}{CANCELLATIONS}", audited=True)
+
     def _need_letters(self, operation: str, queue: str, group: str) -> None:
         self._need_to_see(operation, queue, group)
         self._guard.need(operation, RECEIVE, f"{dead_letter.queue_of(queue, group)}/{REDRIVE_GROUP}")
@@ -189,6 +224,12 @@ class GuardedJobs:
             if claim.keep is not None:
                 self._guard.need(operation, SEND, f"{queue}.{group}{STATES}")
                 return
+
+
+def _sends_on(queue: str, group: str, batches: list[OutgoingBatch]) -> bool:
+    """Return whether a batch goes to another queue than the group's own three."""
+    own_queues = {f"{queue}.{group}{suffix}" for suffix in (STATES, NOTES, CANCELLATIONS)}
+    return any(batch.destination not in own_queues for batch in batches)
 
 
 def _shortened(heartbeat: JobHeartbeat) -> JobHeartbeat:

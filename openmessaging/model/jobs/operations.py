@@ -21,6 +21,7 @@ from openmessaging.model.jobs.types import (
     JobState,
     LimitUsage,
     TaskLimits,
+    WithdrawalStatus,
 )
 from openmessaging.model.spi import OutgoingBatch
 
@@ -50,6 +51,18 @@ class FinishedJob(msgspec.Struct, frozen=True):
     outcome: JobOutcome
     reason: str = ""
     """The reason of its dead letter, as for a rejection."""
+    batches: list[OutgoingBatch] = []
+    """The next steps, and the changes of notes."""
+
+
+class WithdrawnJob(msgspec.Struct, frozen=True):
+    """The end of a queued job that no worker has, with all that is stored together with it."""
+
+    job_id: str
+    state: JobState
+    """`cancelled`, or `failed` for a job that has expired."""
+    keep: float
+    """Seconds for which the job is kept afterwards."""
     batches: list[OutgoingBatch] = []
     """The next steps, and the changes of notes."""
 
@@ -119,6 +132,18 @@ class JobOperations(Protocol):
 
     async def revoke_job(self, queue: str, group: str, job_id: str) -> bool:
         """Cancel a job. Returns false if it is done, failed or unknown."""
+
+    async def withdraw_jobs(self, queue: str, group: str, jobs: list[WithdrawnJob]) -> list[WithdrawalStatus]:
+        """End up to 1,000 jobs whose messages no worker has, each atomically with its batches.
+
+        The batches of any other job are not stored. With the state `cancelled`, it is cancelled as by `revoke_job`.
+        """
+
+    async def list_expired_jobs(self, queue: str, group: str, limit: int) -> list[str]:
+        """Return the ids of up to `limit` jobs (at most 1,000) that no worker has, and whose ttl has passed."""
+
+    async def run_job_now(self, queue: str, group: str, job_id: str) -> bool:
+        """Make a delayed, postponed or retrying job due now. Returns false unless it has a message and waits."""
 
     async def retry_job(self, queue: str, group: str, job_id: str) -> bool:
         """Send a failed job's dead letter back to its queue. Returns false if it has none."""

@@ -255,6 +255,8 @@ def apply_report(old: RecordedState | None, report: Report, offset: int, at_ms: 
     task = report.task or (old.task if old else None)
 
     new = RecordedState(report.state, offset, at_ms, until_ms, report.redrives, report.attempt, False, task, trail)
+    if old is not None and _is_request(report):  # A request does not say how often the job was redriven.
+        new = replace(new, redrives=old.redrives)
     if report.skipped or _is_request(report):
         new = replace(new, earlier_attempts=_attempts_before(report, old))
     return current_state(old, new)
@@ -332,8 +334,8 @@ def add_history(job: JobRecord, records: Sequence[Message]) -> None:
             job.ended_ms = stored_ms(record)
         elif job.state is not JobState.RUNNING:
             job.retry_ms = report.retry_ms(stored_ms(record)) if report.state is job.state else 0
-        if report.has_call:
-            job.call = job.call or record.data
+        if report.has_call and job.state in ENDED and not attempts:
+            job.call = record.data
 
         key = (report.redrives, report.attempt)
         if report.worker:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
@@ -30,12 +30,13 @@ from openmessaging.model.jobs.types import (
     JobOutcome,
     JobRecord,
     JobState,
+    WithdrawalStatus,
 )
 from openmessaging.model.key_value import PropertyValue
 from openmessaging.model.message import Message, Record, body_too_large, partition_of_key
 from openmessaging.model.spi import Capability, Driver, SubscriptionSpec
 from openmessaging.runtime.listener import Reject
-from openmessaging.tasks.store.changes import Changes, EndedJob, NewJob
+from openmessaging.tasks.store.changes import Changes, EndedJob, NewJob, Withdrawal
 from openmessaging.tasks.store.copies import requeued_copy
 from openmessaging.tasks.store.interface import LEASE_SECONDS, JobQueue, JobSubscription
 from openmessaging.tasks.store.queues import (
@@ -167,8 +168,7 @@ class QueueJobStore(ABC):
             self._check_size(message.record.data)
             messages.append(message)
         for ended in changes.ended:
-            record = new_record(ended.id, *report_of_end(ended))
-            messages.append(self._state_message(queue.sibling(ended.queue), record))
+            messages += [self._state_message(queue.sibling(ended.queue), each) for each in _records_of_end(ended)]
             if ended.outcome.state is JobState.CANCELLED:
                 messages += self._forget_cancellation(queue.sibling(ended.queue), ended.id)
 
@@ -229,6 +229,27 @@ class QueueJobStore(ABC):
         copy = requeued_copy(self._producer, queue, message, claim.job_id, parks=parks)
         return await self._finish(queue, message, replace(claim, keep=None), REQUEUED, [copy])
 
+    async def _leave_to_workers(self, queue: JobQueue, withdrawals: Sequence[Withdrawal]) -> list[WithdrawalStatus]:
+        """Answer withdrawals where the system cannot remove a message: cancel the jobs, and leave the expired ones."""
+
+        async def leave(withdrawal: Withdrawal) -> WithdrawalStatus:
+            if withdrawal.state is JobState.CANCELLED:
+                is_open = await self.cancel(queue, withdrawal.job_id)
+            else:
+                job = (await self.get([queue], withdrawal.job_id)).get(queue)
+                is_open = job is not None and job.state not in (*ENDED, JobState.UNKNOWN)
+            return WithdrawalStatus.DELIVERABLE if is_open else WithdrawalStatus.OVER
+
+        return await asyncio.gather(*map(leave, withdrawals))  # Concurrent sends share their batches.
+
+    @abstractmethod
+    async def get(self, queues: Sequence[JobQueue], job_id: str, wait: float = 0.0) -> dict[JobQueue, JobRecord]:
+        """See `JobStore.get`."""
+
+    @abstractmethod
+    async def cancel(self, queue: JobQueue, job_id: str) -> bool:
+        """See `JobStore.cancel`."""
+
     @abstractmethod
     async def _heartbeat(self, queue: JobQueue, message: ReceivedMessage, heartbeat: JobHeartbeat) -> ClaimStatus:
         """Store a heartbeat in a queue that keeps the state of its jobs."""
@@ -282,6 +303,15 @@ def dead_letter_traceback(message: Message, outcome: JobOutcome) -> str:
     if is_crowded or is_deliberate or not outcome.traceback:
         return ""
     return TRACEBACK_MARK + end_of(outcome.traceback)
+
+
+def _records_of_end(job: EndedJob) -> list[Record]:
+    """Return the records of a job that ends without running. One with a result needs a second one for its call."""
+    records = [new_record(job.id, *report_of_end(job))]
+    if job.outcome.state is JobState.DONE and job.call is not None:
+        report = Report(JobState.WAITING, job.keep, task=job.task, has_call=True)
+        records.insert(0, new_record(job.id, report, _encode(job.call)))
+    return records
 
 
 def report_of_end(job: EndedJob) -> tuple[Report, bytes]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from contextlib import ExitStack
 from functools import cache, cached_property, partial, wraps
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
@@ -12,12 +13,21 @@ from msgspec.structs import replace
 
 from openmessaging.model.errors import (
     Code,
+    ErrorKind,
     OMSDestinationException,
     OMSRuntimeException,
     OMSSecurityException,
+    OMSUnsupportException,
     error,
 )
-from openmessaging.model.jobs.operations import LONGEST_WAIT, FinishedJob, JobConditions, JobOperations
+from openmessaging.model.jobs.operations import (
+    LONGEST_WAIT,
+    FinishedJob,
+    JobConditions,
+    JobOperations,
+    NotePage,
+    WithdrawnJob,
+)
 from openmessaging.model.jobs.records import NOTES, subject_of, unique_lock_key
 from openmessaging.model.jobs.types import (
     ClaimStatus,
@@ -32,6 +42,7 @@ from openmessaging.model.jobs.types import (
     JobRow,
     JobState,
     LimitUsage,
+    WithdrawalStatus,
 )
 from openmessaging.model.message import Message, partition_of_key
 from openmessaging.model.spi import Driver
@@ -46,7 +57,7 @@ from openmessaging.tasks.store.base import (
     drops_duplicate,
     wait_for_end,
 )
-from openmessaging.tasks.store.changes import Changes, CompletedGroup
+from openmessaging.tasks.store.changes import Changes, CompletedGroup, Withdrawal
 from openmessaging.tasks.store.groups import GroupReader
 from openmessaging.tasks.store.interface import LIST_STEP, JobFilter, JobQueue, JobStore
 from openmessaging.tasks.store.queues import has_job_store, stem_of
@@ -63,6 +74,8 @@ _ASK_AGAIN = 10.0
 _PAUSE = 1.0
 """Seconds between two tries of a waiter, while no worker has ever run."""
 _REMEMBERED_GROUPS = 256
+_WITHDRAWAL_BYTES = 1 << 20
+"""A call takes no further withdrawal once the batches of the others are this large, so that it fits a frame."""
 
 
 def open_store(access_point: AccessPoint, driver: Driver, producer: Producer) -> JobStore:
@@ -92,16 +105,16 @@ def _emulated_on_old_brokers(method: F) -> F:
     """
 
     @wraps(method)
-    async def call(store: BrokerJobStore, *arguments: Any) -> Any:
+    async def call(store: BrokerJobStore, *arguments: Any, **named: Any) -> Any:
         if time.monotonic() >= store._emulate_until:
             try:
-                return await method(store, *arguments)
+                return await method(store, *arguments, **named)
             except OMSRuntimeException as failure:
                 if failure.field != "operation":
                     raise
                 store._emulate_until = time.monotonic() + _ASK_AGAIN
 
-        return await getattr(store._emulation, method.__name__)(*arguments)
+        return await getattr(store._emulation, method.__name__)(*arguments, **named)
 
     return cast(F, call)
 
@@ -333,6 +346,74 @@ class BrokerJobStore(QueueJobStore):
     async def timeline(self, queue: JobQueue, intervals: Intervals) -> list[IntervalCount]:
         """See `JobStore.timeline`."""
         return await self._broker.job_timeline(queue.name, queue.group, intervals)
+
+    @_emulated_on_old_brokers
+    async def notes(self, queue: JobQueue, subject: str, after: int = -1) -> NotePage:
+        """See `JobStore.notes`."""
+        try:
+            return await self._broker.list_job_notes(queue.name, queue.group_name, subject, after)
+        except OMSDestinationException:  # Nothing has been stored for this group yet.
+            return NotePage({}, 0)
+
+    # ---- jobs that no worker has -------------------------------------------------------------------------------------
+    # A broker of 0.5.0 lacks only these operations. Its refusal must not switch the others to the emulation.
+
+    async def expired(self, queue: JobQueue, limit: int) -> list[str]:
+        """See `JobStore.expired`."""
+        try:
+            return await self._broker.list_expired_jobs(queue.name, queue.group_name, limit)
+        except OMSRuntimeException as failure:
+            if failure.field == "operation" or isinstance(failure, OMSDestinationException):
+                return []
+            raise
+
+    async def withdraw(self, queue: JobQueue, withdrawals: Sequence[Withdrawal]) -> list[WithdrawalStatus]:
+        """See `JobStore.withdraw`."""
+        statuses: list[WithdrawalStatus] = []
+        while rest := withdrawals[len(statuses) :]:
+            try:
+                statuses += await self._withdraw_some(queue, rest)
+            except OMSRuntimeException as failure:
+                is_over_quota = failure.kind == ErrorKind.QUOTA_EXCEEDED
+                if failure.field != "operation" and not is_over_quota:
+                    raise
+                statuses += await self._leave_to_workers(queue, rest)
+        return statuses
+
+    async def _withdraw_some(self, queue: JobQueue, withdrawals: Sequence[Withdrawal]) -> list[WithdrawalStatus]:
+        """Make as many withdrawals as fit into one call."""
+        jobs = []
+        sends = []
+        size = 0
+        with ExitStack() as stack:
+            for each in withdrawals:
+                messages = await self._checked_messages(queue, each.changes)
+                packed = stack.enter_context(await self._producer._pack(messages))
+                sends.append(packed)
+                jobs.append(WithdrawnJob(each.job_id, each.state, each.keep, packed.batches))
+
+                size += sum(outgoing.batch.size for outgoing in packed.batches)
+                if size >= _WITHDRAWAL_BYTES:
+                    break
+
+            statuses = await self._broker.withdraw_jobs(queue.name, queue.group_name, jobs)
+            for packed, status in zip(sends, statuses, strict=True):
+                if status is not WithdrawalStatus.WITHDRAWN:
+                    packed.refuse(error(Code.BAD_REQUEST, f"the job was not withdrawn, since it is {status}"))
+        return statuses
+
+    async def run_now(self, queue: JobQueue, job_id: str) -> bool:
+        """See `JobStore.run_now`."""
+        try:
+            return await self._broker.run_job_now(queue.name, queue.group_name, job_id)
+        except OMSRuntimeException as failure:
+            if failure.field != "operation":
+                raise
+            text = "a broker before 0.6.0 cannot run a job before its time"
+            step = "Upgrade the server, or the process that owns the directory"
+            raise OMSUnsupportException(Code.BAD_REQUEST, text, next_step=step) from failure
+
+    # ---- managing ----------------------------------------------------------------------------------------------------
 
     @_emulated_on_old_brokers
     async def cancel(self, queue: JobQueue, job_id: str) -> bool:

@@ -16,8 +16,8 @@ from openmessaging.endpoint.security.identity import Identity
 from openmessaging.endpoint.security.jobs import GuardedJobs
 from openmessaging.endpoint.security.quotas import Quota, Usage
 from openmessaging.model.jobs.keys import KeyedReads
-from openmessaging.model.jobs.operations import FinishedJob, JobConditions, JobOperations
-from openmessaging.model.jobs.types import Intervals, JobClaim, JobHeartbeat
+from openmessaging.model.jobs.operations import FinishedJob, JobConditions, JobOperations, WithdrawnJob
+from openmessaging.model.jobs.types import Intervals, JobClaim, JobHeartbeat, JobState
 from openmessaging.wire.operations import JOB_STORE_OPERATIONS
 from tests.broker.jobs.client import DONE, FAILED, GROUP, NOTES, QUEUE, Jobs, call
 from tests.servers import memory, serving
@@ -117,6 +117,9 @@ NEEDS = {
     "declare_job_limits": ({"receive"}, {"add": None}),
     "get_job_limit_usage": ({"browse"}, "add", "k"),
     "revoke_job": ({"browse", "send"}, "a"),
+    "withdraw_jobs": ({"browse", "send"}, [WithdrawnJob("a", JobState.CANCELLED, 60)]),
+    "list_expired_jobs": ({"browse"}, 5),
+    "run_job_now": ({"browse", "send"}, "a"),
     "retry_job": ({"browse", "send", "receive"}, "a"),
     "delete_job": ({"browse", "send", "receive"}, "a"),
 }

@@ -226,6 +226,11 @@ class Scan:
                 return self._queued(message)
             if letter and letter.redrives >= recorded:
                 return self._dead(letter, entry, last, records)
+
+        # A step that has failed without an attempt waits again once it has a newer note.
+        was_skipped = entry is not None and entry.state is JobState.FAILED and not entry.attempt
+        if entry and was_skipped and note and note.task and note.stored_ms >= entry.stored_ms:
+            return self._noted(note)
         if entry and last:
             return self._recorded(entry, last, records)
         return None if note is None else self._noted(note)

@@ -9,13 +9,14 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Mapping
+from itertools import islice, takewhile
 
 import msgspec
 
 from openmessaging.model.errors import Code, OMSDestinationException, error
 from openmessaging.model.formats.stored import JOB_STATES
 from openmessaging.model.jobs.call import stored_ms
-from openmessaging.model.jobs.operations import LARGEST_PAGE
+from openmessaging.model.jobs.operations import LARGEST_PAGE, NotePage
 from openmessaging.model.jobs.records import NOTES, subject_of
 from openmessaging.model.message import Message, partition_of_key
 from openmessaging.model.spi import Driver
@@ -71,6 +72,14 @@ class Notes:
             return await self._find_in_log(subject) if notes is None else notes
         except OMSDestinationException:  # a listener's queue has none
             return {}
+
+    async def page(self, subject: str, after: int) -> NotePage:
+        """List a page of a subject's notes whose offsets are greater than `after`, the oldest first."""
+        try:
+            page = await self._keyed.keys(subject, after)
+            return _page_of(await self._find_in_log(subject), after) if page is None else page
+        except OMSDestinationException:
+            return NotePage({}, 0)
 
     async def _list_by_key(self, subject: str) -> dict[str, int] | None:
         """Return a subject's notes, or None if the system has no index. Of a large one, only the new are listed."""
@@ -172,14 +181,25 @@ class Notes:
         return partition_of_key(subject_of(key), self._partitions)
 
 
+def _page_of(notes: dict[str, int], after: int) -> NotePage:
+    """Return a page of notes. The first page and the newest notes are found without walking over the others."""
+    if after < next(iter(notes.values()), 0):
+        return NotePage(dict(islice(notes.items(), LARGEST_PAGE)), len(notes))
+
+    newer = list(takewhile(lambda note: note[1] > after, reversed(notes.items())))
+    return NotePage(dict(islice(reversed(newer), LARGEST_PAGE)), len(notes))
+
+
 def _take(subjects: dict[str, _Subject], message: Message) -> None:
     JOB_STATES.check_message(message.record, message.destination)
     key, offset = message.key or "", message.offset or 0
     old = subjects.pop(subject_of(key), None)
     notes = {} if old is None else old.notes
+
+    # A lock that is written again keeps its place, which has decided a race. Pages need the others in order of offset.
+    if not message.data or key.startswith("workflow:"):
+        notes.pop(key, None)
     if message.data:
         notes[key] = offset
-    else:
-        notes.pop(key, None)
     if notes:
         subjects[subject_of(key)] = _Subject(offset, stored_ms(message), notes)

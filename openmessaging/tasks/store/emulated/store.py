@@ -13,7 +13,7 @@ import msgspec
 from msgspec.structs import replace
 
 from openmessaging.model.errors import Code, OMSRuntimeException, OMSUnsupportException
-from openmessaging.model.jobs.operations import JobConditions
+from openmessaging.model.jobs.operations import JobConditions, NotePage
 from openmessaging.model.jobs.records import STATES, subject_of, unique_lock_key
 from openmessaging.model.jobs.types import (
     CHARTED,
@@ -30,13 +30,14 @@ from openmessaging.model.jobs.types import (
     JobRow,
     JobState,
     LimitUsage,
+    WithdrawalStatus,
 )
 from openmessaging.model.message import Message
 from openmessaging.model.spi import Capability, Driver, SubscriptionSpec
 from openmessaging.runtime.sending import send_and_ack, send_in_order
 from openmessaging.system.attempts import Attempts, no_jitter
 from openmessaging.tasks.store.base import QueueJobStore, StateConnection
-from openmessaging.tasks.store.changes import Changes, CompletedGroup
+from openmessaging.tasks.store.changes import Changes, CompletedGroup, Withdrawal
 from openmessaging.tasks.store.emulated import failed
 from openmessaging.tasks.store.emulated.attempts import AttemptWriter, Ending, Sending
 from openmessaging.tasks.store.emulated.listing import Scan
@@ -114,7 +115,9 @@ class EmulatedJobStore(QueueJobStore):
 
     async def _lookup(self, queue: JobQueue) -> JobLookup:
         await self.prepare(queue)
+        return self._unprepared_lookup(queue)
 
+    def _unprepared_lookup(self, queue: JobQueue) -> JobLookup:
         key = (queue.name, queue.group)
         if key not in self._lookups:
             self._lookups[key] = self._new_lookup(queue)
@@ -299,6 +302,24 @@ class EmulatedJobStore(QueueJobStore):
     async def limit_usage(self, queue: JobQueue, task: str, key: str) -> LimitUsage | None:  # noqa: ARG002
         """Return None, since no task has a limit here."""
         return None
+
+    async def notes(self, queue: JobQueue, subject: str, after: int = -1) -> NotePage:
+        """See `JobStore.notes`."""
+        return await self._unprepared_lookup(queue).notes.page(subject, after)
+
+    async def expired(self, queue: JobQueue, limit: int) -> list[str]:  # noqa: ARG002
+        """Return no jobs, since nothing here has an index of them. Workers end them as they come."""
+        return []
+
+    async def withdraw(self, queue: JobQueue, withdrawals: Sequence[Withdrawal]) -> list[WithdrawalStatus]:
+        """See `JobStore.withdraw`. No job is withdrawn, since no message can be taken from the middle of a queue."""
+        return await self._leave_to_workers(queue, withdrawals)
+
+    async def run_now(self, queue: JobQueue, job_id: str) -> bool:  # noqa: ARG002
+        """Raise OMSUnsupportException, since the delay of a stored message cannot be changed."""
+        text = "this queue's job store cannot run a job before its time"
+        step = "Cancel the job and enqueue it again, or use a directory, oms serve, PostgreSQL or Redis"
+        raise OMSUnsupportException(Code.BAD_REQUEST, text, next_step=step)
 
     async def cancel(self, queue: JobQueue, job_id: str) -> bool:
         """See `JobStore.cancel`."""
