@@ -8,6 +8,7 @@ from openmessaging.tasks.job import Attempt, Job, JobState
 from openmessaging.tasks.limits import Debounce, Limit
 from openmessaging.tasks.steps import Step, group
 from openmessaging.tasks.task import Task
+from openmessaging.tasks.workflows.outcome import Outcome, WorkflowProgress
 
 __all__ = [
     "Attempt",
@@ -19,8 +20,10 @@ __all__ = [
     "KeyState",
     "Limit",
     "Module",
+    "Outcome",
     "Step",
     "Task",
+    "WorkflowProgress",
     "current_job",
     "group",
 ]

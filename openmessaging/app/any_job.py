@@ -4,17 +4,18 @@ from __future__ import annotations
 
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any
-
-from msgspec.structs import replace
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from openmessaging.model.errors import OMSDestinationException, OMSSecurityException, OMSUnsupportException
 from openmessaging.model.timing import Seconds, seconds
 from openmessaging.tasks.handle import JobHandle
 from openmessaging.tasks.job import Job, JobState
+from openmessaging.tasks.owner import ControlAction
 
 if TYPE_CHECKING:
     from openmessaging.app.job_methods import JobMethods
+
+T = TypeVar("T")
 
 
 class AnyJobHandle(JobHandle[Any]):
@@ -28,7 +29,6 @@ class AnyJobHandle(JobHandle[Any]):
         self._kind = kind
         self._queue = queue
         self._group = group
-        self._earlier = ()
 
     def job(self, wait: Seconds = 0) -> Job[Any]:
         """See `JobHandle.job`."""
@@ -39,14 +39,16 @@ class AnyJobHandle(JobHandle[Any]):
         find = partial(self._app.job, self.id, self._kind, queue=await self._find_queue(), group=self._group)
         job: Job[Any] = await self._app._await_job(find, seconds(wait, "wait"))
 
-        task = self._app._task_registry().by_name.get(job.task or "")
-        if task is not None and self._kind is Any and job.state is JobState.DONE:
-            return replace(job, result=task.parameters.result(job.result))
+        if self._kind is Any:
+            return self._with_task_type(job)
         return job
 
     async def acancel(self) -> bool:
         """See `JobHandle.acancel`."""
         return await self._app.cancel_job(self.id, queue=await self._find_queue(), group=self._group)
+
+    async def _control(self, action: ControlAction[T]) -> T | None:
+        return await self._app._control_job(self.id, await self._find_queue(), self._group, action)
 
     async def _find_queue(self) -> str | None:
         """Return the `queue` for `App.job`, which by itself does not search those of cron functions."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine
 from typing import TYPE_CHECKING, Any, TypeVar, overload
 from uuid import UUID
 
@@ -18,6 +18,7 @@ from openmessaging.tasks.context import current
 from openmessaging.tasks.definition import TaskRegistry
 from openmessaging.tasks.handle import JobHandle
 from openmessaging.tasks.job import RESULT_TIMEOUT, Job, decode_job, result_of
+from openmessaging.tasks.owner import ControlAction
 from openmessaging.tasks.request import EnqueueRequest
 from openmessaging.tasks.store.interface import JobQueue
 
@@ -100,9 +101,10 @@ class JobMethods(Sender):
             return decode_job(record, found_in, self.codec, kind)
 
         codecs = self._job_queues(job_id, queue, group)
+        tasks = self._task_registry()
 
         async def find(wait: float) -> Job[Any]:
-            found_in, record = await self._run_connected(lambda client: client.find(list(codecs), job_id, wait))
+            found_in, record = await self._run_connected(lambda client: client.find(list(codecs), job_id, wait, tasks))
             codec = self.codec if found_in is None else codecs.get(found_in, self.codec)
             return decode_job(record, found_in, codec, kind)
 
@@ -185,7 +187,7 @@ class JobMethods(Sender):
         return self._block(lambda: self.job_result(job_id, kind, timeout=timeout, queue=queue, group=group))
 
     async def cancel_job(self, job_id: str, *, queue: str | None = None, group: str | None = None) -> bool:
-        """Cancel a job. In new code, prefer `handle(job_id).acancel()`.
+        """Cancel a job, or all of the chain or group that has this id. In new code, prefer `handle(job_id).acancel()`.
 
         A waiting job never starts, even if no worker is running now. Of a running job, the child process is ended or
         the coroutine is cancelled. A function in a thread goes on until it checks `JobContext.cancelled`, and its
@@ -207,7 +209,7 @@ class JobMethods(Sender):
             return history.cancel(job_id)
 
         queues = list(self._job_queues(job_id, queue, group))
-        return await self._run_connected(lambda client: client.cancel(queues, job_id))
+        return await self._run_connected(lambda client: client.cancel(queues, job_id, self._task_registry()))
 
     def cancel_job_sync(self, job_id: str, *, queue: str | None = None, group: str | None = None) -> bool:
         """Cancel a job from sync code. It blocks, and raises the errors of `cancel_job` and `send_sync`."""
@@ -286,17 +288,38 @@ class JobMethods(Sender):
         _, record = await self._run_connected(lambda client: client.find([client.queue(tasks, queue)], job_id))
         return record
 
+    async def _control_job(
+        self, job_id: str, queue: str | None, group: str | None, action: ControlAction[T]
+    ) -> T | None:
+        if history := self._eager_history_for(job_id, queue):
+            from openmessaging.app.eager.actions import EagerActions
+
+            job = history.get(job_id)
+            return None if job is None else await action(EagerActions(history), job.record)
+
+        queues = list(self._job_queues(job_id, queue, group))
+        tasks = self._task_registry()
+
+        async def find_and_act(client: JobClient) -> T | None:
+            found_in, record = await client.find(queues, job_id, 0.0, tasks)
+            if found_in is None:
+                return None
+
+            return await action(await client.control(found_in, tasks), record)
+
+        return await self._run_connected(find_and_act)
+
     def _await_job(self, find: Callable[..., Awaitable[T]], wait: float) -> Awaitable[T]:
         return self._connection(reopen=True).await_job(find, wait)
 
-    def _result_of(self, job: Job[T], waited: float, earlier: Sequence[tuple[str, str]] = ()) -> T | None:
+    def _result_of(self, job: Job[T], waited: float) -> T | None:
         try:
             return result_of(job, waited)
         except OMSRuntimeException as failure:
             errors = self._connection(reopen=True).job_errors
-            for job_id in (job.id, *(step_id for step_id, _ in earlier)):
-                if job_id in errors:
-                    raise failure from errors[job_id]
+            for job_id, cause in errors.items():
+                if job_id == job.id or (job.error or "").startswith(f"the step {job_id} "):
+                    raise failure from cause
             raise
 
     def _run_eagerly(self, request: EnqueueRequest) -> str | None:

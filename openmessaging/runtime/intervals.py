@@ -31,6 +31,8 @@ class Intervals(msgspec.Struct, frozen=True):
     """Between a worker's checks for the first schedule of a store whose clients send them."""
     sweep: float = 120.0
     """Between a worker's checks for jobs that wait at the state URL, although their queue is empty."""
+    upkeep: float = 30.0
+    """Between a worker's rounds that end expired jobs and look after workflows, on average."""
     log_summary: float = 10.0
     """Between summaries of the failures that were not logged one by one."""
 

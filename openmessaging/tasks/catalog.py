@@ -202,8 +202,9 @@ class Catalog:
         return await self.client.cancel(await self.queues(queue, group, job_id), job_id)
 
     async def retry(self, queue: JobQueue, job_id: str) -> bool:
-        """See `JobStore.retry`."""
-        return await (await self.store()).retry(queue, job_id)
+        """Retry one failed job, and have its later steps wait again. Returns False if it has no dead letter."""
+        control = await self.client.control(queue)
+        return bool(await control.retry(job_id, with_workflow=False))
 
     async def delete(self, queue: JobQueue, job_id: str) -> None:
         """See `JobStore.delete`."""

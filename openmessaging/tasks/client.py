@@ -38,7 +38,8 @@ from openmessaging.tasks.store.broker import open_store
 from openmessaging.tasks.store.changes import Changes, GroupEntry, StepOutcome
 from openmessaging.tasks.store.interface import JobQueue, JobStore
 from openmessaging.tasks.store.queues import has_job_store, needs_job_store, task_capabilities
-from openmessaging.tasks.workflow import Workflow, jobs_in
+from openmessaging.tasks.workflows.record import jobs_in, may_never_run
+from openmessaging.tasks.workflows.rules import Workflow
 
 if TYPE_CHECKING:
     from openmessaging.drivers.postgresql.coroutines import SqlCoroutine
@@ -46,6 +47,11 @@ if TYPE_CHECKING:
     from openmessaging.runtime.aio.access_point import AccessPoint
     from openmessaging.runtime.aio.producing.producer import Producer
     from openmessaging.tasks.delays import SideQueueDelays
+    from openmessaging.tasks.workflows.control import JobControl
+
+_FIRST_WAIT = 1.0
+_LATER_WAITS = 5.0
+"""Seconds after which a waiter looks whether its job has expired, or has lost an earlier step to a purge."""
 
 
 class JobClient:
@@ -64,6 +70,7 @@ class JobClient:
         self._delays: SideQueueDelays | None = None
         """Set if jobs have delays here although messages have none."""
         self._store: JobStore | None = None
+        self._controls: dict[tuple[JobQueue, TaskRegistry | None], JobControl] = {}
 
     async def store(self) -> JobStore:
         """Return the job store, and open it on first use. A system without a store of its own gets the emulation."""
@@ -110,6 +117,19 @@ class JobClient:
     def workflow(self, tasks: TaskRegistry) -> Workflow:
         """Return a new `Workflow`, which has no changes yet."""
         return Workflow(tasks, self.full_name, now_ms())
+
+    async def control(self, queue: JobQueue, tasks: TaskRegistry | None = None) -> JobControl:
+        """Return what cancels and retries the jobs of a queue. `tasks` are those of the caller's app, if it has one."""
+        from openmessaging.tasks.workflows.control import new_control  # A process that only enqueues needs none of it.
+
+        store = await self.store()
+        if tasks is not None and queue.name not in map(self.full_name, tasks.queues):
+            tasks = None
+
+        if (queue, tasks) not in self._controls:
+            is_indexed = not self._is_emulated
+            self._controls[queue, tasks] = new_control(self.access_point, store, queue, tasks, is_indexed=is_indexed)
+        return self._controls[queue, tasks]
 
     # ---- enqueuing ---------------------------------------------------------------------------------------------------
 
@@ -259,12 +279,32 @@ class JobClient:
     # ---- finding and cancelling --------------------------------------------------------------------------------------
 
     async def find(
-        self, queues: Sequence[JobQueue], job_id: str, wait: float = 0.0
+        self, queues: Sequence[JobQueue], job_id: str, wait: float = 0.0, tasks: TaskRegistry | None = None
     ) -> tuple[JobQueue | None, JobRecord]:
         """Return a job's queue and record, after waiting up to `wait` seconds for the job to end.
 
         The queue is None for an unknown job. Raises `ErrorKind.BAD_ARGUMENT` if several groups run the job.
         """
+        now = asyncio.get_running_loop().time
+        deadline = now() + wait
+        queue, job = await self._find(queues, job_id, min(wait, _FIRST_WAIT))
+
+        while queue is not None and job.state not in ENDED:
+            time_left = max(deadline - now(), 0.0)
+            if may_never_run(job) and queue.group is not None:
+                await (await self.control(queue, tasks)).settle(job)
+                queue, job = await self._find([queue], job_id, min(time_left, _LATER_WAITS))
+            elif time_left:
+                # A job that is running now may be waiting again later, and then expire.
+                has_ttl = b'"ttl"' in (job.call or b"")
+                queue, job = await self._find([queue], job_id, min(time_left, _LATER_WAITS) if has_ttl else time_left)
+
+            if now() >= deadline:
+                break
+
+        return queue, job
+
+    async def _find(self, queues: Sequence[JobQueue], job_id: str, wait: float) -> tuple[JobQueue | None, JobRecord]:
         # A store can wait in only one queue, so with several the job is located first.
         has_several_queues = len(queues) > 1
         found = await self._locate(queues, job_id, 0.0 if has_several_queues else wait)
@@ -277,7 +317,7 @@ class JobClient:
 
         [(queue, job)] = found.items()
         if has_several_queues and wait and job.state not in ENDED:
-            return await self.find([queue], job_id, wait)
+            return await self._find([queue], job_id, wait)
         return queue, job
 
     def find_directly(self, queue: JobQueue, job_id: str, wait: float) -> JobRecord | None:
@@ -285,17 +325,18 @@ class JobClient:
         if self._store is None:
             return None
 
-        job = self._store.get_directly(queue, job_id, wait)
-        if job is None or job.moved_to:
+        job = self._store.get_directly(queue, job_id, min(wait, _FIRST_WAIT))
+        if job is None or job.moved_to or may_never_run(job):
             return None
         return job
 
-    async def cancel(self, queues: Sequence[JobQueue], job_id: str) -> bool:
-        """Cancel a job in each group that has it. Returns False if it is done, failed or unknown in all."""
-        store = await self.store()
+    async def cancel(self, queues: Sequence[JobQueue], job_id: str, tasks: TaskRegistry | None = None) -> bool:
+        """Cancel a job or workflow in each group that has it. Returns False if it is done, failed or unknown in all."""
         cancelled = False
         for queue in await self._locate(queues, job_id, 0.0):
-            cancelled |= await store.cancel(queue, job_id)
+            control = await self.control(queue, tasks)
+            cancelled |= await control.cancel(job_id)
+
         return cancelled
 
     async def _locate(self, queues: Sequence[JobQueue], job_id: str, wait: float) -> dict[JobQueue, JobRecord]:

@@ -53,7 +53,7 @@ def _marked(steps: Steps) -> Steps:
         if isinstance(step, GroupStep):
             marked.append(replace(step, members=[_marked(member) for member in step.members]))
         elif isinstance(step, TaskStep) and delay_of(step):
-            marked.append(replace(step, call=replace(step.call, version=_VERSION)))
+            marked.append(replace(step, call=replace(step.call, version=max(step.call.version, _VERSION))))
         else:
             marked.append(step)
     return marked

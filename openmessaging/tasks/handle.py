@@ -7,23 +7,27 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, Generic, TypeVar, cast
 
 from msgspec.structs import replace
 
+from openmessaging.model.arguments.conversion import convert
 from openmessaging.model.arguments.other_words import explains_attributes
 from openmessaging.model.errors import bad_argument
+from openmessaging.model.jobs.operations import LARGEST_PAGE
 from openmessaging.model.jobs.types import JobState
 from openmessaging.model.timing import Seconds, seconds
 from openmessaging.tasks.context import current
 from openmessaging.tasks.job import PROGRESS, RESULT_TIMEOUT, Job, decode_job
-from openmessaging.tasks.owner import TaskOwner
+from openmessaging.tasks.owner import ControlAction, TaskOwner
+from openmessaging.tasks.workflows.outcome import WorkflowProgress
 
 logger = logging.getLogger("openmessaging.app")
 
 R_co = TypeVar("R_co", covariant=True)
+T = TypeVar("T")
 
 
 @explains_attributes("handle")
@@ -47,10 +51,9 @@ class JobHandle(Generic[R_co]):
     """The job's id. For a chain or a group, this is the id of the last step."""
     _app: TaskOwner
     _queue: str | None
+    _group: str | None = None
     _convert_result: Callable[[Any], R_co] | None
     """Converts a stored result to the task's return type. It is None if the task keeps no results."""
-    _earlier: Sequence[tuple[str, str]]
-    """The id and queue of each step that was enqueued before this job, in the same chain or group."""
     _may_show: Callable[[Job[Any]], Awaitable[bool]] | None = None
     """Tells whether the handle may show and cancel a job. It is set if the id came from the user."""
     _is_uncommitted: Callable[[], bool] | None = None
@@ -150,15 +153,15 @@ class JobHandle(Generic[R_co]):
                 ago (`ErrorKind.NOT_FOUND`).
         """
         length = seconds(timeout, "timeout")
-        return cast(R_co, self._app._result_of(self.job(length), length, self._earlier))
+        return cast(R_co, self._app._result_of(self.job(length), length))
 
     async def aresult(self, timeout: Seconds = RESULT_TIMEOUT) -> R_co:
         """Wait for the job's result from asyncio. See `result`."""
         length = seconds(timeout, "timeout")
-        return cast(R_co, self._app._result_of(await self.ajob(length), length, self._earlier))
+        return cast(R_co, self._app._result_of(await self.ajob(length), length))
 
     def cancel(self) -> bool:
-        """Cancel the job, and all steps that were enqueued with it.
+        """Cancel the job and the steps after it. The handle of a chain or a group cancels all of its steps.
 
         A waiting job never starts. A running job is stopped unless it finishes first: its child process is ended, or
         its coroutine is cancelled. A job in a thread cannot be stopped, and should check `current_job().cancelled`.
@@ -192,11 +195,104 @@ class JobHandle(Generic[R_co]):
             )
             return False
 
-        cancelled = await self._app.cancel_job(self.id, queue=self._queue)
-        # The last step is cancelled first, so that no step starts because an earlier one ends in the meantime.
-        for job_id, queue in reversed(self._earlier):
-            await self._app.cancel_job(job_id, queue=queue)
-        return cancelled
+        return await self._app.cancel_job(self.id, queue=self._queue)
+
+    def retry(self) -> int:
+        """Run a failed job again. The handle of a chain or a group retries all of its failed jobs.
+
+        The steps that failed because of a retried job wait again, and the workflow goes on once that job is done. Jobs
+        that are done are not repeated.
+
+        Returns:
+            The number of jobs that were retried. A job that has expired or was cancelled cannot be retried.
+
+        Raises:
+            OMSDestinationException: The job is unique, and another job has its key now (`ErrorKind.ALREADY_EXISTS`).
+        """
+        return self._app._block(self.aretry)
+
+    async def aretry(self) -> int:
+        """Retry the job or its workflow from asyncio. See `retry`."""
+        return await self._control(lambda control, _: control.retry(self.id)) or 0
+
+    def run_now(self) -> bool:
+        """Let a job start as soon as a worker is free, instead of at the end of its delay or its back-off.
+
+        Returns:
+            False if the job is running, has ended, is unknown or waits for an earlier step, and otherwise True.
+
+        Raises:
+            OMSRuntimeException: The job is debounced, and still waits for enqueues (`ErrorKind.BAD_ARGUMENT`).
+            OMSUnsupportException: The system cannot move a job's time (`ErrorKind.UNSUPPORTED`).
+        """
+        return self._app._block(self.arun_now)
+
+    async def arun_now(self) -> bool:
+        """Let the job start now, from asyncio. See `run_now`."""
+        return bool(await self._control(lambda control, _: control.run_now(self.id)))
+
+    def workflow(self) -> WorkflowProgress | None:
+        """Return how many jobs of the chain or group are done, failed, cancelled and unfinished.
+
+        ```python
+        progress = app.handle(workflow_id).workflow()
+        print(f"{progress.done} of {progress.total}")
+        ```
+
+        This costs the same for a workflow of any size.
+
+        Returns:
+            None if the job is unknown or is not part of a workflow, or if a release before 0.6.0 has enqueued it.
+        """
+        return self._app._block(self.aworkflow)
+
+    async def aworkflow(self) -> WorkflowProgress | None:
+        """Return the workflow's progress from asyncio. See `workflow`."""
+        return await self._control(lambda control, job: control.progress(job))
+
+    def members(self, state: JobState | str | None = None, *, limit: int = 100, after: str = "") -> list[Job[Any]]:
+        """List the jobs of the chain or group, in the order in which they were given.
+
+        Args:
+            state: List only the jobs in this state. Default: all that are still kept.
+            limit: The most jobs to return, from 1 to 1,000. Default: 100.
+            after: The id of the last job of the previous page. Default: begin with the first job.
+
+        Returns:
+            The jobs, without failure handlers. The list is empty where `workflow` returns None.
+
+        Raises:
+            OMSRuntimeException: `state`, `limit` or `after` is invalid (`ErrorKind.BAD_ARGUMENT`).
+        """
+        return self._app._block(lambda: self.amembers(state, limit=limit, after=after))
+
+    async def amembers(
+        self, state: JobState | str | None = None, *, limit: int = 100, after: str = ""
+    ) -> list[Job[Any]]:
+        """List the workflow's jobs from asyncio. See `members`."""
+        wanted = None if state is None else convert(state, JobState, "state")
+        if isinstance(limit, bool) or not isinstance(limit, int) or not 1 <= limit <= LARGEST_PAGE:
+            raise bad_argument(f"limit: {limit!r} is not allowed", next_step="Give 1 to 1,000", field="limit")
+
+        found = await self._control(lambda control, job: control.members(job, wanted, limit, after))
+        return [self._with_task_type(decode_job(job.record, job.queue, PROGRESS)) for job in found or ()]
+
+    def _with_task_type(self, job: Job[Any]) -> Job[Any]:
+        """Convert the result of a job of any task to that task's return type."""
+        task = self._app._task_registry().by_name.get(job.task or "")
+        if task is None or job.state is not JobState.DONE:
+            return job
+
+        return replace(job, result=task.parameters.result(job.result))
+
+    async def _control(self, action: ControlAction[T]) -> T | None:
+        """Apply an action to the job. Returns None if the job is unknown, hidden or not stored yet."""
+        self._require_state()
+        is_uncommitted = self._awaits_commit or (self._is_uncommitted is not None and self._is_uncommitted())
+        if is_uncommitted or await self._is_hidden():
+            return None
+
+        return await self._app._control_job(self.id, self._queue, self._group, action)
 
     async def _is_hidden(self) -> bool:
         """Return whether the job exists, and belongs to another task."""
@@ -220,7 +316,6 @@ def new_handle(
     job_id: str,
     queue: str | None,
     convert_result: Callable[[Any], R_co] | None,
-    earlier: Sequence[tuple[str, str]] = (),
 ) -> JobHandle[R_co]:
     """Make a handle. `JobHandle` has no constructor, because its parameters would become public."""
     handle: JobHandle[R_co] = JobHandle()
@@ -228,5 +323,4 @@ def new_handle(
     handle._app = app
     handle._queue = queue
     handle._convert_result = convert_result
-    handle._earlier = earlier
     return handle

@@ -1,31 +1,22 @@
 """Tells whether a task is part of a chain or a group, of which only the id is known.
 
-The id of a chain is that of its last job, whose record does not name the steps before it. So `mark_members` writes the
-chain's id into the `part_of` of each call. For each other task, it also gives one job an id that can be computed from
-the chain's id and the task's name. `membership` looks that job up and checks its `part_of`. The computed id alone would
-prove nothing, since an app may let its users choose ids.
+The id of a workflow is that of its last job, whose call names all its tasks. A workflow that a release before 0.6.0 has
+enqueued has no such list, so the task's newest jobs are searched for one that leads to that id.
 """
 
 from __future__ import annotations
 
-import hashlib
-from collections.abc import Container, Iterable
+from collections.abc import Iterable
 from contextlib import suppress
 from enum import Enum, auto
 from functools import partial
 from typing import Any
 
-from msgspec.structs import replace
-
 from openmessaging.model.errors import OMSDestinationException, OMSSecurityException, OMSUnsupportException
 from openmessaging.model.jobs.call import (
     GROUP,
-    GroupStep,
     JoinStep,
-    Steps,
     TaskCall,
-    TaskStep,
-    id_prefix,
     read_call_or_empty,
 )
 from openmessaging.model.jobs.records import waiting_key
@@ -34,7 +25,7 @@ from openmessaging.tasks.client import JobClient
 from openmessaging.tasks.job import Job, JobState
 from openmessaging.tasks.owner import TaskOwner
 from openmessaging.tasks.store.interface import LIST_STEP, JobFilter, JobQueue
-from openmessaging.tasks.workflow import is_failure_handler
+from openmessaging.tasks.workflows.record import is_failure_handler
 
 _SCAN = 10 * LIST_STEP
 """How many records a store without an index searches for the newest jobs of a task."""
@@ -53,49 +44,18 @@ class Membership(Enum):
     """The job may belong to a chain or a group, but no job of the task was found in it."""
 
 
-def mark_members(steps: Steps, last: TaskStep | GroupStep, chosen_ids: Container[str]) -> Steps:
-    """Return the steps of a chain or group with their marks. `last` is the job that gives them their id."""
-    # A chosen id may be chosen again, while the jobs whose ids were computed from it are still known.
-    has_random_id = last.id not in chosen_ids
-    findable_tasks = {last.task} if isinstance(last, TaskStep) else set()
-
-    def mark(step: TaskStep) -> TaskStep:
-        if is_failure_handler(step):
-            return step
-
-        step = replace(step, call=replace(step.call, part_of=last.id))
-        if not has_random_id or step.task in findable_tasks or step.id in chosen_ids:
-            return step
-
-        findable_tasks.add(step.task)
-        return replace(step, id=_marked_id(last.id, step.task, step.queue))
-
-    def mark_all(steps: Steps) -> Steps:
-        marked: Steps = []
-        for step in steps:
-            if isinstance(step, GroupStep):
-                step = replace(step, members=list(map(mark_all, step.members)))
-            elif isinstance(step, TaskStep):
-                step = mark(step)
-            marked.append(step)
-        return marked
-
-    return mark_all(steps)
-
-
 async def membership(app: TaskOwner, task: str, job: Job[Any]) -> Membership:
     """Find out whether a task is part of the chain or group that ends with a job."""
-    if await _has_marked_job(app, task, job.id):
-        return Membership.MEMBER
-
     own_call = await _call_of(app, job)
+    if own_call is not None and own_call.workflow is not None and own_call.workflow.is_last:
+        return Membership.MEMBER if task in own_call.workflow.tasks else Membership.UNRELATED
+
     is_a_step = _is_a_step(app, job, own_call)
 
     has_run_without_waiting = own_call is not None and job.attempt > 0 and waiting_key(job.id) not in own_call.notes
     if has_run_without_waiting and not is_a_step:
         return Membership.UNRELATED
 
-    # A chain has no marked job if its id was chosen, or if a release before 0.6.0 has enqueued it.
     calls = await _newest_calls(app, task)
     if any(_leads_to(call, job.id) for call in calls):
         return Membership.MEMBER
@@ -103,18 +63,6 @@ async def membership(app: TaskOwner, task: str, job: Job[Any]) -> Membership:
     if is_a_step or any(map(_leads_into_unmarked_group, calls)):
         return Membership.UNCERTAIN
     return Membership.UNRELATED
-
-
-async def _has_marked_job(app: TaskOwner, task: str, last_id: str) -> bool:
-    """Return whether the job that `mark_members` would have marked for a task exists, and is part of that chain."""
-    tasks = app._task_registry()
-
-    for queue in dict.fromkeys([*tasks.by_name[task].queues, *tasks.queues]):  # `using` can choose any of these.
-        with suppress(*_CANNOT_LOOK):
-            marked = await app._job_record(_marked_id(last_id, task, queue), queue)
-            if marked.task == task and _leads_to(read_call_or_empty(marked.call), last_id):
-                return True
-    return False
 
 
 async def _newest_calls(app: TaskOwner, task: str) -> list[TaskCall]:
@@ -133,7 +81,7 @@ async def _newest_calls(app: TaskOwner, task: str) -> list[TaskCall]:
 
 async def _call_of(app: TaskOwner, job: Job[Any]) -> TaskCall | None:
     """Return the stored call of a job, or None if it has none, as a listener's job or a skipped step."""
-    if job.queue is None or job.task == GROUP:
+    if job.queue is None:
         return None
 
     record = await app._job_record(job.id, job.queue)
@@ -158,12 +106,6 @@ def _is_a_step(app: TaskOwner, job: Job[Any], call: TaskCall | None) -> bool:
     # A waiting step from 0.4.0 differs from a lone job only in that the previous result is missing from its arguments.
     task = app._task_registry().by_name.get(job.task or "")
     return task is not None and job.attempt == 0 and bool(task.parameters.mismatch(call))
-
-
-def _marked_id(last_id: str, task: str, queue: str) -> str:
-    """Return the id of a task's marked job. It has the form of a random id."""
-    digest = hashlib.sha256(f"{last_id}\n{task}".encode()).hexdigest()
-    return id_prefix(queue) + digest[:24]
 
 
 async def _newest_jobs(queue: JobQueue, task: str, client: JobClient) -> Iterable[JobRow]:

@@ -2,17 +2,39 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
-from typing import Any, Protocol, TypeVar
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
-from openmessaging.model.jobs.types import JobRecord
+from openmessaging.model.jobs.types import JobRecord, JobState
 from openmessaging.model.timing import Seconds
 from openmessaging.tasks.client import JobClient
 from openmessaging.tasks.definition import TaskRegistry
 from openmessaging.tasks.job import Job
 from openmessaging.tasks.request import EnqueueRequest
+from openmessaging.tasks.workflows.outcome import WorkflowProgress
+
+if TYPE_CHECKING:
+    from openmessaging.tasks.workflows.access import FoundJob
 
 T = TypeVar("T")
+
+
+class JobActions(Protocol):
+    """What a handle can do to a job. `JobControl` does it in a store and documents the methods."""
+
+    async def retry(self, job_id: str) -> int: ...  # noqa: D102
+
+    async def run_now(self, job_id: str) -> bool: ...  # noqa: D102
+
+    async def progress(self, record: JobRecord) -> WorkflowProgress | None: ...  # noqa: D102
+
+    async def members(  # noqa: D102
+        self, record: JobRecord, state: JobState | None, limit: int, after: str = ""
+    ) -> list[FoundJob]: ...
+
+
+ControlAction = Callable[[JobActions, JobRecord], Awaitable[T]]
+"""Something to do to a job, given the actions of its queue and its record."""
 
 
 class TaskOwner(Protocol):
@@ -36,14 +58,19 @@ class TaskOwner(Protocol):
     async def _job_record(self, job_id: str, queue: str) -> JobRecord:
         """Return what is stored about a job in one of the tasks' queues."""
 
+    async def _control_job(
+        self, job_id: str, queue: str | None, group: str | None, action: ControlAction[T]
+    ) -> T | None:
+        """Find a job as `job` does, and apply an action to it. Returns None if it is unknown."""
+
     def _await_job(self, find: Callable[..., Awaitable[T]], wait: float) -> Awaitable[T]:
         """Call `find(wait=wait)`. A test kit lets its clock run meanwhile."""
 
     def _block(self, call: Callable[[], Awaitable[T]]) -> T:
         """Await a call from sync code."""
 
-    def _result_of(self, job: Job[T], waited: float, earlier: Sequence[tuple[str, str]] = ()) -> T | None:
-        """Return as `result_of`. Under a test kit, its error is caused by that of the job or of an `earlier` step."""
+    def _result_of(self, job: Job[T], waited: float) -> T | None:
+        """Return as `result_of`. Under a test kit, its error is caused by that of the job or of an earlier step."""
 
     def _run_eagerly(self, request: EnqueueRequest) -> str | None:
         """Run jobs here and now. Returns as `JobClient.enqueue`, and raises what has made the first one fail."""

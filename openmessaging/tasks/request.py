@@ -13,7 +13,7 @@ from collections.abc import Container, Iterator
 import msgspec
 from msgspec.structs import replace
 
-from openmessaging.model.jobs.call import NEWEST_VERSION, Burst, GroupStep, Steps, TaskCall, TaskStep, id_prefix
+from openmessaging.model.jobs.call import DEBOUNCED_VERSION, Burst, GroupStep, Steps, TaskCall, TaskStep, id_prefix
 from openmessaging.model.jobs.records import unique_lock_key
 from openmessaging.runtime import clock
 from openmessaging.tasks.arguments.parameters import Parameters
@@ -130,4 +130,4 @@ def with_lock(step: TaskStep, request: EnqueueRequest, now_ms: int) -> TaskStep:
     latest_due_ms = now_ms + round(request.max_wait * 1000)
     burst = Burst(key=request.unique, run_key=_digest(request.unique), until_ms=latest_due_ms)
     lock = unique_lock_key(burst.run_key, step.id)
-    return replace(step, call=replace(step.call, notes=[lock], burst=burst, version=NEWEST_VERSION))
+    return replace(step, call=replace(step.call, notes=[lock], burst=burst, version=DEBOUNCED_VERSION))

@@ -11,19 +11,30 @@ from openmessaging.model.jobs.call import GroupStep, Steps
 from openmessaging.tasks.definition import TaskRegistry
 
 
+def leaves_queue(steps: Steps, queue: str, full_name: Callable[[str], str]) -> bool:
+    """Return whether any of the steps of a job in `queue` is in another queue."""
+    return _foreign_queue(steps, queue, full_name) is not None
+
+
 def forbidden_step(tasks: TaskRegistry, steps: Steps, queue: str, full_name: Callable[[str], str] = str) -> str | None:
     """Return why a job in `queue` must not carry these steps, or None if it may.
 
     A worker sends steps with its own rights. Of their sender, it knows only that they may send to `queue`.
     """
-    if not tasks.restricted:
+    target = _foreign_queue(steps, queue, full_name) if tasks.restricted else None
+    if target is None:
         return None
 
+    return f"a step leads from the queue {queue} to {target}, which restrict_tasks forbids"
+
+
+def _foreign_queue(steps: Steps, queue: str, full_name: Callable[[str], str]) -> str | None:
     for target in _queues_of(steps):
-        with suppress(OMSRuntimeException):  # An invalid name is forbidden too.
+        with suppress(OMSRuntimeException):  # An invalid name is foreign too.
             if full_name(target) == queue:
                 continue
-        return f"a step leads from the queue {queue} to {target}, which restrict_tasks forbids"
+        return target
+
     return None
 
 

@@ -3,20 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple, ParamSpec, Protocol, TypeAlias, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, ParamSpec, Protocol, TypeAlias, TypeVar, overload
 
+import msgspec
 from msgspec.structs import replace
 
 from openmessaging.model.arguments.conversion import shown
 from openmessaging.model.arguments.other_words import explains_attributes
 from openmessaging.model.errors import bad_argument
-from openmessaging.model.jobs.call import GroupStep, Steps, TaskCall, TaskStep
+from openmessaging.model.jobs.call import GroupStep, OutcomesStep, Steps, TaskCall, TaskStep
+from openmessaging.model.jobs.types import JobState
 from openmessaging.tasks.handle import JobHandle, new_handle
-from openmessaging.tasks.membership import mark_members
 from openmessaging.tasks.request import EnqueueRequest, debounced_request, new_id, task_step, unique_digest, with_key
 from openmessaging.tasks.restriction import forbidden_step
 from openmessaging.tasks.submission import Submission
-from openmessaging.tasks.workflow import jobs_in
+from openmessaging.tasks.workflows.outcome import Outcome
+from openmessaging.tasks.workflows.record import jobs_in, with_record
 
 if TYPE_CHECKING:
     from openmessaging.tasks.task import Task
@@ -58,8 +60,35 @@ class Invocation(NamedTuple):
         return replace(step, takes_result=self.takes_result, on_failure=self.on_failure)
 
 
-_Part: TypeAlias = "Invocation | list[Step[Any]]"
-"""One link of a chain: the call of a task, or the members of a group."""
+class _Group(NamedTuple):
+    """Steps that run in parallel."""
+
+    members: list[Step[Any]]
+    despite_failures: bool
+
+    def to_step(self, queue: str) -> GroupStep:
+        """Return the step that begins new jobs for the members."""
+        kind = OutcomesStep if self.despite_failures else GroupStep
+        return kind(new_id(queue), queue, [member._steps(queue) for member in self.members])
+
+    def typed(self, results: list[Any]) -> list[Any]:
+        """Convert the group's stored result to the return types of its members."""
+        pairs = zip(self.members, results, strict=True)
+        if not self.despite_failures:
+            return [member._typed()(result) for member, result in pairs]
+
+        outcomes = []
+        for member, stored in pairs:
+            outcome = msgspec.convert(stored, Outcome[Any])
+            if outcome.state is JobState.DONE:
+                outcome = replace(outcome, result=member._typed()(stored["result"]))
+            outcomes.append(outcome)
+
+        return outcomes
+
+
+_Part: TypeAlias = Invocation | _Group
+"""One link of a chain."""
 
 
 @explains_attributes("step")
@@ -126,7 +155,8 @@ class Step(Generic[R_co]):
         """Enqueue all steps, and block until they are stored.
 
         Returns:
-            The handle of the last step. Its `cancel` cancels all steps.
+            The handle of the last step, which stands for the whole workflow. Any process can get it again by its id, to
+            watch, cancel or retry all steps.
 
         Raises:
             OMSRuntimeException: The tasks belong to different apps, or one of them cannot be part of a chain or a group
@@ -164,15 +194,14 @@ class Step(Generic[R_co]):
         unique = unique_digest(first.name, first._parameters, options[0].unique, calls[0].arguments)
         chosen_ids = frozenset(each.job_id for each in options if each.job_id)
         if earlier:
-            steps = mark_members(steps, last, chosen_ids)
-            *earlier, last = jobs_in(steps)
+            steps = with_record(steps, chosen_ids)
 
         request = EnqueueRequest(steps, chosen_ids, unique)
         if options[0].debounce is not None and isinstance(last, TaskStep):
             request = debounced_request(last, first._parameters, options[0].debounce)
 
         typed = self._typed() if options[0].keep_results else None
-        handle = new_handle(first._owner, last.id, last.queue, typed, [(job.id, job.queue) for job in earlier])
+        handle = new_handle(first._owner, last.id, last.queue, typed)
         return Submission(first._owner, request, handle, options)
 
     @property
@@ -193,7 +222,7 @@ class Step(Generic[R_co]):
             if isinstance(part, Invocation):
                 yield part
             else:
-                for member in part:
+                for member in part.members:
                     yield from member._invocations()
 
     def _steps(self, queue: str) -> Steps:
@@ -202,17 +231,25 @@ class Step(Generic[R_co]):
             if isinstance(part, Invocation):
                 steps.append(part.to_step())
             else:
-                steps.append(GroupStep(new_id(queue), queue, [each._steps(queue) for each in part]))
+                steps.append(part.to_step(queue))
         return steps
 
     def _typed(self) -> Callable[[Any], Any]:
-        last = next(each for each in reversed(self._parts) if isinstance(each, list) or not each.on_failure)
+        last = next(each for each in reversed(self._parts) if isinstance(each, _Group) or not each.on_failure)
         if isinstance(last, Invocation):
             return last.task._parameters.result
-        return lambda results: [member._typed()(each) for member, each in zip(last, results, strict=True)]
+        return last.typed
 
 
-def group(steps: Iterable[Step[T]]) -> Step[list[T]]:
+@overload
+def group(steps: Iterable[Step[T]], *, despite_failures: Literal[False] = False) -> Step[list[T]]: ...
+
+
+@overload
+def group(steps: Iterable[Step[T]], *, despite_failures: Literal[True]) -> Step[list[Outcome[T]]]: ...
+
+
+def group(steps: Iterable[Step[T]], *, despite_failures: bool = False) -> Step[list[Any]]:
     """Combine steps into one that runs them in parallel.
 
     ```python
@@ -220,10 +257,13 @@ def group(steps: Iterable[Step[T]]) -> Step[list[T]]:
     counts.then(report).enqueue()  # report([<first count>, <second count>, …])
     ```
 
-    The group ends when all its members have ended. It fails if one of them has failed.
+    The group ends when all its members have ended. It fails if one of them has failed, and goes on once the
+    failed ones have been retried and are done.
 
     Args:
         steps: The members. Each is the call of a task, a chain or another group.
+        despite_failures: With True, the group is done however its members end, so the next step runs in any case. Its
+            result is then a list with an `Outcome` for each member. Default: False.
 
     Returns:
         A step whose result is the list of the members' results, in the given order.
@@ -235,7 +275,7 @@ def group(steps: Iterable[Step[T]]) -> Step[list[T]]:
     for each in members:
         if not isinstance(each, Step):
             raise TypeError(f"group() takes steps, not {shown(each)}. Write group(task.step(x) for x in …)")
-    return new_step(members)
+    return new_step(_Group(members, bool(despite_failures)))
 
 
 def new_step(*pieces: _Part | Step[Any]) -> Step[Any]:

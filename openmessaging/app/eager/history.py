@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections import OrderedDict
+from collections.abc import Sequence
 from dataclasses import dataclass
 
 import msgspec
@@ -28,11 +29,19 @@ class EagerJob:
     queue: JobQueue
     record: JobRecord
     unique: str = ""
+    workflow: Sequence[str] = ()
+    """The ids of all jobs in its chain or group, if it has one."""
     is_cancelled: bool = False
     context: ListenerContext | None = None
     """That of its running attempt."""
     size: int = 0
     """The bytes of its record, once it has ended."""
+
+    def cancel(self) -> None:
+        """Keep the job from beginning, and stop its running attempt."""
+        self.is_cancelled = True
+        if context := self.context:
+            context.cancel()
 
 
 class JobHistory:
@@ -91,14 +100,16 @@ class JobHistory:
         return job.queue, job.record
 
     def cancel(self, job_id: str) -> bool:
-        """Ask a job to stop, or not to begin. Returns False if it is done, failed or unknown."""
+        """Ask a job or a whole workflow to stop, or not to begin. Returns False if it is done, failed or unknown."""
         job = self.get(job_id)
         if job is None or job.record.state in (JobState.DONE, JobState.FAILED):
             return False
 
-        job.is_cancelled = True
-        if context := job.context:
-            context.cancel()
+        is_whole_workflow = bool(job.workflow) and job.workflow[-1] == job_id
+        for each in map(self.get, job.workflow if is_whole_workflow else [job_id]):
+            if each is not None:
+                each.cancel()
+
         return True
 
     def _holder_of(self, unique: str) -> str | None:

@@ -27,7 +27,7 @@ from openmessaging.tasks.direct import LocalLink
 from openmessaging.tasks.request import EnqueueRequest
 from openmessaging.tasks.store.changes import Changes, CompletedGroup, GroupEntry, GroupPlan, NewJob, StepOutcome
 from openmessaging.tasks.worker.policy import failed_outcome
-from openmessaging.tasks.workflow import jobs_in
+from openmessaging.tasks.workflows.record import jobs_in
 
 MAX_NESTING = 25
 """How deep jobs may enqueue each other, which leaves their own code room below Python's recursion limit."""
@@ -95,6 +95,12 @@ class EagerRun:
         for step in jobs_in(self._request.steps):
             task = step.task if isinstance(step, TaskStep) else GROUP
             jobs.append(self._new_job(step.queue, step.id, task))
+            jobs[-1].record.call = msgspec.json.encode(step.call)
+
+        if len(jobs) > 1:
+            ids = [job.record.id for job in jobs]
+            for job in jobs:
+                job.workflow = ids
 
         is_debounced = bool(self._request.max_wait)
         if not is_debounced:

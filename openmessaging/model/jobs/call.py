@@ -27,8 +27,14 @@ JOIN = "oms.join"
 """The task of a message that is no job, but asks a worker whether a group is complete."""
 DEFAULT_QUEUE = "tasks"
 """The queue of a task that declares none."""
-NEWEST_VERSION = 2
-"""The format of a debounced call, which earlier workers would run with its oldest arguments. Others have format 1."""
+DEBOUNCED_VERSION = 2
+"""The format of a debounced call, which earlier workers would run with its oldest arguments. Most have format 1."""
+
+OUTCOMES_VERSION = 3
+"""The format of the calls in a workflow with an `OutcomesStep`, which earlier workers cannot read."""
+
+NEWEST_VERSION = OUTCOMES_VERSION
+
 MAX_AFTER = 20
 """A pending group names only this many of its members, so that its note stays small."""
 SecretPaths = list[list[str | int]]
@@ -68,6 +74,34 @@ class JobAddress(msgspec.Struct, frozen=True):
     """The queue's full name."""
 
 
+class WorkflowPlace(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What a job knows of its workflow. Jobs are numbered from 0, and a group comes after its members."""
+
+    key: str
+    """The random name of the workflow's record."""
+    size: int
+    """The number of the workflow's jobs, including its groups but not its failure handlers."""
+    calls: int
+    """How many of them call a task."""
+    queues: list[str]
+    expires: bool = False
+    """Whether one of them has a ttl."""
+    number: int = 0
+    first: int = 0
+    """For a group, the number of the first job in it. Otherwise the job's own."""
+    last: int = 0
+    """The number of the last job in this job's chain."""
+    members: int = 0
+    """For a group, the number of its members."""
+    tasks: list[str] = []
+    """For the last job, the names of all tasks in the workflow."""
+
+    @property
+    def is_last(self) -> bool:
+        """Whether this is the job whose id stands for the whole workflow."""
+        return self.number == self.size - 1
+
+
 class TaskCall(msgspec.Struct, frozen=True, omit_defaults=True):
     """The body of a task's message. Each argument is written by `values.write`."""
 
@@ -83,7 +117,7 @@ class TaskCall(msgspec.Struct, frozen=True, omit_defaults=True):
     """Seconds from `due_ms`, or else from the message's birth, after which no attempt begins."""
     notes: list[str] = []
     """The keys of the notes to delete when the job ends."""
-    then: list[TaskStep | GroupStep | JoinStep] = []
+    then: list[TaskStep | GroupStep | OutcomesStep | JoinStep] = []
     version: int = 1
     """Of the format. A worker leaves a call of a later one to another."""
     routing: Routing = Routing.CHOSEN
@@ -99,7 +133,9 @@ class TaskCall(msgspec.Struct, frozen=True, omit_defaults=True):
     burst: Burst | None = None
     """Set if the job is debounced."""
     part_of: str = ""
-    """The id of the job's chain or group. `Task.handle` uses it to find the chains that a task is part of."""
+    """The id of the job's workflow, which is that of its last job."""
+    workflow: WorkflowPlace | None = None
+    """None for a lone job, and in a workflow that a release before 0.6.0 has begun."""
     is_handler: bool = False
     """Whether the job is a failure handler. Like any step, it is sent again after a crash, so its start is checked."""
 
@@ -119,13 +155,19 @@ class TaskStep(msgspec.Struct, frozen=True, omit_defaults=True, tag="run", tag_f
     """Whether it is taken only after an earlier step has failed."""
 
 
-class GroupStep(msgspec.Struct, frozen=True, tag="group", tag_field="step"):
+class GroupStep(msgspec.Struct, frozen=True, omit_defaults=True, tag="group", tag_field="step"):
     """The step that begins several lists of steps at once. Its result is the list of their results."""
 
     id: str
     queue: str
     """Where its state and notes are kept."""
-    members: list[list[TaskStep | GroupStep | JoinStep]]
+    members: list[list[TaskStep | GroupStep | OutcomesStep | JoinStep]]
+    call: TaskCall = TaskCall()
+    """The group's place in its workflow, and the keys of its notes. It has no arguments."""
+
+
+class OutcomesStep(GroupStep, frozen=True, tag="outcomes"):
+    """A group that is done however its members end. Its result is the list of their outcomes."""
 
 
 class JoinStep(msgspec.Struct, frozen=True, omit_defaults=True, tag="join", tag_field="step"):
@@ -135,9 +177,11 @@ class JoinStep(msgspec.Struct, frozen=True, omit_defaults=True, tag="join", tag_
     queue: str
     index: int
     priority: int | None = None
+    is_repair: bool = False
+    """Whether the member has failed before, and was retried by hand."""
 
 
-Steps = list[TaskStep | GroupStep | JoinStep]
+Steps = list[TaskStep | GroupStep | OutcomesStep | JoinStep]
 read_call = msgspec.json.Decoder(TaskCall).decode
 
 

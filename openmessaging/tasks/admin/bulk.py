@@ -136,8 +136,8 @@ async def _change(catalog: Catalog, action: Action, job_id: str, queue: JobQueue
     if queue.group is None:  # No worker has run yet, so the group has to be prepared.
         return await catalog.cancel(job_id, queue.name, group)
 
-    store = await catalog.store()
-    return await store.cancel(queue, job_id)
+    control = await catalog.client.control(queue)
+    return await control.cancel(job_id, with_workflow=False)
 
 
 async def _retry(catalog: Catalog, job_id: str, queue: JobQueue) -> bool:

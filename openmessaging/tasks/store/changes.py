@@ -24,9 +24,19 @@ class GroupPlan(msgspec.Struct, frozen=True, omit_defaults=True):
     """A group of steps that has begun: the number of its members, and the steps that follow it."""
 
     members: int
-    then: Steps
+    then: Steps | None
+    """None for an `OutcomesStep`. Workers before 0.6.0 cannot read such a plan, and so leave it to newer ones."""
     has_peers: bool = False
     """Whether the other consumer groups of its queue have begun it too, and so take the following steps themselves."""
+    then_with_outcomes: Steps = []
+    """The steps that follow an `OutcomesStep`."""
+    call: TaskCall = TaskCall()
+    """See `GroupStep.call`."""
+
+    @property
+    def later_steps(self) -> Steps:
+        """The steps that follow the group, whichever kind it is."""
+        return self.then_with_outcomes if self.then is None else self.then
 
 
 class NewJob(msgspec.Struct, frozen=True):

@@ -107,7 +107,7 @@ class Finisher:
 
         if changes is None:
             changes = changes_after(self._services, job, outcome, has_called_task=self.has_called_task)
-        changes = await self._services.peers.address(changes)
+        changes = await self._services.control.peers.address(changes)
         if not self.has_called_task:
             outcome = replace(outcome, skipped=True)
 

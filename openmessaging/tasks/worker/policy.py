@@ -35,7 +35,7 @@ from openmessaging.runtime.sending import is_pending
 from openmessaging.tasks.definition import TaskDefinition
 from openmessaging.tasks.store.interface import LEASE_SECONDS
 from openmessaging.tasks.worker.claimed import ClaimedJob
-from openmessaging.tasks.workflow import is_failure_handler
+from openmessaging.tasks.workflows.record import is_failure_handler
 
 UNKNOWN_SECONDS = 86_400.0
 """How long a job waits for a worker that can run it, before it becomes a dead letter."""

@@ -17,10 +17,10 @@ from openmessaging.tasks.worker.held import HeldDeliveries
 from openmessaging.tasks.worker.log import JobLog
 from openmessaging.tasks.worker.metrics import JobMetrics
 from openmessaging.tasks.worker.outages import Outages
-from openmessaging.tasks.worker.peers import Peers
 from openmessaging.tasks.worker.slots import AttemptSlots
 from openmessaging.tasks.worker.successors import Successors
-from openmessaging.tasks.workflow import Workflow
+from openmessaging.tasks.workflows.control import JobControl
+from openmessaging.tasks.workflows.rules import Workflow
 
 if TYPE_CHECKING:
     from openmessaging.tasks.store.emulated.runs import Runs
@@ -46,7 +46,7 @@ class WorkerServices:
     """Whether the store can hold a job back without counting its delivery, which no emulated one can."""
     held: HeldDeliveries
     slots: AttemptSlots
-    peers: Peers
+    control: JobControl
     successors: Successors
     log: JobLog
     metrics: JobMetrics

@@ -6,12 +6,9 @@ another queue.
 
 from __future__ import annotations
 
-import logging
-from contextlib import suppress
-
 from msgspec.structs import replace
 
-from openmessaging.model.errors import OMSMessageFormatException, OMSRuntimeException, OMSUnsupportException
+from openmessaging.model.errors import OMSUnsupportException
 from openmessaging.model.jobs.call import (
     JOIN,
     NEWEST_VERSION,
@@ -28,15 +25,13 @@ from openmessaging.runtime.clock import now_ms
 from openmessaging.runtime.listener import Refusal, reason_of
 from openmessaging.tasks.definition import TaskDefinition
 from openmessaging.tasks.request import with_key
-from openmessaging.tasks.restriction import forbidden_step
-from openmessaging.tasks.store.changes import Changes, CompletedGroup, NewJob
+from openmessaging.tasks.store.changes import Changes, NewJob
 from openmessaging.tasks.worker import policy
 from openmessaging.tasks.worker.bursts import end_burst, seconds_until_due, take_newest_call
 from openmessaging.tasks.worker.claimed import ClaimedJob
 from openmessaging.tasks.worker.finisher import Finisher
+from openmessaging.tasks.worker.joining import Joining
 from openmessaging.tasks.worker.services import WorkerServices
-
-logger = logging.getLogger("openmessaging.app")
 
 
 class Triage:
@@ -64,7 +59,7 @@ class Triage:
             await self._leave_to_celery(job)
             return None
         if job.task == JOIN:
-            await self._join(job)
+            await Joining(self._services, self._finisher, job).run()
             return None
 
         # The job is too old to run.
@@ -196,48 +191,7 @@ class Triage:
             call = replace(call, due_ms=due_ms_of(job.message, call))
 
         workflow = self._services.workflow()
-        workflow.revive(target.name, job.id, call)
+        workflow.restore(target.name, job.id, call)
         workflow.changes.jobs.append(NewJob(target.name, job.id, task.name, call, priority_of(job.message)))
         workflow.free(self._queue.name, call.notes)
         await self._finisher.finish(job, JobOutcome(JobState.FAILED, moved_to=target.name), workflow.changes)
-
-    async def _join(self, job: ClaimedJob) -> None:
-        """Handle the message that follows each member of a group: end the group if that member has completed it."""
-        group = await self._services.outages.retry(self._store.completed_group, self._queue, job.call.notes[0])
-        if group is None or group.plan is None:
-            if group is not None and group.keys:
-                await self._report_if_forgotten(group.id)
-            await self._end_group(job, group)
-            return
-
-        full_name = self._services.client.full_name
-        reason = forbidden_step(self._services.tasks, group.plan.then, self._queue.name, full_name)
-        if reason:
-            without_next_steps = replace(group, plan=replace(group.plan, then=[]))
-            await self._end_group(job, without_next_steps, reason)
-            return
-
-        try:
-            await self._end_group(job, group)
-        except OMSMessageFormatException as failure:
-            reason = f"its results cannot be passed on: {failure.reason}. Store them elsewhere, and return their ids"
-            await self._end_group(job, group, reason)
-        except OMSRuntimeException as failure:
-            if not policy.is_refusal(failure):
-                raise
-            await self._end_group(job, group, f"the step after it was refused: {failure.reason}")
-
-    async def _report_if_forgotten(self, group_id: str) -> None:
-        """Log that a member has ended whose group is not stored, unless that is because the group has ended before."""
-        with suppress(OMSRuntimeException):
-            records = await self._store.get([self._queue], group_id)
-            if all(record.state is JobState.UNKNOWN for record in records.values()):
-                text = "a member of the group %s has ended, but the store has lost or forgotten that group. %s"
-                logger.warning(text, group_id, "Its later steps do not run, so enqueue them yourself if you need them")
-
-    async def _end_group(self, job: ClaimedJob, group: CompletedGroup | None, error: str = "") -> None:
-        """Acknowledge a join message, and store the end of its group with it if the group is complete."""
-        workflow = self._services.workflow()
-        if group is not None:
-            workflow.end_group(self._queue.name, group, error)
-        await self._finisher.finish(job, JobOutcome(JobState.DONE), workflow.changes)

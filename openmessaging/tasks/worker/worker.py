@@ -42,10 +42,10 @@ from openmessaging.tasks.worker.held import HeldDeliveries
 from openmessaging.tasks.worker.log import JobLog
 from openmessaging.tasks.worker.metrics import JobMetrics, TaskStats
 from openmessaging.tasks.worker.outages import Outages
-from openmessaging.tasks.worker.peers import Peers
 from openmessaging.tasks.worker.services import WorkerServices
 from openmessaging.tasks.worker.slots import AttemptSlots
 from openmessaging.tasks.worker.successors import Successors
+from openmessaging.tasks.worker.upkeep import Upkeep
 
 logger = logging.getLogger("openmessaging.app")
 
@@ -333,7 +333,7 @@ class Worker(Consumer):
             can_delay_uncounted=self._subscription.can_release_uncounted and not isinstance(store, EmulatedJobStore),
             held=HeldDeliveries(),
             slots=AttemptSlots(self._share, self._gathering, self._wake),
-            peers=Peers(self._access_point, store, self._queue),
+            control=await self._client.control(self._queue, self._tasks),
             successors=Successors(),
             log=JobLog(self._queue, intervals.log_summary),
             metrics=self._metrics,
@@ -345,12 +345,14 @@ class Worker(Consumer):
 
         self._renewals = Heartbeat(LEASE_SECONDS / 3, self._renew_leases, self._renew_leases_from_thread)
         self._main = supervise("job-claims", self._run)
+        self._upkeep = supervise("job-upkeep", Upkeep(self._services.control, intervals.upkeep).run)
         self._access_point.attach(self)
 
     async def _close(self) -> None:
         """Stop claiming, let the running jobs finish, and leave the queue."""
         self._access_point.detach(self)
         self._is_stopping = True
+        self._upkeep.cancel()
         self._executions.announce_shutdown()
         self._services.held.close()
         self._services.deadlocks.queues.pop(self._queue.name, None)

@@ -5,16 +5,17 @@ worker calls `Workflow.follow`, and stores the resulting `Changes` together with
 
 Each member of a group is followed by a `JoinStep`. That step stores the member's outcome, and sends a message that
 makes a worker check whether the group is complete. For exactly one member it is, and the worker then calls
-`Workflow.end_group`.
+`Workflow.end_group`. A group that fails keeps its entries, so that it can go on when its members are repaired.
 
-`TaskCall.notes` has the keys of the records to delete when a job ends: its unique lock and its pending job.
+`TaskCall.notes` has the keys of the notes to delete when a job ends: its unique lock, its pending job, and its entry in
+the workflow's record.
 """
 
 from __future__ import annotations
 
+import hashlib
 import os
-from collections.abc import Callable, Iterable, Iterator
-from typing import TypeGuard
+from collections.abc import Callable, Iterable
 
 import msgspec
 from msgspec.structs import replace
@@ -26,11 +27,13 @@ from openmessaging.model.jobs.call import (
     GroupStep,
     JobAddress,
     JoinStep,
+    OutcomesStep,
     Steps,
     TaskCall,
     TaskStep,
+    id_prefix,
 )
-from openmessaging.model.jobs.records import waiting_key
+from openmessaging.model.jobs.records import unique_lock_key, waiting_key
 from openmessaging.model.jobs.types import JobState
 from openmessaging.tasks.arguments import values
 from openmessaging.tasks.arguments.masking import limited
@@ -45,6 +48,17 @@ from openmessaging.tasks.store.changes import (
     PendingJob,
     StepOutcome,
 )
+from openmessaging.tasks.workflows.record import (
+    PREFIX,
+    Concern,
+    Tally,
+    Watch,
+    entry_of,
+    is_failure_handler,
+    jobs_in,
+    numbered_id,
+)
+from openmessaging.tasks.workflows.repairs import Repair, repair_key
 
 _BEGINNING = StepOutcome(JobState.DONE)
 """The outcome that a first step follows, since it has no predecessor."""
@@ -58,10 +72,28 @@ class Workflow:
         self._tasks = tasks
         self._full_name = full_name
         self._now_ms = now_ms
+        self._watches: set[tuple[str, str]] = set()
 
     def begin(self, steps: Steps) -> None:
         """Start the first of some new steps. The later ones become pending jobs, so they can be seen and cancelled."""
+        for job in jobs_in(steps):
+            self._add_to_record(job)
+
         self.follow(self._add_pending(steps, after=None), _BEGINNING)
+
+    def end_job(self, queue: str, job_id: str, call: TaskCall, outcome: StepOutcome, repairs: int = 0) -> None:
+        """Continue after a job's end, and delete its notes. `repairs` counts the times that it was retried by hand."""
+        steps = call.then
+        if repairs:
+            steps = _repeated(steps, seed=f"{job_id}\n{repairs}")
+
+        self.follow(steps, outcome)
+        self._close(queue, call, outcome.state)
+
+    def end_burst(self, queue: str, job_id: str, call: TaskCall) -> None:
+        """Free the lock that a debounced job still holds if it ends without running."""
+        if call.burst is not None:
+            self.free(queue, [unique_lock_key(call.burst.key, job_id)])
 
     def follow(self, steps: Steps, outcome: StepOutcome) -> None:
         """Continue with the steps that come after a step that has ended with `outcome`.
@@ -84,24 +116,91 @@ class Workflow:
                 self._enqueue(step, outcome, then=steps[index + 1 :])
                 return
 
-    def end_group(self, queue: str, group: CompletedGroup, error: str = "") -> None:
-        """End a group whose members have all ended. With an `error`, it fails whatever their outcomes are."""
-        if group.plan is not None:
-            outcome = _outcome_of(group, group.plan, error)
-            self.follow(group.plan.then, outcome)
-            self.changes.is_for_all = not group.plan.has_peers
-            self._end(queue, group.id, GROUP, outcome)
+    def end_group(self, queue: str, group: CompletedGroup, error: str = "", repair: str = "") -> None:
+        """End a group whose members have all ended. With an `error`, it fails whatever their outcomes are.
 
-        self.free(queue, group.keys)
+        `repair` is the key of the note that has settled the group, if its members were retried by hand.
+        """
+        if group.plan is None:
+            self.free(queue, group.keys)
+            return
 
-    def revive(self, queue: str, job_id: str, call: TaskCall) -> None:
-        """Restore the records that were deleted when a job failed: its unique lock, and its later pending steps."""
+        outcome = outcome_of(group, group.plan, error)
+        steps = group.plan.later_steps
+        if repair:
+            steps = _repeated(steps, seed=repair)
+
+        self.follow(steps, outcome)
+        self.changes.is_for_all = not group.plan.has_peers
+        self.end_without_running(queue, group.id, GROUP, group.plan.call, outcome)
+        if error or not can_be_repaired(group):
+            self.free(queue, group.keys)
+
+    def restore(self, queue: str, job_id: str, call: TaskCall) -> None:
+        """Store the notes of a job and of its later steps again, as when it moves to another queue."""
+        self._reopen(queue, call)
+        for job in jobs_in(call.then):
+            self._reopen(self._full_name(job.queue), job.call)
+
         self._add_pending(call.then, after=JobAddress(job_id, queue))
         self.changes.locks += [(queue, key) for key in call.notes if key.startswith("unique:")]
 
+    def revive(self, queue: str, job_id: str, call: TaskCall) -> None:
+        """Undo what has followed from the failure of a job, which is retried by hand. Its later steps wait again."""
+        self.restore(queue, job_id, call)
+
+        if (join := join_of(call.then)) is not None:
+            self.changes.marks.append((self._full_name(join.queue), repair_key(join.id, join.index, Repair.OPEN)))
+
+    def revive_group(self, queue: str, group_id: str, plan: GroupPlan) -> None:
+        """Have a failed group wait again, because one of its members is retried."""
+        self.changes.pending.append(PendingJob(queue, group_id, GROUP, plan.call))
+        self.revive(queue, group_id, replace(plan.call, then=plan.later_steps))
+
     def free(self, queue: str, keys: Iterable[str]) -> None:
-        """Delete unique locks, pending jobs or group entries, by their keys."""
+        """Delete notes by their keys."""
         self.changes.freed += [(queue, key) for key in keys]
+
+    # ---- the record --------------------------------------------------------------------------------------------------
+
+    def _add_to_record(self, job: TaskStep | GroupStep) -> None:
+        """List a new job as open, and note its id if that does not follow from its number."""
+        queue = self._full_name(job.queue)
+        entry = entry_of(job.call)
+        place = job.call.workflow
+        if entry is None or place is None:
+            return
+
+        self.changes.marks += [(queue, key) for key in job.call.notes if key.startswith(PREFIX)]
+
+        if not place.is_last and job.id != numbered_id(place.key, place.number, job.queue):
+            self.changes.marks.append((queue, entry.key(Tally.NAMED)))
+            self._watch(queue, Watch(place.key, Concern.NOTES, job.call.part_of))
+
+    def _close(self, queue: str, call: TaskCall, state: JobState) -> None:
+        """Delete the notes of a job that has ended, and list it in the record unless it is done."""
+        self.free(queue, call.notes)
+
+        entry = entry_of(call)
+        if entry is None or state is JobState.DONE:
+            return
+
+        self.changes.marks.append((queue, entry.key(Tally(state))))
+        self._watch(queue, Watch(entry.workflow, Concern.NOTES, call.part_of))
+
+    def _reopen(self, queue: str, call: TaskCall) -> None:
+        """List a job as open again."""
+        if (entry := entry_of(call)) is not None:
+            self.changes.marks += [(queue, key) for key in call.notes if key.startswith(PREFIX)]
+            self.free(queue, [entry.key(Tally.FAILED)])
+
+    def _watch(self, queue: str, watch: Watch) -> None:
+        mark = (queue, watch.key)
+        if mark not in self._watches:
+            self._watches.add(mark)
+            self.changes.marks.append(mark)
+
+    # ---- steps -------------------------------------------------------------------------------------------------------
 
     def _add_pending(self, steps: Steps, *, after: JobAddress | None) -> Steps:
         """Add a pending job for each step that waits for another. Returns the steps, each with the key of that job."""
@@ -112,13 +211,14 @@ class Workflow:
                 after = self._address_of(previous)
 
             if isinstance(step, GroupStep):
-                call = TaskCall(after=self._last_jobs_of(step))
+                call = replace(step.call, after=self._last_jobs_of(step))
                 self.changes.pending.append(PendingJob(self._full_name(step.queue), step.id, GROUP, call))
                 step = replace(step, members=[self._add_pending(member, after=after) for member in step.members])
             elif isinstance(step, TaskStep) and after is not None and not step.on_failure:
                 call = replace(step.call, due_ms=0, after=[after])
                 self.changes.pending.append(PendingJob(self._full_name(step.queue), step.id, step.task, call))
-                step = replace(step, call=replace(step.call, notes=[waiting_key(step.id)]))
+                notes = list(dict.fromkeys([waiting_key(step.id), *step.call.notes]))
+                step = replace(step, call=replace(step.call, notes=notes))
 
             marked.append(step)
         return marked
@@ -161,23 +261,28 @@ class Workflow:
         """End the jobs of a step without running them. They fail or are cancelled, like the step before them."""
         for job in jobs_in([step]):
             task = job.task if isinstance(job, TaskStep) else GROUP
-            self._end(self._full_name(job.queue), job.id, task, outcome)
+            self.end_without_running(self._full_name(job.queue), job.id, task, job.call, outcome)
 
-    def _end(self, queue: str, job_id: str, task: str, outcome: StepOutcome) -> None:
+    def end_without_running(self, queue: str, job_id: str, task: str, call: TaskCall, outcome: StepOutcome) -> None:
         """Record the outcome of a job that no worker runs: a group, or a skipped step."""
-        self.changes.ended.append(EndedJob(queue, job_id, task, outcome, self._tasks.keep_results or 0.0))
-        self.free(queue, [waiting_key(job_id)])
+        keep = self._tasks.keep_results or 0.0
+        self.changes.ended.append(EndedJob(queue, job_id, task, outcome, keep, replace(call, then=[])))
+
+        notes = list(dict.fromkeys([waiting_key(job_id), *call.notes]))
+        self._close(queue, replace(call, notes=notes), outcome.state)
 
     def _begin_group(self, group: GroupStep, then: Steps) -> None:
         """Start all members of a group, and store the plan that says what follows when they have ended."""
         queue = self._full_name(group.queue)
         if not group.members:
             outcome = StepOutcome(JobState.DONE, msgspec.Raw(b"[]"))
-            self._end(queue, group.id, GROUP, outcome)
+            self.end_without_running(queue, group.id, GROUP, group.call, outcome)
             self.follow(then, outcome)
             return
 
-        plan = GroupPlan(len(group.members), then)
+        plan = GroupPlan(len(group.members), then, call=group.call)
+        if isinstance(group, OutcomesStep):
+            plan = replace(plan, then=None, then_with_outcomes=then)
         self.changes.group_entries.append(GroupEntry(queue, f"group:{group.id}/plan", plan))
 
         for index, member in enumerate(group.members):
@@ -192,15 +297,59 @@ class Workflow:
         key = f"group:{join.id}/{join.index}.{os.urandom(8).hex()}"
 
         self.changes.group_entries.append(GroupEntry(queue, key, outcome))
-        self.changes.jobs.append(NewJob(queue, None, JOIN, TaskCall(notes=[key]), join.priority))
+
+        notes = [key]
+        if join.is_repair or outcome.state is JobState.FAILED:
+            repair = Repair.DONE if outcome.state is JobState.DONE else Repair.FAILED
+            notes.append(repair_key(join.id, join.index, repair))
+            self.changes.marks.append((queue, notes[-1]))
+
+        self.changes.jobs.append(NewJob(queue, None, JOIN, TaskCall(notes=notes), join.priority))
 
 
-def _outcome_of(group: CompletedGroup, plan: GroupPlan, error: str) -> StepOutcome:
+def can_be_repaired(group: CompletedGroup) -> bool:
+    """Return whether a group fails because of members that may be retried. Without a record, nothing could clean up."""
+    plan = group.plan
+    if plan is None or plan.then is None or plan.call.workflow is None or group.is_cancelled:
+        return False
+
+    return any(outcome.state is JobState.FAILED for outcome in group.outcomes)
+
+
+def join_of(steps: Steps) -> JoinStep | None:
+    """Return the step that ends a chain, if that chain is the member of a group."""
+    return next((step for step in steps if isinstance(step, JoinStep)), None)
+
+
+def _repeated(steps: Steps, seed: str) -> Steps:
+    """Return the steps after a job that was retried by hand.
+
+    Its failure handlers get new ids. They have run after its first failure, and an id that has ended does not run again.
+    """
+    renewed: Steps = []
+    for step in steps:
+        if is_failure_handler(step):
+            digest = hashlib.sha256(f"{seed}\n{step.id}".encode()).hexdigest()
+            renewed.append(replace(step, id=id_prefix(step.queue) + digest[:24]))
+        elif isinstance(step, GroupStep):
+            renewed.append(replace(step, members=[_repeated(member, seed) for member in step.members]))
+        elif isinstance(step, JoinStep):
+            renewed.append(replace(step, is_repair=True))
+        else:
+            renewed.append(step)
+
+    return renewed
+
+
+def outcome_of(group: CompletedGroup, plan: GroupPlan, error: str = "") -> StepOutcome:
     """Return a group's outcome: that of its first failed or cancelled member, or else the list of all results."""
     if group.is_cancelled:
         return StepOutcome(JobState.CANCELLED, job_id=group.id)
     if error:
         return StepOutcome(JobState.FAILED, job_id=group.id, error=error)
+
+    if plan.then is None and len(group.outcomes) == plan.members:
+        return _list_of_outcomes(group.outcomes)
 
     for state in (JobState.FAILED, JobState.CANCELLED):
         for outcome in group.outcomes:
@@ -215,6 +364,19 @@ def _outcome_of(group: CompletedGroup, plan: GroupPlan, error: str) -> StepOutco
     return StepOutcome(JobState.DONE, msgspec.Raw(results), secrets=limited(secrets))
 
 
+def _list_of_outcomes(outcomes: list[StepOutcome]) -> StepOutcome:
+    """Return the result of an `OutcomesStep`, whose items have the fields of the public `Outcome`."""
+    items = []
+    secrets = []
+    for index, each in enumerate(outcomes):
+        items.append(
+            {"state": each.state, "result": each.result, "error": each.error or None, "job_id": each.job_id or None}
+        )
+        secrets += [[index, "result", *path] for path in each.secrets]
+
+    return StepOutcome(JobState.DONE, msgspec.Raw(msgspec.json.encode(items)), secrets=limited(secrets))
+
+
 def _with_outcome(call: TaskCall, previous: StepOutcome) -> TaskCall:
     """Put the previous step's result before a call's arguments, or its id and error if it has failed."""
     leading = [previous.result]
@@ -225,19 +387,3 @@ def _with_outcome(call: TaskCall, previous: StepOutcome) -> TaskCall:
     if previous.secrets:
         secret_args[0] = previous.secrets
     return replace(call, args=[*leading, *call.args], secret_args=secret_args)
-
-
-def is_failure_handler(step: object) -> TypeGuard[TaskStep]:
-    """Return whether a step runs only after a failure."""
-    return isinstance(step, TaskStep) and step.on_failure
-
-
-def jobs_in(steps: Steps) -> Iterator[TaskStep | GroupStep]:
-    """Yield the jobs that run if no step fails. The result of the last one is the result of the steps."""
-    for step in steps:
-        if isinstance(step, GroupStep):
-            for member in step.members:
-                yield from jobs_in(member)
-            yield step
-        elif isinstance(step, TaskStep) and not step.on_failure:
-            yield step

@@ -1,0 +1,178 @@
+"""`JobAccess`: reads the jobs and workflow records of one consumer group, in any of its queues."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Sequence
+from typing import NamedTuple
+
+from openmessaging.model.errors import OMSDestinationException
+from openmessaging.model.jobs.call import GROUP, TaskCall, WorkflowPlace, read_call_or_empty
+from openmessaging.model.jobs.operations import LARGEST_PAGE, JobConditions
+from openmessaging.model.jobs.types import JobRecord, JobState
+from openmessaging.runtime.clock import now_ms
+from openmessaging.tasks.definition import TaskRegistry
+from openmessaging.tasks.store.changes import Changes
+from openmessaging.tasks.store.interface import JobQueue, JobStore
+from openmessaging.tasks.workflows.record import Entry, Tally, numbered_id, parse_entry, subject_of_tally
+from openmessaging.tasks.workflows.repairs import RepairLogs, log_subject
+from openmessaging.tasks.workflows.rules import Workflow
+
+LOOKUPS_AT_ONCE = 25
+"""How many jobs are read or changed concurrently, so that they share round trips and syncs."""
+
+_PAST_ALL_NOTES = 2**53
+
+
+class FoundJob(NamedTuple):
+    """A job's record, with its queue and its decoded call."""
+
+    queue: JobQueue
+    record: JobRecord
+    call: TaskCall
+
+    @classmethod
+    def of(cls, queue: JobQueue, record: JobRecord) -> FoundJob:
+        """Decode the call of a record."""
+        return cls(queue, record, read_call_or_empty(record.call))
+
+    @property
+    def is_pending(self) -> bool:
+        """Whether the job has no message, because it is a group or a step that waits for an earlier one."""
+        return self.record.task == GROUP or bool(self.call.after)
+
+
+class JobAccess:
+    """The jobs of one consumer group.
+
+    Args:
+        store: The job store.
+        home: Any queue of the group. The other queues are taken to have the same group and retention.
+        tasks: The app's tasks, which say how long jobs are kept.
+        full_name: Adds the namespace to the name of a step's queue.
+        is_indexed: Whether the store knows which jobs have a message. The emulation does not.
+    """
+
+    def __init__(
+        self, store: JobStore, home: JobQueue, tasks: TaskRegistry, full_name: Callable[[str], str], *, is_indexed: bool
+    ) -> None:
+        self.store = store
+        self.home = home
+        self.tasks = tasks
+        self.full_name = full_name
+        self.is_indexed = is_indexed
+        self.repair_logs = RepairLogs(store)
+        self.reviving = asyncio.Lock()
+        """Lets one of the members that are retried together read their group's plan."""
+
+    def queue(self, name: str) -> JobQueue:
+        """Return the queue that a step names."""
+        return self.home.sibling(self.full_name(name))
+
+    def queues_of(self, place: WorkflowPlace) -> list[JobQueue]:
+        """Return the queues of a workflow."""
+        return [self.queue(name) for name in place.queues]
+
+    def workflow(self) -> Workflow:
+        """Return a `Workflow` that has no changes yet."""
+        return Workflow(self.tasks, self.full_name, now_ms())
+
+    async def store_changes(self, queue: JobQueue, changes: Changes) -> None:
+        """Store changes that depend on no condition."""
+        if changes:
+            await self.store.enqueue(queue, changes, JobConditions())
+
+    # ---- jobs --------------------------------------------------------------------------------------------------------
+
+    async def get(self, queue: JobQueue, job_id: str) -> FoundJob:
+        """Return a job, whose state is `unknown` if its queue does not have it."""
+        try:
+            found = await self.store.get([queue], job_id)
+        except OMSDestinationException:  # The queue was deleted.
+            found = {}
+
+        return FoundJob.of(queue, found.get(queue) or JobRecord(job_id, JobState.UNKNOWN))
+
+    async def get_many(self, jobs: Sequence[tuple[JobQueue, str]]) -> list[FoundJob]:
+        """Return several jobs, given as their queues and ids."""
+        found: list[FoundJob] = []
+        for start in range(0, len(jobs), LOOKUPS_AT_ONCE):
+            some = jobs[start : start + LOOKUPS_AT_ONCE]
+            found += await asyncio.gather(*(self.get(queue, job_id) for queue, job_id in some))
+
+        return found
+
+    async def find(self, queues: Sequence[JobQueue], job_id: str) -> FoundJob | None:
+        """Return a job from the first of some queues that has it."""
+        for queue in queues:
+            job = await self.get(queue, job_id)
+            if job.record.state is not JobState.UNKNOWN:
+                return job
+
+        return None
+
+    async def numbered_jobs(self, place: WorkflowPlace, first: int, last: int, last_id: str) -> AsyncIterator[FoundJob]:
+        """Yield a workflow's jobs with the numbers from `first` to `last`, leaving out those that are not kept."""
+        queues = self.queues_of(place)
+        chosen_ids = {place.size - 1: last_id}
+        for queue in queues:
+            async for entries in self.entries(queue, place.key, Tally.NAMED):
+                chosen_ids |= {entry.number: entry.job_id for entry in entries}
+
+        for start in range(first, last + 1, LOOKUPS_AT_ONCE):
+            candidates = [
+                (queue, chosen_ids.get(number) or numbered_id(place.key, number, queue.name))
+                for number in range(start, min(start + LOOKUPS_AT_ONCE, last + 1))
+                for queue in queues
+            ]
+            for job in await self.get_many(candidates):
+                if job.record.state is not JobState.UNKNOWN:
+                    yield job
+
+    # ---- notes -------------------------------------------------------------------------------------------------------
+
+    async def total(self, queue: JobQueue, subject: str) -> int:
+        """Count the notes of a subject."""
+        try:
+            return (await self.store.notes(queue, subject, _PAST_ALL_NOTES)).total
+        except OMSDestinationException:  # The queue was deleted.
+            return 0
+
+    async def keys(self, queue: JobQueue, subject: str) -> AsyncIterator[list[str]]:
+        """Yield the keys of a subject's notes in pages, the oldest first."""
+        after = -1
+        while True:
+            try:
+                page = await self.store.notes(queue, subject, after)
+            except OMSDestinationException:  # The queue was deleted.
+                return
+
+            if page.offsets:
+                after = max(page.offsets.values())
+                yield list(page.offsets)
+            if len(page.offsets) < LARGEST_PAGE:
+                return
+
+    async def entries(
+        self, queue: JobQueue, workflow: str, tally: Tally, *, groups: bool = False
+    ) -> AsyncIterator[list[Entry]]:
+        """Yield the jobs of a tally in pages, the oldest first."""
+        async for keys in self.keys(queue, subject_of_tally(workflow, tally, groups=groups)):
+            yield [entry for key in keys if (entry := parse_entry(key))]
+
+    async def all_entries(self, queue: JobQueue, workflow: str, tally: Tally) -> AsyncIterator[list[Entry]]:
+        """Yield the jobs of a tally in pages, and then its groups."""
+        for groups in (False, True):
+            async for entries in self.entries(queue, workflow, tally, groups=groups):
+                yield entries
+
+    async def count_open(self, queues: Sequence[JobQueue], workflow: str) -> int:
+        """Count the open jobs of a workflow in some queues, including its groups."""
+        subjects = [subject_of_tally(workflow, Tally.OPEN, groups=groups) for groups in (False, True)]
+        return sum(await asyncio.gather(*(self.total(queue, subject) for queue in queues for subject in subjects)))
+
+    async def delete_group(self, queue: JobQueue, group_id: str) -> None:
+        """Delete the plan, the entries and the repair log of a group, a page at a time."""
+        for subject in (f"group:{group_id}", log_subject(group_id)):
+            while keys := list((await self.store.notes(queue, subject)).offsets):
+                await self.store_changes(queue, Changes(freed=[(queue.name, key) for key in keys]))

@@ -1,0 +1,68 @@
+"""Reads from a workflow's record how far it has got, and which jobs it has."""
+
+from __future__ import annotations
+
+from openmessaging.model.jobs.call import GROUP, WorkflowPlace
+from openmessaging.model.jobs.records import subject_of
+from openmessaging.model.jobs.types import JobState
+from openmessaging.tasks.workflows.access import LOOKUPS_AT_ONCE, FoundJob, JobAccess
+from openmessaging.tasks.workflows.outcome import WorkflowProgress
+from openmessaging.tasks.workflows.record import Tally, stop_key, subject_of_tally
+
+
+async def progress_of(access: JobAccess, workflow_id: str, place: WorkflowPlace) -> WorkflowProgress:
+    """Count a workflow's jobs. The cost depends only on the number of its queues."""
+    counts = dict.fromkeys((Tally.OPEN, Tally.FAILED, Tally.CANCELLED), 0)
+    is_stopped = False
+    for queue in access.queues_of(place):
+        # The open jobs are counted first, so that one which fails meanwhile is never taken for done.
+        for tally in counts:
+            counts[tally] += await access.total(queue, subject_of_tally(place.key, tally))
+        is_stopped |= bool(await access.total(queue, subject_of(stop_key(place.key))))
+
+    failed = counts[Tally.FAILED]
+    cancelled = counts[Tally.CANCELLED]
+    unfinished = max(min(counts[Tally.OPEN], place.calls - failed - cancelled), 0)
+    done = max(place.calls - failed - cancelled - unfinished, 0)
+    if is_stopped:
+        return WorkflowProgress(workflow_id, place.calls, done, failed, cancelled + unfinished, 0)
+
+    return WorkflowProgress(workflow_id, place.calls, done, failed, cancelled, unfinished)
+
+
+async def members_of(
+    access: JobAccess, workflow_id: str, place: WorkflowPlace, state: JobState | None, limit: int, start: int = 0
+) -> list[FoundJob]:
+    """Return up to `limit` of a workflow's jobs in their order, from the number `start` on. Groups are left out."""
+    if state in (None, JobState.DONE):
+        return await _numbered_members(access, workflow_id, place, state, limit, start)
+
+    tallies = {JobState.FAILED: [Tally.FAILED], JobState.CANCELLED: [Tally.CANCELLED, Tally.OPEN]}
+    listed = set()
+    for queue in access.queues_of(place):
+        for tally in tallies.get(state, [Tally.OPEN]):
+            async for entries in access.entries(queue, place.key, tally):
+                listed |= {(entry.number, entry.job_id, queue.name) for entry in entries if entry.number >= start}
+
+    candidates = [(access.home.sibling(queue), job_id) for _, job_id, queue in sorted(listed)]
+    members: list[FoundJob] = []
+    for first in range(0, len(candidates), LOOKUPS_AT_ONCE):
+        jobs = await access.get_many(candidates[first : first + LOOKUPS_AT_ONCE])
+        members += [job for job in jobs if job.record.state is state]
+        if len(members) >= limit:
+            break
+
+    return members[:limit]
+
+
+async def _numbered_members(
+    access: JobAccess, workflow_id: str, place: WorkflowPlace, state: JobState | None, limit: int, start: int
+) -> list[FoundJob]:
+    members = []
+    async for job in access.numbered_jobs(place, start, place.size - 1, workflow_id):
+        if job.record.task != GROUP and state in (None, job.record.state):
+            members.append(job)
+        if len(members) >= limit:
+            break
+
+    return members

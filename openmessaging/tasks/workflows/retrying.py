@@ -1,0 +1,113 @@
+"""Retries failed jobs by hand, and has the steps that failed with them wait again."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+
+from msgspec.structs import replace
+
+from openmessaging.model.errors import OMSSecurityException
+from openmessaging.model.jobs.call import GROUP, JoinStep, TaskCall, WorkflowPlace
+from openmessaging.model.jobs.types import EXPIRED, JobRecord, JobState
+from openmessaging.tasks.restriction import forbidden_step
+from openmessaging.tasks.store.changes import StepOutcome
+from openmessaging.tasks.store.interface import JobQueue
+from openmessaging.tasks.workflows.access import LOOKUPS_AT_ONCE, FoundJob, JobAccess
+from openmessaging.tasks.workflows.record import Tally, is_failure_handler
+from openmessaging.tasks.workflows.rules import join_of
+
+
+async def retry_workflow(access: JobAccess, place: WorkflowPlace) -> int:
+    """Retry all failed jobs of a workflow, and return their number."""
+    # They are listed first, since a job that fails again would otherwise be met a second time.
+    failed = []
+    for queue in access.queues_of(place):
+        async for entries in access.entries(queue, place.key, Tally.FAILED):
+            failed += [(queue, entry.job_id) for entry in entries]
+
+    retried = 0
+    for start in range(0, len(failed), LOOKUPS_AT_ONCE):
+        jobs = await access.get_many(failed[start : start + LOOKUPS_AT_ONCE])
+        retried += sum(await asyncio.gather(*(retry_job(access, job) for job in jobs)))
+
+    return retried
+
+
+async def retry_job(access: JobAccess, job: FoundJob) -> bool:
+    """Send a failed job's dead letter back. Returns False if it has none, and raises as `JobStore.retry`."""
+    is_in_workflow = bool(job.call.then or job.call.part_of)
+    is_forbidden = forbidden_step(access.tasks, job.call.then, job.queue.name, access.full_name) is not None
+    if not is_in_workflow or is_forbidden or not _may_have_dead_letter(job.record):
+        return await access.store.retry(job.queue, job.record.id)
+
+    # The later steps wait again first, since the job may end at any moment once it is back in its queue.
+    with suppress(OMSSecurityException):  # The job's worker does it then.
+        without_locks = [key for key in job.call.notes if not key.startswith("unique:")]
+        await revive(access, job.queue, job.record.id, replace(job.call, notes=without_locks))
+
+    is_retried = False
+    try:
+        is_retried = await access.store.retry(job.queue, job.record.id)
+    finally:
+        if not is_retried:
+            await _fail_again(access, job)
+
+    return is_retried
+
+
+async def revive(access: JobAccess, queue: JobQueue, job_id: str, call: TaskCall) -> None:
+    """Undo what has followed from a job's failure, up to the outermost group that has failed because of it."""
+    workflow = access.workflow()
+    workflow.revive(queue.name, job_id, call)
+    await access.store_changes(queue, workflow.changes)
+
+    join = join_of(call.then)
+    async with access.reviving:
+        while join is not None:
+            join = await _revive_group(access, join)
+
+
+async def _revive_group(access: JobAccess, join: JoinStep) -> JoinStep | None:
+    """Have a member's group wait again if it has failed. Returns the step that joins it to a group of its own."""
+    queue = access.queue(join.queue)
+    log = await access.repair_logs.read(queue, join.id)
+    if log.completed_by is None:
+        return None
+
+    job = await access.get(queue, join.id)
+    if job.record.state not in (JobState.FAILED, JobState.UNKNOWN):
+        return None
+
+    group = await access.store.completed_group(queue, log.completed_by)
+    if group is None or group.plan is None:
+        return None
+
+    workflow = access.workflow()
+    workflow.revive_group(queue.name, join.id, group.plan)
+    await access.store_changes(queue, workflow.changes)
+    return join_of(group.plan.later_steps)
+
+
+async def _fail_again(access: JobAccess, job: FoundJob) -> None:
+    """End the later steps of a job once more, because it could not be retried after all."""
+    with suppress(OMSSecurityException):
+        current = await access.get(job.queue, job.record.id)
+        if current.record.state is not JobState.FAILED:  # Someone else has retried it.
+            return
+
+        call = replace(job.call, then=[step for step in job.call.then if not is_failure_handler(step)])
+        outcome = StepOutcome(JobState.FAILED, job_id=job.record.id, error=job.record.error or "")
+        workflow = access.workflow()
+        workflow.end_job(job.queue.name, job.record.id, call, outcome, repairs=1)
+        await access.store_changes(job.queue, workflow.changes)
+
+
+def _may_have_dead_letter(job: JobRecord) -> bool:
+    """Return whether a job has failed by itself. A group, a skipped step and an expired job leave no dead letter."""
+    if job.state is not JobState.FAILED or job.task == GROUP:
+        return False
+
+    error = job.error or ""
+    was_skipped = not job.attempt and error.startswith("the step ")
+    return not was_skipped and not error.startswith(EXPIRED)

@@ -1,0 +1,197 @@
+"""Looks after workflows for which no job will act any more: it cancels stranded steps, and deletes old records."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Sequence
+
+from openmessaging.model.jobs.call import GROUP, WorkflowPlace
+from openmessaging.model.jobs.operations import LARGEST_PAGE
+from openmessaging.model.jobs.types import ENDED, JobState
+from openmessaging.runtime.clock import now_ms
+from openmessaging.tasks.store.changes import Changes
+from openmessaging.tasks.store.interface import JobQueue
+from openmessaging.tasks.workflows.access import FoundJob, JobAccess
+from openmessaging.tasks.workflows.ending import Ending
+from openmessaging.tasks.workflows.record import Concern, Entry, Tally, Watch
+
+_YOUNG_MS = 60_000
+"""A worker leaves a workflow alone for so long, since its sender may store it in several steps."""
+
+
+class Review:
+    """Reviews workflows, on behalf of a worker or of someone who asks for a step."""
+
+    def __init__(self, access: JobAccess, ending: Ending) -> None:
+        self._access = access
+        self._ending = ending
+
+    async def follow_up(self, queue: JobQueue, watch: Watch) -> bool:
+        """Do what a watched workflow needs now. Returns False if it has ended, and is only kept for its time."""
+        last = await self._last_job(queue, watch)
+        queues = self._app_queues(queue)
+        if last is not None and last.call.workflow is not None:
+            queues = self._access.queues_of(last.call.workflow)
+
+        if watch.concern is Concern.STOPPED:
+            await self._ending.finish_stopping(queues, watch)
+            return True
+
+        has_ended = last is not None and last.record.state in ENDED
+        if watch.concern is Concern.NOTES and has_ended:
+            return False
+
+        if await self._access.count_open(queues, watch.workflow):
+            await self._review_open(queues, watch)
+        elif watch.concern is Concern.STEPS:
+            await self._access.store_changes(queue, Changes(freed=[(queue.name, watch.key)]))
+        elif last is None and not await self._has_failed_job(queues, watch):
+            await self._forget(queue, watch)
+
+        return True
+
+    def _app_queues(self, queue: JobQueue) -> list[JobQueue]:
+        return list(dict.fromkeys([queue, *map(self._access.queue, self._access.tasks.queues)]))
+
+    async def _last_job(self, queue: JobQueue, watch: Watch) -> FoundJob | None:
+        """Return the job whose id stands for a workflow, unless that is gone or another job has the id by now."""
+        if not watch.last_id:
+            return None
+
+        known_queue = self._access.tasks.queue_of(watch.last_id)
+        queues = self._app_queues(queue) if known_queue is None else [self._access.queue(known_queue)]
+        job = await self._access.find(queues, watch.last_id)
+        if job is None or (job.call.workflow is not None and job.call.workflow.key != watch.workflow):
+            return None
+
+        return job
+
+    async def _review_open(self, queues: Sequence[JobQueue], watch: Watch) -> None:
+        step = await self._stranded_step(queues, watch.workflow)
+        if step is None or step.call.workflow is None:
+            return
+
+        if now_ms() - step.record.enqueued_ms >= _YOUNG_MS:
+            await self._cancel_stranded(watch.last_id, step.call.workflow)
+
+    # ---- stranded steps ----------------------------------------------------------------------------------------------
+
+    async def cancel_if_stranded(self, workflow_id: str, place: WorkflowPlace) -> None:
+        """Cancel a workflow's pending steps if nothing is left that could start them, as after a purge."""
+        if await self._stranded_step(self._access.queues_of(place), place.key) is not None:
+            await self._cancel_stranded(workflow_id, place)
+
+    async def _stranded_step(self, queues: Sequence[JobQueue], workflow: str) -> FoundJob | None:
+        """Return one of a workflow's pending jobs, if none of its jobs is queued or running."""
+        if not self._access.is_indexed:
+            return None
+
+        open_before = await self._access.count_open(queues, workflow)
+        pending = None
+        async for entry, queue in self._open_entries(queues, workflow):
+            job = await self._access.get(queue, entry.job_id)
+            state = job.record.state
+            if state in (JobState.DONE, JobState.FAILED):
+                await self._ending.close_entry(entry, job)
+                return None
+
+            if state is not JobState.UNKNOWN:
+                if not job.is_pending or await self._awaits_join(job):
+                    return None
+                pending = job
+
+        # A job that has ended meanwhile may have started one that was seen as pending.
+        is_unchanged = await self._access.count_open(queues, workflow) == open_before
+        return pending if is_unchanged else None
+
+    async def _open_entries(self, queues: Sequence[JobQueue], workflow: str) -> AsyncIterator[tuple[Entry, JobQueue]]:
+        """Yield a workflow's open jobs. The first is nearly always one that has a message, if any has."""
+        oldest = []
+        for queue in queues:
+            async for entries in self._access.entries(queue, workflow, Tally.OPEN):
+                oldest += [(entry, queue) for entry in entries[:1]]
+                break
+
+        if oldest:
+            yield min(oldest, key=lambda each: each[0].number)
+
+        for queue in queues:
+            async for entries in self._access.all_entries(queue, workflow, Tally.OPEN):
+                for entry in entries:
+                    yield entry, queue
+
+    async def _awaits_join(self, job: FoundJob) -> bool:
+        """Return whether a job is a group whose members have all ended, so that a worker is about to end it."""
+        place = job.call.workflow
+        if job.record.task != GROUP:
+            return False
+        if place is None:
+            return True
+
+        entries = await self._access.total(job.queue, f"group:{job.record.id}") - 1  # One of them is the plan.
+        if entries < max(place.members, 1):
+            return False
+
+        log = await self._access.repair_logs.read(job.queue, job.record.id)
+        return not log.has_open_members
+
+    async def _cancel_stranded(self, workflow_id: str, place: WorkflowPlace) -> None:
+        await self._ending.stop_workflow(workflow_id, place)
+        await self._list_purged_jobs(workflow_id, place)
+
+    async def _list_purged_jobs(self, workflow_id: str, place: WorkflowPlace) -> None:
+        """List the jobs that are gone as cancelled. A purge has taken their notes too, so they would count as done."""
+        queues = self._access.queues_of(place)
+        survivor = next(iter([queue for queue in queues if await self._access.count_open([queue], place.key)]), None)
+        if survivor is None:
+            return
+
+        numbers = set(range(place.size))
+        calls = 0
+        async for job in self._access.numbered_jobs(place, 0, place.size - 1, workflow_id):
+            calls += job.record.task != GROUP
+            if job.call.workflow is not None:
+                numbers.discard(job.call.workflow.number)
+
+        listed = 0
+        for queue in queues:
+            async for entries in self._access.entries(queue, place.key, Tally.CANCELLED):
+                gone = {entry.number for entry in entries} & numbers
+                numbers -= gone
+                listed += len(gone)
+
+        missing = sorted(numbers)[: max(place.calls - calls - listed, 0)]
+        for start in range(0, len(missing), LARGEST_PAGE):
+            entries = [Entry(place.key, number, "", is_group=False) for number in missing[start : start + LARGEST_PAGE]]
+            marks = [(survivor.name, entry.key(Tally.CANCELLED)) for entry in entries]
+            await self._access.store_changes(survivor, Changes(marks=marks))
+
+    # ---- forgetting --------------------------------------------------------------------------------------------------
+
+    async def _has_failed_job(self, queues: Sequence[JobQueue], watch: Watch) -> bool:
+        """Return whether a failed job of a workflow is still known, and so may be retried."""
+        for queue in queues:
+            async for entries in self._access.entries(queue, watch.workflow, Tally.FAILED):
+                forgotten = []
+                for entry in entries:
+                    if (await self._access.get(queue, entry.job_id)).record.state is not JobState.UNKNOWN:
+                        break
+                    forgotten.append((queue.name, entry.key(Tally.FAILED)))
+
+                await self._access.store_changes(queue, Changes(freed=forgotten))  # The next review begins after them.
+                if len(forgotten) < len(entries):
+                    return True
+
+        return False
+
+    async def _forget(self, queue: JobQueue, watch: Watch) -> None:
+        """Delete all that a queue has of a workflow's record."""
+        for tally in (Tally.FAILED, Tally.CANCELLED, Tally.NAMED):
+            async for entries in self._access.all_entries(queue, watch.workflow, tally):
+                for entry in entries:
+                    if entry.is_group:
+                        await self._access.delete_group(queue, entry.job_id)
+
+                freed = [(queue.name, entry.key(tally)) for entry in entries]
+                await self._access.store_changes(queue, Changes(freed=freed))
+
+        await self._access.store_changes(queue, Changes(freed=[(queue.name, watch.key)]))
