@@ -235,7 +235,7 @@ class Step(Generic[R_co]):
         return steps
 
     def _typed(self) -> Callable[[Any], Any]:
-        last = next(each for each in reversed(self._parts) if isinstance(each, _Group) or not each.on_failure)
+        last: _Part = next(each for each in reversed(self._parts) if isinstance(each, _Group) or not each.on_failure)
         if isinstance(last, Invocation):
             return last.task._parameters.result
         return last.typed

@@ -7,7 +7,6 @@ import pytest
 
 import openmessaging as oms
 from openmessaging.jobs import group
-from openmessaging.tasks.membership import _marked_id
 from openmessaging.tasks.store.interface import LIST_STEP
 from openmessaging.testing import TestApp
 from tests.waiting import ENDLESS, PATIENCE
@@ -56,10 +55,12 @@ class Press:
         ]
 
 
-async def assert_is_refused(handle):
-    for call in (handle.ajob, handle.aresult, handle.acancel, lambda: handle.ajob(wait=ENDLESS)):
-        with pytest.raises(oms.OMSDestinationException, match=r"app\.handle"):
-            await call()
+async def assert_is_hidden(handle):
+    assert (await handle.ajob(wait=ENDLESS)).state == "unknown"
+    assert not await handle.acancel()
+    assert await handle.aworkflow() is None
+    assert await handle.amembers() == []
+    assert await handle.aretry() == 0
 
 
 async def test_each_task_of_a_chain_or_group_finds_it(new_app):
@@ -75,7 +76,7 @@ async def test_each_task_of_a_chain_or_group_finds_it(new_app):
             result = await press.fetch.handle(job_id).aresult(PATIENCE)
             assert isinstance(result, kind)
             assert await asyncio.to_thread(press.edit.handle(job_id).result) == result
-            await assert_is_refused(press.unrelated.handle(job_id))
+            await assert_is_hidden(press.unrelated.handle(job_id))
 
 
 async def test_a_lone_job_of_another_task_stays_unknown_beside_chains_and_groups(new_app, caplog):
@@ -99,7 +100,7 @@ async def assert_tells_a_skipped_step_from_a_lone_job(press):
     async with press.app:
         chain = await press.fetch.step(-1).then(press.publish).aenqueue()
         assert (await chain.ajob(wait=PATIENCE)).state == "failed"
-        await assert_is_refused(press.unrelated.handle(chain.id))
+        await assert_is_hidden(press.unrelated.handle(chain.id))
 
         cancelled = await press.publish.using(delay=3600).aenqueue(1)
         await cancelled.acancel()
@@ -130,7 +131,7 @@ async def test_the_first_task_cancels_a_chain(new_app):
     async with press.app.sending():
         chain = await press.fetch.step(1).then(press.publish).aenqueue()
         delayed = await press.fetch.using(delay=3600).step(2).then(press.publish).aenqueue()
-        await assert_is_refused(press.unrelated.handle(chain.id))
+        await assert_is_hidden(press.unrelated.handle(chain.id))
 
         assert await press.fetch.handle(chain.id).acancel()
         assert await asyncio.to_thread(press.fetch.handle(delayed.id).cancel)
@@ -163,7 +164,7 @@ async def test_a_chain_is_found_behind_newer_jobs_and_in_another_queue(app):
         assert await press.fetch.handle(members.id).aresult() == [2]
 
 
-async def test_the_emulation_finds_chains_with_and_without_marks(emulated_jobs, tmp_path):
+async def test_the_emulation_finds_chains_with_random_and_chosen_ids(emulated_jobs, tmp_path):
     press = Press(oms.App(tmp_path))
     async with press.app:
         chosen = press.fetch.step(1).then(press.edit).then(press.publish.using(job_id="chosen"))
@@ -172,7 +173,7 @@ async def test_the_emulation_finds_chains_with_and_without_marks(emulated_jobs, 
 
             assert isinstance(await press.fetch.handle(job_id).aresult(PATIENCE), kind)
             assert isinstance(await press.edit.handle(job_id).aresult(), kind)
-            await assert_is_refused(press.unrelated.handle(job_id))
+            await assert_is_hidden(press.unrelated.handle(job_id))
 
 
 async def test_the_tasks_of_an_eager_app_find_their_chains():
@@ -182,23 +183,10 @@ async def test_the_tasks_of_an_eager_app_find_their_chains():
 
         assert isinstance(await press.fetch.handle(job_id).aresult(), kind)
         assert isinstance(await press.edit.handle(job_id).aresult(), kind)
-        await assert_is_refused(press.unrelated.handle(job_id))
+        await assert_is_hidden(press.unrelated.handle(job_id))
 
 
-async def test_a_chosen_id_does_not_make_a_task_part_of_a_job(app):
-    press = Press(app)
-    async with TestApp(app) as test:
-        job = await press.publish.using(delay=5).aenqueue("private")
-        fetch = press.fetch.using(job_id=_marked_id(job.id, "fetch", "tasks"))
-        await fetch.step(1).then(press.edit).aenqueue()
-
-        assert (await press.fetch.handle(job.id).ajob()).state == "unknown"
-        assert not await press.fetch.handle(job.id).acancel()
-        await test.advance(5)
-        assert await job.aresult() == Page(1)
-
-
-async def test_a_task_whose_job_is_forgotten_names_the_app(app):
+async def test_a_task_whose_job_is_forgotten_still_finds_its_chain(app):
     press = Press(app)
     brief = app.task(lambda: 1, name="brief", keep_results=1)
     async with TestApp(app) as test:
@@ -206,6 +194,5 @@ async def test_a_task_whose_job_is_forgotten_names_the_app(app):
         await chain.aresult()
         await test.advance(60)
 
-        await assert_is_refused(brief.handle(chain.id))
-        assert await app.handle(chain.id).aresult() == Page(1)
+        assert await brief.handle(chain.id).aresult() == Page(1)
         assert (await brief.handle("no-such-id").ajob()).state == "unknown"

@@ -23,7 +23,7 @@ logger = logging.getLogger("openmessaging.app")
 
 
 class Joining:
-    """One join message. Its notes name a member's entry and, if the member has ever failed, a note of the repair log."""
+    """One join message. It names a member's entry and, if that member has ever failed, a note of the repair log."""
 
     def __init__(self, services: WorkerServices, finisher: Finisher, job: ClaimedJob) -> None:
         self._services = services

@@ -120,7 +120,7 @@ class Ending:
             ended += len(ids)
 
     async def withdraw(self, jobs: Sequence[FoundJob], state: JobState) -> list[WithdrawalStatus]:
-        """End queued jobs as cancelled or as expired, with their later steps. Those that a worker has are left to it."""
+        """End queued jobs as cancelled or as expired, with their later steps. One that a worker has is left to it."""
         if not self._access.is_indexed:
             return []
 

@@ -324,7 +324,7 @@ def join_of(steps: Steps) -> JoinStep | None:
 def _repeated(steps: Steps, seed: str) -> Steps:
     """Return the steps after a job that was retried by hand.
 
-    Its failure handlers get new ids. They have run after its first failure, and an id that has ended does not run again.
+    Its failure handlers get new ids. They ran after its first failure, and an id that has ended does not run again.
     """
     renewed: Steps = []
     for step in steps:
