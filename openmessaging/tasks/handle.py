@@ -13,14 +13,13 @@ from typing import Any, Generic, TypeVar, cast
 
 from msgspec.structs import replace
 
-from openmessaging.model.arguments.conversion import convert
 from openmessaging.model.arguments.other_words import explains_attributes
 from openmessaging.model.errors import bad_argument
 from openmessaging.model.jobs.operations import LARGEST_PAGE
 from openmessaging.model.jobs.types import JobState
 from openmessaging.model.timing import Seconds, seconds
 from openmessaging.tasks.context import current
-from openmessaging.tasks.job import PROGRESS, RESULT_TIMEOUT, Job, decode_job
+from openmessaging.tasks.job import PROGRESS, RESULT_TIMEOUT, Job, checked_state, decode_job
 from openmessaging.tasks.owner import ControlAction, TaskOwner
 from openmessaging.tasks.workflows.outcome import WorkflowProgress
 
@@ -270,7 +269,7 @@ class JobHandle(Generic[R_co]):
         self, state: JobState | str | None = None, *, limit: int = 100, after: str = ""
     ) -> list[Job[Any]]:
         """List the workflow's jobs from asyncio. See `members`."""
-        wanted = None if state is None else convert(state, JobState, "state")
+        wanted = checked_state(state)
         if isinstance(limit, bool) or not isinstance(limit, int) or not 1 <= limit <= LARGEST_PAGE:
             raise bad_argument(f"limit: {limit!r} is not allowed", next_step="Give 1 to 1,000", field="limit")
 

@@ -8,7 +8,7 @@ from typing import Any, Generic, TypeVar
 import msgspec
 from msgspec.structs import asdict, astuple, replace
 
-from openmessaging.model.errors import Code, OMSRuntimeException, error
+from openmessaging.model.errors import Code, OMSRuntimeException, bad_argument, error
 from openmessaging.model.formats.codec import Codec, JsonCodec, decoder, encode
 from openmessaging.model.jobs.call import read_call
 from openmessaging.model.jobs.types import ENDED, EXPIRED, TAGGED, AttemptRecord, EncodedValue, JobRecord
@@ -173,6 +173,19 @@ def _with_arguments(job: Job[Any], body: bytes) -> Job[Any]:
     args = tuple(read_masked(data, call.secret_args.get(index, [])) for index, data in enumerate(call.args))
     kwargs = {name: read_masked(data, call.secret_kwargs.get(name, [])) for name, data in call.kwargs.items()}
     return with_masks(job, args=args, kwargs=kwargs)
+
+
+def checked_state(given: JobState | str | None) -> JobState | None:
+    """Return the state by which a user filters jobs, or None for all. Raises `ErrorKind.BAD_ARGUMENT`."""
+    if given is None:
+        return None
+
+    states = [state for state in JobState if state is not JobState.UNKNOWN]
+    if given not in states:
+        step = f"Choose from {', '.join(states)}"
+        raise bad_argument(f"{given!r:.80} is not the state of a job", next_step=step, field="state")
+
+    return JobState(given)
 
 
 def time_of(ms: int | None) -> datetime | None:

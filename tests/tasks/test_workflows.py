@@ -90,7 +90,7 @@ class Press:
 
 @pytest.fixture
 def press(new_app):
-    return Press(new_app(), new_app.queue)
+    return Press(new_app(grace=1), new_app.queue)
 
 
 def counts(progress):
@@ -157,7 +157,6 @@ async def test_a_lone_job_has_no_workflow(press):
     assert await handle.amembers() == []
     with pytest.raises(oms.OMSRuntimeException, match="Give 1 to 1,000"):
         await handle.amembers(limit=0)
-    await press.app.close()
 
 
 # ---- cancelling ------------------------------------------------------------------------------------------------------
@@ -207,7 +206,6 @@ async def test_a_cancelled_job_ends_its_later_steps_at_once(press):
     jobs = await handle.amembers()
     assert [(job.state, job.attempt) for job in jobs] == [("cancelled", 0)] * 3
     assert counts(await handle.aworkflow()) == (0, 0, 3, 0)
-    await press.app.close()
 
 
 async def test_a_cancelled_step_ends_the_later_steps_but_not_the_earlier(press):
@@ -252,7 +250,6 @@ async def test_a_lone_job_expires_without_a_worker(press):
     job = await (await press.page.using(ttl=0.2).aenqueue(1)).ajob(PATIENCE)
 
     assert (job.state, job.attempt, job.args) == ("failed", 0, (1,))
-    await press.app.close()
 
 
 async def test_a_purge_cancels_the_steps_that_it_strands(press):
@@ -263,7 +260,6 @@ async def test_a_purge_cancels_the_steps_that_it_strands(press):
     assert await state_of(handle) == "cancelled"
     assert counts(await handle.aworkflow()) == (0, 0, 4, 0)
     assert await state_of(other, 0) == "waiting"
-    await press.app.close()
 
 
 async def test_a_purge_spares_a_workflow_whose_jobs_there_are_done(press, monkeypatch):
@@ -287,7 +283,6 @@ async def test_a_worker_finds_stranded_steps_that_nobody_asks_for(press, monkeyp
     await press.upkeep()
     job = await press.on_control(press.mails, lambda control: control.access.get(control.access.home, step.id))
     assert job.record.state == "cancelled"
-    await press.app.close()
 
 
 # ---- repairing -------------------------------------------------------------------------------------------------------

@@ -26,6 +26,7 @@ import msgspec
 from openmessaging.model.arguments.conversion import from_numpy, is_numpy_scalar, with_article
 from openmessaging.model.formats import pydantic_types
 from openmessaging.tasks.arguments import models
+from openmessaging.tasks.workflows.outcome import Outcome
 
 Convert = Callable[[Any], Any]
 """Returns a value as one of a type, or raises ValueError."""
@@ -81,6 +82,8 @@ def _class_converter(kind: type, arguments: tuple[Any, ...]) -> Convert:
         return partial(_to_numpy, kind)
     if issubclass(kind, (*_SCALARS, PurePath)):
         return partial(_to_scalar, kind)
+    if kind is Outcome and arguments:
+        return partial(_to_outcome, converter(arguments[0]))
     if is_dataclass(kind) or issubclass(kind, msgspec.Struct) or hasattr(kind, "__required_keys__"):
         return partial(_to_object, kind)
     if issubclass(kind, tuple) and hasattr(kind, "_fields"):
@@ -204,6 +207,14 @@ def _to_object(kind: Any, value: Any) -> Any:
     for name in given.keys() & in_init.keys():  # `__post_init__` has already changed them once, at the sender
         (msgspec.structs.force_setattr if is_struct else object.__setattr__)(made, name, given[name])
     return made
+
+
+def _to_outcome(convert_result: Convert, value: Any) -> Outcome[Any]:
+    outcome: Outcome[Any] = _to_object(Outcome, value)
+    if outcome.result is None:
+        return outcome
+
+    return msgspec.structs.replace(outcome, result=_at("result", convert_result, outcome.result))
 
 
 @cache
