@@ -285,6 +285,7 @@ nav:
               - design/runtime.md
               - design/app.md
               - design/jobs.md
+              - design/workflows.md
           - Other brokers:
               - design/drivers.md
               - design/driver-notes.md

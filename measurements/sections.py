@@ -60,6 +60,7 @@ PROGRAMS = (
     Section("jobs", "Asking about one job in a million"),
     Section("job_tables", "Asking PostgreSQL and Redis about jobs"),
     Section("state_url", "Asking about jobs at a state URL"),
+    Section("workflows", "Watching and cancelling a large group"),
     Section("job_limits", "Limits by key"),
     Section("postgresql", "Tasks on PostgreSQL"),
     Section("rate_limit", "A shared rate limit"),
