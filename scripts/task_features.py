@@ -95,6 +95,7 @@ FEATURES: dict[str, Callable[[System], str]] = {
     "Cron": System.cron,
     "Rate limit": lambda system: system.needing(Capability.RATE_LIMIT),
     "Limits by key, debouncing, checkpoints": System.index,
+    "Run now, and ending jobs without a worker": System.index,
     "Lookups by index": System.index,
     "Enqueue in a transaction": System.joins,
 }
