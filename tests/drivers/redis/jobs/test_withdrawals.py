@@ -205,3 +205,11 @@ async def test_a_turn_goes_back_only_until_a_later_one_is_taken(jobs, client):
     client.hset(groups, f"{GROUP}/turn", later)
     await jobs.finish(second, "cancelled", skipped=True)
     assert float(client.hget(groups, f"{GROUP}/turn")) == later
+
+
+@connected
+async def test_a_ttl_counts_from_a_due_time_in_the_year_9999(jobs):
+    await adopt(jobs)
+    await jobs.send("a1", call=b'{"ttl":0,"due_ms":253402214400000}', delay_ms=HOUR_MS)
+
+    assert await jobs.table.expired(jobs.queue, 10) == []

@@ -50,7 +50,7 @@ local function debounce(queue, change, holder)
 
   local newest_call = ARGV[change.newest_call]
   job.row.has_newest_call = true
-  job.row.due = to_count(to_object(newest_call).due_ms)
+  job.row.due = to_time(to_object(newest_call).due_ms)
   Job.set_field(job, 'call', newest_call)
   Job.set_deadline(queue, job, deadline_of(to_object(newest_call), job.row.enqueued or now))
   Job.save(queue, job)
@@ -185,7 +185,7 @@ local function redeliver(queue, lease)
   return hand_over(queue, lease, ready_list(RELEASED, 'retry'))
 end
 
--- Gives a claim's turn back to the queue's rate. Once later turns are taken, that would let their jobs start too closely.
+-- Gives a claim's turn back to the queue's rate, unless later turns are taken, whose jobs would start too closely.
 local function return_turn(queue, lease)
   local field = lease.group .. '/turn'
   local rate, last = unpack(call('HMGET', queue.groups, lease.group .. '/rate', field))

@@ -35,6 +35,12 @@ local function to_count(value)
   return number and number >= 0 and number < 1e13 and math.floor(number) or nil
 end
 
+-- As `to_count`, for a due time or a delay, which may reach the year 9999.
+local function to_time(value)
+  local number = tonumber(value)
+  return number and number >= 0 and number < 1e15 and math.floor(number) or nil
+end
+
 -- Rounds up to seconds, since accounts are granted EXPIRE but not PEXPIRE.
 local function expire(key, ms)
   call('EXPIRE', key, math.ceil(ms / 1000))

@@ -56,7 +56,7 @@ function Message.deadline(job, message)
   local body = job.row.has_newest_call and Job.call(job) or fields.body or ''
   if not string.find(body, '"ttl"', 1, true) or fields['dead-letter.redrives'] then return nil end
 
-  return deadline_of(to_object(body), message.born + (to_count(fields['oms-delayTime']) or 0))
+  return deadline_of(to_object(body), message.born + (to_time(fields['oms-delayTime']) or 0))
 end
 
 -- Loads the job of a stored call, and lets it wait unless its row is ahead of that call. Returns it unsaved.

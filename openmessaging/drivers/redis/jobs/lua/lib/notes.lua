@@ -23,7 +23,7 @@ local function apply_pending(queue, job_id, fields, at)
   row = Job.create(queue, job, at)
   row.task, row.held = fields['task.name'], 'step'
   row.enqueued = to_count(string.match(fields.oms or '', ' (%d+) ')) or at
-  row.due = to_count(to_object(fields.body).due_ms)
+  row.due = to_time(to_object(fields.body).due_ms)
   Job.set_field(job, 'call', fields.body)
   Job.save(queue, job)
 end
@@ -38,7 +38,7 @@ end
 local function deadline_of(options, due)
   if type(options.ttl) ~= 'number' then return nil end
 
-  local own_due = to_count(options.due_ms) or 0
+  local own_due = to_time(options.due_ms) or 0
   return (own_due > 0 and own_due or due) + options.ttl * 1000
 end
 
