@@ -268,12 +268,14 @@ class TestApp(Recording):
             if listener.has_tasks:
                 worker.add_interceptor(self._failures)
 
-    async def _find_job(self, find: Callable[..., Awaitable[Any]], queues: Any, job_id: str, wait: float = 0.0) -> Any:
+    async def _find_job(
+        self, find: Callable[..., Awaitable[Any]], queues: Any, job_id: str, wait: float = 0.0, tasks: Any = None
+    ) -> Any:
         """Look a job up as `JobClient.find` does, and note whether that shows a failure to the test."""
         if wait and self._raise_errors and _current.get(None) is None:
             await self.settle()
 
-        queue, job = await find(queues, job_id, wait)
+        queue, job = await find(queues, job_id, wait, tasks)
         if job.error:
             for _ in range(IDLE_ITERATIONS):  # The worker reports an exception only after it has stored it.
                 await asyncio.sleep(0)
