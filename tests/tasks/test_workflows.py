@@ -151,24 +151,26 @@ async def test_members_with_chosen_ids_are_listed(press):
 
 
 async def test_a_lone_job_has_no_workflow(press):
-    handle = await press.page.aenqueue(1)
+    async with press.app.sending():
+        handle = await press.page.aenqueue(1)
 
-    assert await handle.aworkflow() is None
-    assert await handle.amembers() == []
-    with pytest.raises(oms.OMSRuntimeException, match="Give 1 to 1,000"):
-        await handle.amembers(limit=0)
+        assert await handle.aworkflow() is None
+        assert await handle.amembers() == []
+        with pytest.raises(oms.OMSRuntimeException, match="Give 1 to 1,000"):
+            await handle.amembers(limit=0)
 
 
 # ---- cancelling ------------------------------------------------------------------------------------------------------
 
 
 async def test_cancelling_by_id_ends_every_job_without_a_worker(press):
-    chains = group(press.page.step(number).then(press.wrap) for number in range(300))
-    handle = press.app.handle((await chains.then(press.report).on_failure(press.alert).aenqueue()).id)
+    async with press.app.sending():
+        chains = group(press.page.step(number).then(press.wrap) for number in range(300))
+        handle = press.app.handle((await chains.then(press.report).on_failure(press.alert).aenqueue()).id)
 
-    assert await handle.acancel()
-    assert counts(await handle.aworkflow()) == (0, 0, 601, 0)
-    assert {job.state for job in await handle.amembers(limit=1000)} == {"cancelled"}
+        assert await handle.acancel()
+        assert counts(await handle.aworkflow()) == (0, 0, 601, 0)
+        assert {job.state for job in await handle.amembers(limit=1000)} == {"cancelled"}
 
     async with press.app:
         await (await press.page.aenqueue(-1)).aresult(PATIENCE)
@@ -198,30 +200,33 @@ async def test_cancelling_stops_the_running_members_and_keeps_what_is_done(press
 
 
 async def test_a_cancelled_job_ends_its_later_steps_at_once(press):
-    first = press.page.using(delay=30 * 86_400)
-    handle = await first.step(1).then(press.wrap).then(press.report).aenqueue()
-    delayed, *_ = await handle.amembers()
+    async with press.app.sending():
+        first = press.page.using(delay=30 * 86_400)
+        handle = await first.step(1).then(press.wrap).then(press.report).aenqueue()
+        delayed, *_ = await handle.amembers()
 
-    assert await press.app.handle(delayed.id).acancel()
-    jobs = await handle.amembers()
-    assert [(job.state, job.attempt) for job in jobs] == [("cancelled", 0)] * 3
-    assert counts(await handle.aworkflow()) == (0, 0, 3, 0)
+        assert await press.app.handle(delayed.id).acancel()
+        jobs = await handle.amembers()
+        assert [(job.state, job.attempt) for job in jobs] == [("cancelled", 0)] * 3
+        assert counts(await handle.aworkflow()) == (0, 0, 3, 0)
 
 
 async def test_a_cancelled_step_ends_the_later_steps_but_not_the_earlier(press):
-    handle = await press.page.step(1).then(press.wrap).then(press.report).aenqueue()
-    first, second, _ = await handle.amembers()
+    async with press.app.sending():
+        handle = await press.page.step(1).then(press.wrap).then(press.report).aenqueue()
+        first, second, _ = await handle.amembers()
 
-    assert await press.app.handle(second.id).acancel()
-    assert [job.state for job in await handle.amembers()] == ["waiting", "cancelled", "cancelled"]
+        assert await press.app.handle(second.id).acancel()
+        assert [job.state for job in await handle.amembers()] == ["waiting", "cancelled", "cancelled"]
     async with press.app:
         assert await press.app.handle(first.id).aresult(PATIENCE) == 1
         await counted(handle, 1, 0, 2, 0)
 
 
 async def test_a_cancelled_member_cancels_the_group_once_the_others_have_ended(press):
-    handle = await press.pages(3).then(press.report).aenqueue()
-    assert await press.app.handle((await handle.amembers())[1].id).acancel()
+    async with press.app.sending():
+        handle = await press.pages(3).then(press.report).aenqueue()
+        assert await press.app.handle((await handle.amembers())[1].id).acancel()
 
     async with press.app:
         assert await state_of(handle) == "cancelled"
@@ -232,12 +237,13 @@ async def test_a_cancelled_member_cancels_the_group_once_the_others_have_ended(p
 
 
 async def test_an_expired_job_ends_its_later_steps_without_a_worker(press):
-    handle = await press.page.using(ttl=0.2).step(1).then(press.report).on_failure(press.alert).aenqueue()
+    async with press.app.sending():
+        handle = await press.page.using(ttl=0.2).step(1).then(press.report).on_failure(press.alert).aenqueue()
 
-    job = await handle.ajob(PATIENCE)
-    assert job.state == "failed"
-    assert "its ttl has ended" in job.error
-    assert await handle.aretry() == 0
+        job = await handle.ajob(PATIENCE)
+        assert job.state == "failed"
+        assert "its ttl has ended" in job.error
+        assert await handle.aretry() == 0
 
     async with press.app:
         await until_async(lambda: asyncio.sleep(0, press.alerts))
@@ -247,19 +253,21 @@ async def test_an_expired_job_ends_its_later_steps_without_a_worker(press):
 
 
 async def test_a_lone_job_expires_without_a_worker(press):
-    job = await (await press.page.using(ttl=0.2).aenqueue(1)).ajob(PATIENCE)
+    async with press.app.sending():
+        job = await (await press.page.using(ttl=0.2).aenqueue(1)).ajob(PATIENCE)
 
-    assert (job.state, job.attempt, job.args) == ("failed", 0, (1,))
+        assert (job.state, job.attempt, job.args) == ("failed", 0, (1,))
 
 
 async def test_a_purge_cancels_the_steps_that_it_strands(press):
-    handle = await press.pages(3, delay=3600).then(press.report).aenqueue()
-    other = await press.report.using(delay=3600).step([]).then(press.report).aenqueue()
-    await press.purge(press.queue)
+    async with press.app.sending():
+        handle = await press.pages(3, delay=3600).then(press.report).aenqueue()
+        other = await press.report.using(delay=3600).step([]).then(press.report).aenqueue()
+        await press.purge(press.queue)
 
-    assert await state_of(handle) == "cancelled"
-    assert counts(await handle.aworkflow()) == (0, 0, 4, 0)
-    assert await state_of(other, 0) == "waiting"
+        assert await state_of(handle) == "cancelled"
+        assert counts(await handle.aworkflow()) == (0, 0, 4, 0)
+        assert await state_of(other, 0) == "waiting"
 
 
 async def test_a_purge_spares_a_workflow_whose_jobs_there_are_done(press, monkeypatch):
@@ -275,14 +283,15 @@ async def test_a_purge_spares_a_workflow_whose_jobs_there_are_done(press, monkey
 
 
 async def test_a_worker_finds_stranded_steps_that_nobody_asks_for(press, monkeypatch):
-    monkeypatch.setattr("openmessaging.tasks.workflows.review._YOUNG_MS", 0)
-    steps = press.page.using(delay=3600).step(1).then(press.report).then(press.page.step(2))
-    step = (await (await steps.aenqueue()).amembers())[1]
-    await press.purge(press.queue)
+    async with press.app.sending():
+        monkeypatch.setattr("openmessaging.tasks.workflows.review._YOUNG_MS", 0)
+        steps = press.page.using(delay=3600).step(1).then(press.report).then(press.page.step(2))
+        step = (await (await steps.aenqueue()).amembers())[1]
+        await press.purge(press.queue)
 
-    await press.upkeep()
-    job = await press.on_control(press.mails, lambda control: control.access.get(control.access.home, step.id))
-    assert job.record.state == "cancelled"
+        await press.upkeep()
+        job = await press.on_control(press.mails, lambda control: control.access.get(control.access.home, step.id))
+        assert job.record.state == "cancelled"
 
 
 # ---- repairing -------------------------------------------------------------------------------------------------------
@@ -404,11 +413,12 @@ async def test_the_record_of_a_failed_workflow_lasts_as_long_as_its_dead_letter(
 
 
 async def test_a_step_gets_the_outcome_of_each_member(press):
-    press.broken = {1}
-    members = [press.page.step(number).then(press.wrap) for number in range(3)]
-    handle = await group(members, despite_failures=True).then(press.summarize).on_failure(press.alert).aenqueue()
-    jobs = await handle.amembers()
-    assert await press.app.handle(jobs[4].id).acancel()
+    async with press.app.sending():
+        press.broken = {1}
+        members = [press.page.step(number).then(press.wrap) for number in range(3)]
+        handle = await group(members, despite_failures=True).then(press.summarize).on_failure(press.alert).aenqueue()
+        jobs = await handle.amembers()
+        assert await press.app.handle(jobs[4].id).acancel()
 
     async with press.app:
         assert await handle.aresult(PATIENCE) == 3
