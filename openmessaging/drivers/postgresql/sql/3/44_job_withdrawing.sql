@@ -30,17 +30,23 @@ CREATE FUNCTION withdraw_message(_group groups, _job job_rows) RETURNS void LANG
 DECLARE
     _wait job_waits;
 BEGIN
-    DELETE FROM job_waits WHERE job_id = _job.id AND group_id = _group.id RETURNING * INTO _wait;
-    IF FOUND AND finish(_group, _wait.partition, _wait.message_offset, _wait.message_offset, NULL) > 0 THEN
-        RETURN;
+    IF _job.attempt > 0 THEN
+        DELETE FROM job_waits WHERE job_id = _job.id AND group_id = _group.id RETURNING * INTO _wait;
+        IF FOUND AND finish(_group, _wait.partition, _wait.message_offset, _wait.message_offset, NULL) > 0 THEN
+            RETURN;
+        END IF;
     END IF;
 
-    -- The concatenation keeps the planner from searching by the queue.
-    DELETE FROM pending WHERE message_id = _job.message_id AND queue || '' = _job.queue
-    AND NOT EXISTS (SELECT FROM groups WHERE queue = _job.queue COLLATE "default" AND id IS DISTINCT FROM _group.id);
-    IF NOT FOUND THEN
-        INSERT INTO job_tombstones VALUES (_job.queue, _job.message_id, _job.redrives) ON CONFLICT DO NOTHING;
+    IF _job.due_ms IS NOT NULL THEN -- The concatenation keeps the planner from searching by the queue.
+        DELETE FROM pending WHERE message_id = _job.message_id AND queue || '' = _job.queue AND NOT EXISTS (
+            SELECT FROM groups WHERE queue = _job.queue COLLATE "default" AND id IS DISTINCT FROM _group.id
+        );
+        IF FOUND THEN
+            RETURN;
+        END IF;
     END IF;
+
+    INSERT INTO job_tombstones VALUES (_job.queue, _job.message_id, _job.redrives) ON CONFLICT DO NOTHING;
 END $$;
 
 -- Ends the locked row of a withdrawn job. One that was cancelled stays so, even if it has expired too.
@@ -73,6 +79,16 @@ BEGIN
     ), unlimited_lane(_group_id));
 END $$;
 
+-- Joins writes into one, so that the marks of many jobs share a statement.
+CREATE FUNCTION merge_writes(_all jsonb) RETURNS jsonb LANGUAGE sql STABLE AS $$
+    SELECT jsonb_build_object(
+        'notes', jsonb_path_query_array(_all, '$[*].notes[*]'),
+        'batches', jsonb_path_query_array(_all, '$[*].batches[*]'),
+        'records', jsonb_path_query_array(_all, '$[*].records[*]'),
+        'deleted_notes', jsonb_path_query_array(_all, '$[*].deleted_notes[*]')
+    )
+$$;
+
 -- See JobTable.withdraw. Beside side queues it only cancels, because a worker of 0.4.0 would still take the message.
 CREATE FUNCTION withdraw_jobs(_queue text, _group_name text, _withdrawals jsonb, _locked_queues jsonb)
 RETURNS SETOF text LANGUAGE plpgsql AS $$
@@ -82,6 +98,7 @@ DECLARE
     _leased text[];
     _has_lanes boolean;
     _lanes bytea[] = '{}';
+    _writes jsonb[] = '{}';
     _withdrawal job_withdrawal;
     _job job_rows;
     _status text;
@@ -110,11 +127,13 @@ BEGIN
 
         PERFORM withdraw_message(_group, _job);
         PERFORM end_withdrawn(_job, _withdrawal);
-        PERFORM store_writes(_withdrawal.writes, _group_name, false, _queue, _route);
+        _writes = array_append(_writes, _withdrawal.writes);
         IF _has_lanes THEN
             _lanes = _lanes || lane_of_job(_group.id, _job);
         END IF;
     END LOOP;
+
+    PERFORM store_writes(merge_writes(to_jsonb(_writes)), _group_name, false, _queue, _route);
 
     -- Otherwise the next claims would have to pass over all of these messages.
     IF _group.id IS NULL THEN
