@@ -93,8 +93,8 @@ def _is_a_step(app: TaskOwner, job: Job[Any], call: TaskCall | None) -> bool:
     if job.task == GROUP:
         return True
 
-    if call is None:  # Some stores keep no call for a step that was skipped, because an earlier one has failed.
-        return job.task is not None and job.attempt == 0 and job.state in (JobState.FAILED, JobState.CANCELLED)
+    if call is None:  # Before 0.6.0, some stores kept no call for a step that was skipped.
+        return job.state is JobState.FAILED and (job.error or "").startswith("the step ")
 
     if call.part_of or call.after:
         return True

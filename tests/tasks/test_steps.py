@@ -1,6 +1,6 @@
 """Chains, groups and handlers of failure, on the virtual clock."""
 
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from decimal import Decimal
 from types import SimpleNamespace
 
@@ -8,7 +8,20 @@ import pytest
 
 import openmessaging as oms
 from openmessaging.jobs import group
+from openmessaging.tasks.worker.upkeep import Upkeep
 from openmessaging.testing import TestApp
+
+
+async def forget_failures(app, test):
+    """Let all that has ended expire, with a worker's upkeep before and after."""
+    client, tasks = app._job_client(), app._task_registry()
+    with suppress(oms.OMSDestinationException):
+        await app.access_point.resource_manager().purge_queue("tasks.default.dead-letter")
+
+    for seconds in (0, 2 * 86_400):
+        await test.advance(seconds)
+        for queue in tasks.queues:
+            await Upkeep(await client.control(client.queue(tasks, queue), tasks), 0).do_round()
 
 
 @asynccontextmanager
@@ -36,6 +49,7 @@ async def running(app):
     async with TestApp(app) as test:
         yield SimpleNamespace(**locals())
         await test.settle()
+        await forget_failures(app, test)
         for queue in ("tasks", "sums"):  # however they have ended, steps leave nothing behind
             for table in ("notes", "cancellations"):
                 assert [row.key async for row in app.access_point.table(f"{queue}.default.job-{table}")] == []
@@ -72,10 +86,11 @@ async def test_failed_members_fail_what_follows_and_call_the_handler_once(app):
         with pytest.raises(oms.OMSRemoteException, match=r"the step \w+ has failed: ValueError: 0"):
             await handle.aresult(0)
         assert (shop.alarms, shop.test.calls(shop.total)) == ([("ValueError: 0", "sum")], [])
-        shop.broken.clear()  # too late for the group
+        shop.broken.clear()
         await app.access_point.resource_manager().redrive("tasks", "default")
         await shop.test.settle()
-        assert shop.test.calls(shop.total) == []
+        assert await handle.aresult(0) == [2]
+        assert (len(shop.test.calls(shop.total)), len(shop.alarms)) == (1, 1)
 
 
 async def test_a_redrive_goes_on_with_a_chain_and_with_an_open_group(app):

@@ -16,7 +16,7 @@ import pytest
 
 import openmessaging as oms
 from openmessaging.jobs import current_job, group
-from openmessaging.model.jobs.call import GroupStep, JoinStep, TaskCall, TaskStep
+from openmessaging.model.jobs.call import GroupStep, JoinStep, TaskCall, TaskStep, WorkflowPlace
 from openmessaging.model.jobs.ownership import apply_record
 from openmessaging.model.jobs.records import RecordedState, Report, current_state, report_of
 from openmessaging.model.message import partition_of_key
@@ -64,7 +64,6 @@ def each_of(part):
 def masked(text):
     """Parse JSON, with the vectors' words for what differs from run to run."""
     text = text.replace(', "delay": 0.0', "")  # a default may be written or not
-    text = text.replace(', "part_of": "c"', "")  # a sender may mark its steps or not
     text = re.sub(r'_ms": ?\d+', '_ms":"MS"', re.sub(r'"worker":"[^"]+:\d+"', '"worker":"WORKER"', text))
     return json.loads(re.sub("[0-9a-f]{16}", "RANDOM", re.sub("[0-9a-f]{32}", "G", text)))
 
@@ -72,7 +71,7 @@ def masked(text):
 def test_every_field_and_tag_is_specified():
     names = [
         name
-        for kind in (TaskCall, TaskStep, GroupStep, JoinStep, Report, StepOutcome, GroupPlan)
+        for kind in (TaskCall, TaskStep, GroupStep, JoinStep, WorkflowPlace, Report, StepOutcome, GroupPlan)
         for name in kind.__struct_fields__
     ]
     text = (SPEC / "tasks.md").read_text("utf-8")
@@ -156,9 +155,10 @@ async def test_steps_and_notes(each_job_store, app):
             if each.data
         ]
         assert all(each.partition == partition_of_key(each.key.split("/")[0], 16) for each in test.messages(NOTES))
-    assert [each for each in masked(json.dumps(stored)) if each not in VECTORS["steps_with_after"]] == []
+    stored = masked(re.sub(r"\b[0-9a-f]{24}\b", "KEY", json.dumps(stored)))
+    assert [each for each in stored if each not in VECTORS["steps_with_record"]] == []
     spared_locks = 1 if each_job_store == "broker" else 0  # It checks a chosen id without a note.
-    assert len(stored) == len(VECTORS["steps_with_after"]) - spared_locks
+    assert len(stored) == len(VECTORS["steps_with_record"]) - spared_locks
 
 
 async def test_records(app, each_job_store):

@@ -387,7 +387,8 @@ async def test_a_workflow_is_repaired_and_cancelled_on_a_system_without_a_job_st
         assert press.calls == {0: 1, 1: 2, 2: 1}
 
 
-async def test_the_record_of_a_failed_workflow_lasts_as_long_as_its_dead_letter(app):
+async def test_the_record_of_a_failed_workflow_lasts_as_long_as_its_dead_letter():
+    app = oms.App("memory://never-opened")
     press = Press(app, keep_results=600)
     press.broken = {1}
     async with TestApp(app) as test:

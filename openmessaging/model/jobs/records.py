@@ -336,6 +336,8 @@ def add_history(job: JobRecord, records: Sequence[Message]) -> None:
             job.retry_ms = report.retry_ms(stored_ms(record)) if report.state is job.state else 0
         if report.has_call and job.state in ENDED and not attempts:
             job.call = record.data
+        elif report.state is JobState.CANCELLED and not attempts:
+            job.call = None  # A retry has undone any earlier end, so the step's note or message has its current call.
 
         key = (report.redrives, report.attempt)
         if report.worker:

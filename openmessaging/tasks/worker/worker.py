@@ -110,6 +110,7 @@ class Worker(Consumer):
 
         self.ended_attempts = 0
         self._has_limits = False
+        self._upkeep: asyncio.Task[None] | None = None
         self._probe: asyncio.Future[bool] | None = None
         """The answer that `may_find_job` waits for."""
 
@@ -345,14 +346,16 @@ class Worker(Consumer):
 
         self._renewals = Heartbeat(LEASE_SECONDS / 3, self._renew_leases, self._renew_leases_from_thread)
         self._main = supervise("job-claims", self._run)
-        self._upkeep = supervise("job-upkeep", Upkeep(self._services.control, intervals.upkeep).run)
+        if not self._access_point._is_test_kit:  # Its clock would have to stop for each round while it is advanced.
+            self._upkeep = supervise("job-upkeep", Upkeep(self._services.control, intervals.upkeep).run)
         self._access_point.attach(self)
 
     async def _close(self) -> None:
         """Stop claiming, let the running jobs finish, and leave the queue."""
         self._access_point.detach(self)
         self._is_stopping = True
-        self._upkeep.cancel()
+        if self._upkeep is not None:
+            self._upkeep.cancel()
         self._executions.announce_shutdown()
         self._services.held.close()
         self._services.deadlocks.queues.pop(self._queue.name, None)
