@@ -74,7 +74,11 @@ class Registry:
             return known
 
     def _new_adapter(self, task: Task) -> Adapter:
-        options = {**self._defaults, **self._overrides.get(task.module_path, {}), "queue": self._queues_of(task)}
+        own = self._overrides.get(task.module_path, {})
+        options = {**self._defaults, **own, "queue": self._queues_of(task)}
+        if options.get("at_most_once") and "retry" not in own:  # It replaces the default, as in `App.task`.
+            options.pop("retry", None)
+
         database = options.pop("connection", None)
         try:
             return Adapter(task, self._alias, self.app, with_keys_for(task, options), database)

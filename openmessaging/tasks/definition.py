@@ -71,6 +71,8 @@ class TaskRegistry:
         """The longest time for which a task keeps its results."""
         self.retention = 0.0
         """See `JobQueue.retention`."""
+        self.sole_task: TaskDefinition | None = None
+        """For a cron function, the task that every message calls without arguments, whatever the message says."""
 
     def add(self, task: TaskDefinition) -> None:
         """Add a task, or replace it if its module was loaded again. Raises `ErrorKind.BAD_ARGUMENT`."""

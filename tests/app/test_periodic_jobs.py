@@ -5,12 +5,12 @@ import asyncio
 import pytest
 
 import openmessaging as oms
-from openmessaging.jobs import JobState, Limit
+from openmessaging.jobs import JobState, Limit, current_job
 from openmessaging.tasks.catalog import Catalog
 from openmessaging.tasks.store.interface import JobFilter
 from openmessaging.testing.servers.plugin import serve
 from tests import released
-from tests.waiting import ENDLESS, PATIENCE, until_async
+from tests.waiting import ENDLESS, PATIENCE, until, until_async
 
 ONCE = oms.Backoff(max_delivery=1)
 SERVERS = [pytest.param(name, marks=pytest.mark.system(name)) for name in ("postgresql", "redis")]
@@ -68,6 +68,54 @@ async def test_a_failed_cron_run_is_listed_and_can_be_retried(url, skips):
         assert {job.task for job in jobs} == {"cron.backup"}
         assert (await app.handle(failed.id).ajob()).state == "done"
         assert (await app.handle("no-such-job").ajob()).state == "unknown"
+
+
+@pytest.mark.parametrize("run_in", ["thread", "process"])
+async def test_a_cron_run_reports_its_progress_and_hears_of_its_cancellation(url, run_in, tmp_path_factory):
+    app = oms.App(url)
+    notes = tmp_path_factory.mktemp("notes")
+
+    @app.cron(every=ENDLESS, run_in=run_in)
+    def export():
+        job = current_job()
+        job.progress(job.id)
+        try:
+            until(lambda: job.cancelled)
+        finally:
+            (notes / str(job.cancelled)).touch()
+
+    async with app:
+        handle = app.handle((await app.send("cron.export", b"")).message_id)
+        await until_async(handle.ajob, lambda job: job.progress == handle.id)
+        assert await handle.acancel()
+        await until_async(handle.ajob, lambda job: job.state == "cancelled")
+        await until_async((notes / "True").exists)
+
+
+@pytest.mark.parametrize("way", ["checkpoint", "postpone"])
+async def test_a_cron_run_resumes_or_says_why_it_cannot(url, way):
+    app = oms.App(url)
+    calls = []
+
+    @app.cron(every=ENDLESS)
+    async def export():
+        calls.append(current_job().attempt)
+        if len(calls) > 1:
+            return
+        if way == "postpone":
+            current_job().postpone(0.01)
+        await current_job().asave_checkpoint(1)
+        current_job().suspend()
+
+    async with app:
+        handle = app.handle((await app.send("cron.export", b"")).message_id)
+        job = await handle.ajob(PATIENCE)
+
+    if "://" in url:
+        assert (job.state, calls) == ("failed", [1])
+        assert "only on a directory" in job.error
+    else:
+        assert (job.state, calls) == ("done", [1, 1])
 
 
 async def store_occurrences(app, url):

@@ -238,6 +238,14 @@ def test_a_rate_limit_holds_for_each_queue(shop, start):
     assert shop.echo.get_result(second.id).status == "SUCCESSFUL"
 
 
+def test_at_most_once_replaces_the_default_retry(shop, start, heard):
+    test = start(tasks=THRICE, overrides={shop.flaky.module_path: {"at_most_once": True}})
+    result = shop.flaky.enqueue(1, "retry")
+    test.advance(10)
+    assert shop.flaky.get_result(result.id).attempts == 1
+    assert heard.count("FAILED") == 1
+
+
 def test_a_key_must_be_a_parameter(shop, start):
     with pytest.raises(InvalidTask, match=r"'user' is not a parameter of .*echo\(value, more\)"):
         start(overrides={shop.echo.module_path: {"limit": Limit(key="user")}})

@@ -300,10 +300,11 @@ class Declarations(JobMethods, ScheduleMethods):
 
         In new code, prefer a task with `schedule`, because a task can also be enqueued.
 
-        The store keeps the time: a schedule sends messages to a queue, and the function listens to that queue. Both are
+        The store keeps the time: a schedule sends messages to a queue, in which the function is the only task. Both are
         named `cron.<name>`. The function's parameters are filled like a listener's, but there is no body, so any other
-        parameter needs a default. Where the system and the account allow it, each run is listed as a job of that name,
-        for as long as the app's tasks keep their results.
+        parameter needs a default. `oms.jobs.current_job()`, or a parameter of type `oms.jobs.JobContext`, is its run.
+        Where the system and the account allow it, each run is listed as a job of that name, for as long as the app's
+        tasks keep their results.
 
         The schedule is stored when the app starts, so starting raises the errors of `ResourceManager.create_schedule`.
 

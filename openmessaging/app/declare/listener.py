@@ -158,7 +158,8 @@ def _with_job_context(made: Listener) -> Signature:
     parameters = list(made.signature.parameters)
     for at, parameter in enumerate(parameters):
         if without_none(parameter.kind) is JobContext and parameter.depends is None:
-            if made.keep_results is None or made.takes_batches:
+            has_jobs = made.keep_results is not None or made.is_cron
+            if not has_jobs or made.takes_batches:
                 text = "only a listener with keep_results and without batch has a JobContext"
                 raise bad(made.function, parameter.name, text, "Add keep_results=86400, or take an oms.ListenerContext")
             parameters[at] = replace(parameter, depends=Depends(job_context))

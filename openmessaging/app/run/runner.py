@@ -19,8 +19,6 @@ from openmessaging.app.declare.service import Service
 from openmessaging.app.describe import checking
 from openmessaging.app.describe.working_url import with_working_url
 from openmessaging.app.run import announcement
-from openmessaging.app.run.cron import CronRunner
-from openmessaging.app.run.cron_reports import CronReports
 from openmessaging.app.run.draining import Backlog, any_has_work
 from openmessaging.app.run.handler import handler, with_rules
 from openmessaging.app.run.health import Health as Health
@@ -90,7 +88,6 @@ class AppResources(Connection):
         self._stack = AsyncExitStack()
         self._postponed = PostponedSteps()
         self._trackers: list[Tracker] = []
-        self._cron_reports: dict[str, CronReports] = {}
         self.chosen = chosen
         """What runs here; None if the app only sends."""
         self.consumers: dict[Listener, PushConsumer | Worker] = {}
@@ -236,15 +233,20 @@ class AppResources(Connection):
             await self._stack.enter_async_context(sending_schedules(driver, queues, interval))
 
     async def _start_cron(self, listener: Listener) -> None:
-        """Start a cron function's consumer. A failed attempt leaves nothing behind, so it can be repeated."""
-        consumer = await self._consumer(listener)
-        try:
-            await consumer.start()
-        except BaseException:
-            await consumer.stop()
-            raise
+        """Start a cron function's worker. A failed attempt leaves nothing behind, so it can be repeated."""
+        from openmessaging.app.run.cron_store import CronClient  # Most apps have no cron function.
+        from openmessaging.app.run.cron_worker import CronWorker
 
-        self.consumers[listener] = consumer
+        client = CronClient(self.access_point, self.producer, listener)
+        keep_results = self._app.tasks.defaults.keep_results
+        if keep_results is not None and not await client.keep_records(keep_results):
+            keep_results = None
+
+        call = self._replying(*self._call_of(listener))
+        slots = self._slots_of_worker(listener)
+        worker = CronWorker(client, self.producer, listener, call, keep_results, slots, self._app.grace)
+        await worker.start()
+        self.consumers[listener] = worker
 
     async def _prepare(self, listener: Listener) -> None:
         """Create what a listener needs, before any listener runs."""
@@ -348,8 +350,7 @@ class AppResources(Connection):
     def job_stats(self) -> list[TaskStats]:
         """Return the figures of the jobs that have run here. Any thread may ask."""
         workers = [consumer for consumer in list(self.consumers.values()) if isinstance(consumer, Worker)]
-        sources: list[Worker | CronReports] = [*workers, *self._cron_reports.values()]
-        return [stats for source in sources for stats in source.stats()]
+        return [stats for worker in workers for stats in worker.stats()]
 
     async def _groups(self) -> list[tuple[Listener, GroupInfo]]:
         bound = [(consumer.get_bind_queues() or (), listener) for listener, consumer in self.consumers.items()]
@@ -414,52 +415,50 @@ class AppResources(Connection):
             return self._children().handler(task)
         return task_handler(task, self._app, self._watch)
 
-    async def _bind(self, consumer: PushConsumer, listener: Listener) -> None:
-        """Bind the function that calls the handler, applies exception rules and sends the result."""
-        overrides, keeper = self._app.dependency_overrides, None
-        in_child = runs_in_child(listener) and not self._is_test
-        if in_child:
+    def _call_of(self, listener: Listener) -> tuple[Listener, Handler]:
+        """Return the call of a function inside its middleware and rules, and the listener that reads its results."""
+        if runs_in_child(listener) and not self._is_test:
             from openmessaging.app.run.pool.calls import with_encoded_results
 
-            handle, listener = self._children().handler(listener), with_encoded_results(listener)
-        elif listener.state is None:
-            handle = handler(listener, self._app, overrides, self._watch)
-        else:
-            keeper = StateKeeper(listener, await self.access_point.table(listener.state).follow(), self.producer)
-            around = keeper.around
-            handle = keeper.dropping(
-                handler(listener, self._app, overrides, lambda of, it: self._watch(of, around(it)))
-            )
-        rules = (listener.rules, self._app.rules)
-        call = handle if in_child else with_rules(handle, listener, self._app)
+            return with_encoded_results(listener), self._children().handler(listener)
+
+        handle = handler(listener, self._app, self._app.dependency_overrides, self._watch)
+        if listener.rules or self._app.rules:
+            handle = with_rules(handle, listener, self._app)
+        return listener, handle
+
+    async def _bind(self, consumer: PushConsumer, listener: Listener) -> None:
+        """Bind the function that calls the handler, applies exception rules and sends the result."""
+        if listener.state is not None:
+            await self._bind_with_state(consumer, listener, listener.state)
+            return
+
+        listener, call = self._call_of(listener)
         if listener.keep_results is not None:
-            state = await self.jobs.state_connection()
-            for queue in map(self.access_point.full, listener.queues):
-                tracker = Tracker(listener, queue, state, self.producer, call)
-                self._trackers.append(tracker)
-                self._stack.push_async_callback(tracker.stop)
-                consumer.add_interceptor(tracker)
-                await consumer.bind_queue(queue, tracker.serve, batch=listener.takes_batches)
+            await self._bind_with_jobs(consumer, listener, call)
             return
-        if keeper is not None:
-            await consumer.bind_queue(listener.queues, keeper.committing(call))
-            return
-        has_no_result = listener.sends_to is None and listener.signature.result is NoneType and not any(rules)
-        serve = handle if has_no_result else self._replying(listener, call)
-        if listener.is_cron:
-            serve = await self._cron_handler(consumer, listener, serve)
-        await consumer.bind_queue(listener.queues, serve, batch=listener.takes_batches)
 
-    async def _cron_handler(self, consumer: PushConsumer, listener: Listener, call: Handler) -> Handler:
-        queue = self.access_point.full(listener.queues[0])
-        reports = self._cron_reports[queue] = CronReports(listener, queue, call)
-        runner = CronRunner(listener, reports.call, await self.access_point.get_driver(), self.producer)
+        has_rules = listener.rules or self._app.rules
+        may_have_result = listener.sends_to is not None or listener.signature.result is not NoneType or has_rules
+        if may_have_result:
+            call = self._replying(listener, call)
+        await consumer.bind_queue(listener.queues, call, batch=listener.takes_batches)
 
-        tracker = await runner.track(self.jobs, queue, self._app.tasks.defaults.keep_results)
-        if tracker is not None:
+    async def _bind_with_state(self, consumer: PushConsumer, listener: Listener, table: str) -> None:
+        keeper = StateKeeper(listener, await self.access_point.table(table).follow(), self.producer)
+        overrides = self._app.dependency_overrides
+        handle = handler(listener, self._app, overrides, lambda of, call: self._watch(of, keeper.around(call)))
+        call = with_rules(keeper.dropping(handle), listener, self._app)
+        await consumer.bind_queue(listener.queues, keeper.committing(call))
+
+    async def _bind_with_jobs(self, consumer: PushConsumer, listener: Listener, call: Handler) -> None:
+        state = await self.jobs.state_connection()
+        for queue in map(self.access_point.full, listener.queues):
+            tracker = Tracker(listener, queue, state, self.producer, call)
+            self._trackers.append(tracker)
             self._stack.push_async_callback(tracker.stop)
             consumer.add_interceptor(tracker)
-        return runner.serve
+            await consumer.bind_queue(queue, tracker.serve, batch=listener.takes_batches)
 
     def _replying(self, listener: Listener, call: Callable[[Any, ListenerContext], Awaitable[Any]]) -> Handler:
         """Wrap a call to send its result, atomically with the acknowledgement if the system has transactions."""

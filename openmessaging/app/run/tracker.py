@@ -96,14 +96,6 @@ class Tracker(ConsumerInterceptor):
         self._watcher: asyncio.Task[None] | None = None
         self._is_shutting_down = False
 
-    @property
-    def _task_name(self) -> str:
-        return self._listener.name
-
-    @property
-    def _uses_transactions(self) -> bool:
-        return Capability.TRANSACTIONS in self._capabilities
-
     async def serve(self, given: Any, context: ListenerContext) -> None:
         """The push consumer's listener."""
         messages = given if self._listener.takes_batches else [given]
@@ -245,7 +237,7 @@ class Tracker(ConsumerInterceptor):
         replies: list[Message],
         records: list[Message],
     ) -> None:
-        if self._uses_transactions and (replies or records):
+        if Capability.TRANSACTIONS in self._capabilities and (replies or records):
             await send_result(context, partial(send_and_ack, self._producer, messages, [*replies, *records]))
             return
         if replies:
@@ -314,7 +306,7 @@ class Tracker(ConsumerInterceptor):
                 message.offset,
                 how,
                 expires_ms=message.get_header("expireTime") or 0,
-                task=self._task_name,
+                task=listener.name,
                 enqueued_ms=message.get_header("bornTimestamp") or 0,
                 **more,
             )

@@ -7,6 +7,7 @@ from collections.abc import Callable
 import msgspec
 
 from openmessaging.model.dead_letter import REDRIVES
+from openmessaging.model.driver.schedule import TIME_PROPERTY
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.jobs.call import (
     JOIN,
@@ -145,6 +146,9 @@ _read_version = msgspec.json.Decoder(_Versioned).decode
 
 def read_job(message: ReceivedMessage, tasks: TaskRegistry, full_name: Callable[[str], str]) -> ClaimedJob:
     """Decode a job, and look up its task. What is wrong with it is in its `defect`."""
+    if tasks.sole_task is not None:
+        return _cron_run(message, tasks.sole_task)
+
     name = task_name_of(message)
     job = ClaimedJob.of(message, name, keep=None if name == JOIN else tasks.keep_results)
     if name is None:
@@ -176,6 +180,19 @@ def read_job(message: ReceivedMessage, tasks: TaskRegistry, full_name: Callable[
     if (limit := task.options.limit) is not None:
         job.lacks_key = limit.key is not None and not is_key(message.properties.get(KEY))
         job.evades_limit = call.routing is not Routing.MOVED and message.destination != full_name(task.queues[0])
+    return job
+
+
+def _cron_run(message: ReceivedMessage, task: TaskDefinition) -> ClaimedJob:
+    """Return the job of a cron function's message. Its ttl counts from the time for which it was scheduled."""
+    job = ClaimedJob.of(message, task.name, task.options.keep_results)
+    job.definition = task
+    job.retry = task.options.retry
+    job.body = b"{}"
+
+    due_ms = message.properties.get(TIME_PROPERTY)
+    if isinstance(due_ms, int):
+        job.call = TaskCall(due_ms=due_ms, ttl=task.options.ttl)
     return job
 
 

@@ -8,6 +8,8 @@ from zoneinfo import ZoneInfo
 import pytest
 
 import openmessaging as oms
+from openmessaging.broker.jobs.queues import JobQueues
+from openmessaging.jobs import JobContext, current_job
 from openmessaging.model.errors import Code, error
 from openmessaging.testing import TestApp
 from tests.waiting import until_async
@@ -133,15 +135,65 @@ async def test_a_run_whose_retry_is_overtaken_ends_as_failed():
         assert (job.state, job.error) == ("failed", "a newer run has replaced its retry")
 
 
+async def test_a_run_with_a_checkpoint_is_resumed_although_newer_ones_have_come_due():
+    app = oms.App("memory://never-opened")
+    seen = []
+
+    @app.cron(every=60, skip_if_running=True, retry=oms.Backoff(90, jitter=0))
+    def export(job: JobContext):
+        seen.append((job.id, current_job().attempt, job.load_checkpoint(0)))
+        if job.attempt == 1:
+            job.save_checkpoint(7)
+            raise oms.Retry
+
+    async with TestApp(app) as test:
+        await test.advance(160)
+        job_id = test.calls(export)[0].message.message_id
+        assert seen == [(job_id, 1, 0), (job_id, 2, 7)]
+        assert (await app.handle(job_id).ajob()).state == "done"
+
+
+@pytest.mark.parametrize(("delay", "state"), [(30, "done"), (90, "failed")])
+async def test_a_postponed_run_goes_on_unless_a_newer_one_replaces_it(delay, state):
+    app = oms.App("memory://never-opened")
+
+    @app.cron(every=60, skip_if_running=True, retry=oms.Backoff(max_delivery=1))
+    async def fetch():
+        if not test.calls(fetch):
+            current_job().postpone(delay)
+
+    async with TestApp(app) as test:
+        await test.advance(61 + delay)
+        assert len(test.calls(fetch)) == 2
+        assert (await app.handle(test.calls(fetch)[0].message.message_id).ajob()).state == state
+
+
+async def test_a_function_may_return_messages_and_ignores_the_body_of_its_own():
+    app = oms.App("memory://never-opened")
+
+    @app.cron(every=3600)
+    async def remind():
+        return app.message("reminders", "wake up")
+
+    async with TestApp(app) as test:
+        sent = await test.send("cron.remind", "now", properties={"task.name": "another"})
+        assert test.sent("reminders") == ["wake up"]
+        assert (await app.handle(sent.message_id).ajob()).state == "done"
+
+
 async def test_each_run_is_made_once_although_the_store_refuses_its_records(caplog):
     app = oms.App("memory://never-opened")
 
     @app.cron(every=60)
     async def backup(): ...
 
+    def refuse_records(_queues, _draft, records):
+        if records:
+            raise error(Code.FORBIDDEN, "no right")
+
     async with TestApp(app) as test:
         await app.access_point.resource_manager().delete_queue("cron.backup.default.job-cancellations")
-        with mock.patch("openmessaging.app.run.tracker.send_in_order", side_effect=error(Code.FORBIDDEN, "no right")):
+        with mock.patch.object(JobQueues, "add_records", refuse_records):
             await test.advance(130)
         assert len(test.calls(backup)) == 2
     assert "was not stored" in caplog.text

@@ -267,12 +267,8 @@ class _Server:
         """Call a function inside its middleware and rules."""
         callee = self._functions[request.function]
         context = ChildContext(request, reports, self._status)
-        if isinstance(callee, TaskDefinition):
-            job = JobContext(context.message, context, reports.progress)
-            job._link = reports
-            context.attributes[ATTRIBUTE] = job
-        elif callee.keep_results is not None:
-            job = ListenerJob(context.message, context, reports.progress, reports.is_stopping)
+        job = _job_of(callee, context, reports)
+        if job is not None:
             context.attributes[ATTRIBUTE] = job
             current.set(job)
 
@@ -302,6 +298,18 @@ class _Server:
         if isinstance(callee, TaskDefinition):
             return task_handler(callee, app, unwatched)
         return with_rules(handler(callee, app, app.dependency_overrides, unwatched), callee, app)
+
+
+def _job_of(callee: TaskDefinition | Listener, context: ChildContext, reports: Reports) -> JobContext | None:
+    """Return the job of a call, or None for a listener that has no jobs."""
+    if isinstance(callee, TaskDefinition) or callee.is_cron:
+        job = JobContext(context.message, context, reports.progress)
+        job._link = reports
+        return job
+
+    if callee.keep_results is None:
+        return None
+    return ListenerJob(context.message, context, reports.progress, reports.is_stopping)
 
 
 def _continue_trace(trace: dict[str, str]) -> None:
