@@ -204,3 +204,30 @@ async def test_a_retrying_job_that_is_run_now_keeps_its_attempts(url):
         assert [await jobs.table.run_now(QUEUE, job_id) for job_id in "abc"] == [True, True, False]
         assert sorted(await jobs.claim()) == ["a", "b"]
         assert jobs.claimed["a"].attempt == 2
+
+
+@pytest.mark.parametrize("limit", [None, TaskLimit(concurrency=8)], ids=["plain", "limited"])
+async def test_a_job_goes_to_a_worker_or_is_withdrawn_but_never_both(url, limit):
+    ids = [str(number) for number in range(300)]
+    claimed = []
+    withdrawn = []
+
+    async def work(jobs):
+        while len(claimed) + len(withdrawn) < len(ids):
+            for job_id in await jobs.claim(3):
+                claimed.append(job_id)
+                await jobs.report(job_id)
+
+    async def withdraw_all(jobs):
+        for start in range(0, len(ids), 10):
+            batch = ids[start : start + 10]
+            statuses = await withdraw(jobs, *batch)
+            withdrawn.extend(job_id for job_id, status in zip(batch, statuses, strict=True) if status == "withdrawn")
+
+    async with open_jobs(url) as jobs, open_jobs(url) as first, open_jobs(url) as second:
+        await jobs.source.declare_limits({"sync": limit})
+        await jobs.send(*map(message, ids))
+        await asyncio.gather(work(first), work(second), withdraw_all(jobs))
+
+        assert await jobs.claim() == []
+    assert sorted(claimed + withdrawn) == sorted(ids)
