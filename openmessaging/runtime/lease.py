@@ -314,6 +314,11 @@ class Lease:
         with self._mutex:
             self._check_pending((offset,))
 
+    @property
+    def has_returns(self) -> bool:
+        """Whether any of its messages was nacked, rejected or released."""
+        return bool(self._failed)
+
     def was_returned(self, offset: int) -> bool:
         """Return whether a message was nacked, rejected or released."""
         return offset in self._failed

@@ -52,6 +52,8 @@ class Admission:
         self._attempt = attempt
         self._now = asyncio.get_running_loop().time
         self._run: Run | None = None
+        self.may_follow_loss = True
+        """False once the job's record has shown that its previous attempt has failed in the ordinary way."""
 
     async def admit(self, job: ClaimedJob) -> bool:
         """Return whether a job goes on to its triage, and set its attempt. If not, it has been dealt with.
@@ -153,6 +155,7 @@ class Admission:
 
         if self._runs.is_readable:
             attempt = policy.next_attempt(job, owner, now_ms() - self._services.queue.retention * 1000)
+            self.may_follow_loss = owner is None or owner.state is not JobState.RETRYING
             job.attempt = max(attempt, used_attempts(job.message) + 1)
             self._begin_run(job, is_suspect=True)
         return True

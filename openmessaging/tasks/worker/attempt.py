@@ -2,10 +2,11 @@
 
 1. The message is decoded into a `ClaimedJob`.
 2. Where a broker may deliver a job twice, `Admission` compares the delivery with the job's record.
-3. `Triage` decides whether the task runs now, and deals with the job if not.
-4. A first heartbeat records the start, and tells whether the job was cancelled in the meantime.
-5. An `Execution` calls the task within its time limit.
-6. `Finisher` stores the outcome, together with the steps that follow it.
+3. If the job was lost with its worker, `Screening` has it wait until it can run apart from others that were.
+4. `Triage` decides whether the task runs now, and deals with the job if not.
+5. A first heartbeat records the start, and tells whether the job was cancelled in the meantime.
+6. An `Execution` calls the task within its time limit.
+7. `Finisher` stores the outcome, together with the steps that follow it.
 
 All of this happens inside the consumer's interceptors.
 """
@@ -83,6 +84,8 @@ class JobAttempt:
         finally:
             if self._admission is not None:
                 self._admission.close(has_lost_job=self._has_lost_job)
+            if self._job is not None:
+                self._services.screening.leave(self._job, is_retried=self._report.outcome in ("retrying", "returned"))
             self._services.slots.forget(self)
 
     def _return_message(self) -> None:
@@ -102,7 +105,8 @@ class JobAttempt:
         try:
             context = run_pre(interceptors, PRE_RECEIVE, self.message)
             job = self._read_job()
-            task = await self._triage.task_to_run(job) if await self._is_admitted(job) else None
+            may_go_on = await self._is_admitted(job) and await self._has_turn(job)
+            task = await self._triage.task_to_run(job) if may_go_on else None
             if task is not None:
                 failure = await self._run_task(job, task, context.attributes)
         except Exception as raised:
@@ -126,6 +130,19 @@ class JobAttempt:
             await postponing.pass_on(job, self._services)
             return False
         return self._admission is None or job.has_run or await self._admission.admit(job)
+
+    async def _has_turn(self, job: ClaimedJob) -> bool:
+        """Wait until a job may start beside those that run. If it will not start here, release it and return False."""
+        is_plain = job.attempt == 1 < job.max_attempts
+        if is_plain:
+            return True
+
+        may_be_lost = self._admission is None or self._admission.may_follow_loss
+        if await self._services.screening.admit(job, self, may_be_lost=may_be_lost):
+            return True
+
+        release([job.message])
+        return False
 
     async def _fail(self, failure: BaseException) -> None:
         """Store a failure. That of an interceptor may come before the delivery was compared with the job's record."""

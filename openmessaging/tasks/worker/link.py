@@ -126,12 +126,14 @@ class ExecutionLink(WorkerLink):
         """Note that the job waits for another."""
         awaited = AwaitedJob(job_id, queue, is_running)
         self._execution.awaited_jobs[job_id] = awaited
+        self._services.screening.note_wait(self._execution.job, is_waiting=True)
         await self._services.deadlocks.check_slots(awaited)
         await self._services.deadlocks.check_limit(self._execution, self._services)
 
     async def end_wait(self, job_id: str) -> None:
         """Note that the job no longer waits for another."""
         self._execution.awaited_jobs.pop(job_id, None)
+        self._services.screening.note_wait(self._execution.job, is_waiting=bool(self._execution.awaited_jobs))
 
     @cached_property
     def _checkpoint_lock(self) -> asyncio.Lock:

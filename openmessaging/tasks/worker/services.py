@@ -17,6 +17,7 @@ from openmessaging.tasks.worker.held import HeldDeliveries
 from openmessaging.tasks.worker.log import JobLog
 from openmessaging.tasks.worker.metrics import JobMetrics
 from openmessaging.tasks.worker.outages import Outages
+from openmessaging.tasks.worker.screening import Screening
 from openmessaging.tasks.worker.slots import AttemptSlots
 from openmessaging.tasks.worker.successors import Successors
 from openmessaging.tasks.workflows.control import JobControl
@@ -47,6 +48,7 @@ class WorkerServices:
     held: HeldDeliveries
     slots: AttemptSlots
     control: JobControl
+    screening: Screening
     successors: Successors
     log: JobLog
     metrics: JobMetrics

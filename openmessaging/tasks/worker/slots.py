@@ -17,7 +17,7 @@ class AttemptSlots:
         self.taken: set[object] = set()
         """The attempts that have a slot."""
         self.aside: set[object] = set()
-        """The attempts that wait for another run of their job, or for the broker to take their next steps."""
+        """The attempts that wait for another run of their job, their turn, or the broker to take their next steps."""
         self._share = share
         self._gathering = gathering
         self._wake = wake

@@ -42,6 +42,7 @@ from openmessaging.tasks.worker.held import HeldDeliveries
 from openmessaging.tasks.worker.log import JobLog
 from openmessaging.tasks.worker.metrics import JobMetrics, TaskStats
 from openmessaging.tasks.worker.outages import Outages
+from openmessaging.tasks.worker.screening import Screening
 from openmessaging.tasks.worker.services import WorkerServices
 from openmessaging.tasks.worker.slots import AttemptSlots
 from openmessaging.tasks.worker.successors import Successors
@@ -52,7 +53,7 @@ logger = logging.getLogger("openmessaging.app")
 _MAX_UNSTORED = 64
 """A worker stops claiming while this many outcomes are waiting to be stored."""
 _MAX_ASIDE = 10_000
-"""It also stops while this many jobs wait for another run, or for the broker to take their next steps."""
+"""It also stops while this many jobs wait for another run, their turn, or the broker to take their next steps."""
 _PROBE_TIMEOUT = 5.0
 """Seconds that `may_find_job` waits for a claim."""
 _INTERRUPT_TIMEOUT = 2.0
@@ -293,6 +294,7 @@ class Worker(Consumer):
             self._services.held.drop_lost(lease_ids)
 
         self._claimed = deque(message for message in self._claimed if message.lease.id not in lease_ids)
+        self._services.screening.drop_lost(lease_ids)
         self._executions.stop_lost(lease_ids)
         self._changed.set()
 
@@ -317,6 +319,7 @@ class Worker(Consumer):
         self._is_stopping = False
         self._share = Share(self._slots, self._wake, self._subscription.interrupt)
         self._executions = Executions()
+        slots = AttemptSlots(self._share, self._gathering, self._wake)
 
         self._services = WorkerServices(
             client=self._client,
@@ -333,8 +336,9 @@ class Worker(Consumer):
             runs=self._subscription.runs,
             can_delay_uncounted=self._subscription.can_release_uncounted and not isinstance(store, EmulatedJobStore),
             held=HeldDeliveries(),
-            slots=AttemptSlots(self._share, self._gathering, self._wake),
             control=await self._client.control(self._queue, self._tasks),
+            slots=slots,
+            screening=Screening(store, self._queue, slots),
             successors=Successors(),
             log=JobLog(self._queue, intervals.log_summary),
             metrics=self._metrics,
@@ -358,6 +362,7 @@ class Worker(Consumer):
             self._upkeep.cancel()
         self._executions.announce_shutdown()
         self._services.held.close()
+        self._services.screening.close()
         self._services.deadlocks.queues.pop(self._queue.name, None)
         self._share.close()
         self._subscription.interrupt()

@@ -9,6 +9,8 @@ partition and delivery count, but may be under several leases.
 A call that exceeds its time limit is cancelled. If it does not end, it is abandoned and its worker replaced.
 
 If the consumer shares slots with others, each worker holds one.
+
+A message that may have crashed a process waits in the `Quarantine`, so that it runs apart from others that may have.
 """
 
 from __future__ import annotations
@@ -36,8 +38,10 @@ from openmessaging.runtime.aio.consuming.message import (
     release,
     settle_first,
 )
+from openmessaging.runtime.aio.consuming.quarantine import Quarantine
 from openmessaging.runtime.aio.consuming.reception import Reception
 from openmessaging.runtime.aio.consuming.results import ResultSender
+from openmessaging.runtime.aio.consuming.workers import Unit, Worker, WorkerQueue
 from openmessaging.runtime.aio.lifecycle import end
 from openmessaging.runtime.aio.primitives import (
     Alarm,
@@ -70,7 +74,7 @@ from openmessaging.runtime.listener import NOT_RUN, not_run
 from openmessaging.runtime.slots import Share
 from openmessaging.runtime.state import STOPPED_RECEIVING
 from openmessaging.system.fork import exit_if_forked
-from openmessaging.system.user_threads import ThreadCall, left_running, still_running
+from openmessaging.system.user_threads import left_running, still_running
 
 if TYPE_CHECKING:
     from openmessaging.runtime.aio.consuming.push import PushConsumer
@@ -80,64 +84,8 @@ MAX_BYTES = 8 << 20
 PATIENCE = 0.5
 """Seconds after which fetched messages that no call has taken go back to the group."""
 
-Unit = list[ReceivedMessage]
-"""The messages of one listener call."""
 make_way: ContextVar[Callable[[], None]] = ContextVar("make_way", default=lambda: None)
 """In a listener, the function that lets the next call begin, because this one only waits for its commit from now on."""
-
-
-class _WorkerQueue:
-    """Pending listener calls in order, each with the time it was fetched, and the number of workers running them."""
-
-    __slots__ = ("units", "workers")
-
-    def __init__(self) -> None:
-        self.units: deque[tuple[Unit, float]] = deque()
-        self.workers = 0
-
-    def last_unit(self, partition: int) -> Unit | None:
-        """The newest waiting unit of a partition, if there is one."""
-        for unit, _ in reversed(self.units):
-            if unit[0].arrival.delivery.partition == partition:
-                return unit
-        return None
-
-
-class _Worker:
-    """A task or thread that works off a worker queue."""
-
-    __slots__ = (
-        "backlog",
-        "call",
-        "contexts",
-        "has_made_way",
-        "is_abandoned",
-        "part",
-        "since",
-        "task",
-        "thread",
-        "threads",
-        "unit",
-        "waits",
-    )
-
-    def __init__(self, backlog: _WorkerQueue) -> None:
-        self.backlog = backlog
-        self.unit: Unit = []
-        self.since = 0.0
-        """When it took the unit."""
-        self.call: Call | None = None
-        """Set while the listener runs."""
-        self.part: Unit = []
-        """The messages of the call: the unit, or a part of a batch that failed."""
-        self.contexts: list[InterceptContext] = []
-        """Those of `part`."""
-        self.threads: list[ThreadCall] = []
-        """The threads that a cancelled coroutine was waiting for."""
-        self.is_abandoned = self.has_made_way = False
-        self.task: Task
-        self.thread: int
-        self.waits: Interruptible
 
 
 class Dispatcher:
@@ -172,11 +120,11 @@ class Dispatcher:
         self._subscription = subscription
         self._pid = os.getpid()
         self._mutex = threading.Lock()
-        self._worker_queues: dict[int, _WorkerQueue] = {}
+        self._worker_queues: dict[int, WorkerQueue] = {}
         self._held = 0
         self.received = 0
         """The number of messages that have come for the listener so far."""
-        self._workers: dict[_Worker, None] = {}
+        self._workers: dict[Worker, None] = {}
         self._tasks: set[Task] = set()
         """The workers' tasks, and those that settle the messages of abandoned calls."""
         self._abandoned = Abandoned()
@@ -199,6 +147,7 @@ class Dispatcher:
         """When to check for messages that have waited too long."""
         self._alarm = Alarm(self._check_calls)
         self._now = self._alarm.now
+        self._quarantine = Quarantine(failure_handler, self._alarm, keeps_order=self._concurrency == 1)
         self._results = ResultSender(queue, consumer.group, consumer.intervals.retry, self._now)
         self._fetch = Fetcher(self._on_fetched)
         self._share = None if consumer._slots is None else Share(consumer._slots, self._wake, self._fetch.interrupt)
@@ -236,7 +185,7 @@ class Dispatcher:
             wait = min(wait, self._hand_back_at - now)
             self._alarm.ring_by(self._hand_back_at)
         ahead = self._ahead if self._looks_across else calls_ahead(self._ahead, self._concurrency, self._pace)
-        room = (self._concurrency + ahead) * self._size - self._held
+        room = (self._concurrency + ahead) * self._size - self._held + self._quarantine.room()
         if self._size > 1 and not self._looks_across:
             room -= self._unused_places()
         if share is not None and room > 0:
@@ -325,11 +274,11 @@ class Dispatcher:
 
         with self._mutex:  # held for the whole fetch, so that no worker takes a batch that is still being filled
             if not self._stopping and self._consumer.resumed.is_set() and not self._abandoned.is_full():
-                grown: dict[int, _WorkerQueue] = {}
+                grown: dict[int, WorkerQueue] = {}
                 for messages in fetched:
                     key = 0 if is_shared else messages[0].arrival.delivery.partition
                     if key not in grown:
-                        grown[key] = self._worker_queues.setdefault(key, _WorkerQueue())
+                        grown[key] = self._worker_queues.setdefault(key, WorkerQueue())
                     self._append(grown[key], messages, now)
 
                 for backlog in grown.values():
@@ -339,7 +288,7 @@ class Dispatcher:
         for messages in fetched:
             release(messages)
 
-    def _append(self, backlog: _WorkerQueue, messages: Unit, now: float) -> None:
+    def _append(self, backlog: WorkerQueue, messages: Unit, now: float) -> None:
         """Divide the messages of one delivery into units. Called under the mutex."""
         self._held += len(messages)
         self.received += len(messages)
@@ -355,7 +304,7 @@ class Dispatcher:
         for at in range(0, len(messages), size):
             backlog.units.append((messages[at : at + size], now))
 
-    def _batch_to_fill(self, backlog: _WorkerQueue, delivery: Delivery) -> Unit | None:
+    def _batch_to_fill(self, backlog: WorkerQueue, delivery: Delivery) -> Unit | None:
         """The waiting batch that a delivery may join, if any. Called under the mutex."""
         # A message that crashes the process would take its whole batch with it to the dead-letter queue.
         has_failed_often = delivery.attempt > max(self._failure_handler.max_delivery // 2, 1)
@@ -381,13 +330,16 @@ class Dispatcher:
         except OMSRuntimeException as late:
             logger.warning("a message will be delivered again: %s", late)
 
-    def _start_workers(self, backlog: _WorkerQueue) -> None:
+    def _start_workers(self, backlog: WorkerQueue) -> None:
         """Start as many workers as the queue needs and may have. Called under the mutex."""
+        if backlog.is_blocked:
+            return
+
         for _ in range(min(self._concurrency - backlog.workers, len(backlog.units))):
             if self._share is not None and not self._share.take():
                 return
             backlog.workers += 1
-            worker = _Worker(backlog)
+            worker = Worker(backlog)
             self._workers[worker] = None
             worker.task = Task(self._work, worker)
             self._tasks.add(worker.task)
@@ -405,7 +357,7 @@ class Dispatcher:
             if backlog.workers > before:
                 self._worker_queues[key] = self._worker_queues.pop(key)
 
-    async def _work(self, worker: _Worker) -> None:
+    async def _work(self, worker: Worker) -> None:
         worker.thread, worker.waits = threading.get_ident(), Interruptible()
         left_running.set(worker.threads)
         make_way.set(partial(self._make_way, worker))
@@ -425,7 +377,7 @@ class Dispatcher:
             if not worker.is_abandoned:
                 worker.unit, worker.part, worker.contexts, worker.call = [], [], [], None
 
-    def _next(self, worker: _Worker) -> Unit:
+    def _next(self, worker: Worker) -> Unit:
         """Finish a worker's unit and take the next. If there is none, the worker is removed."""
         now = self._now()
         with self._mutex:
@@ -435,15 +387,18 @@ class Dispatcher:
                 took, pace = now - worker.since, self._pace
                 self._pace = took if pace is None else pace + (took - pace) / 8
             done, share = len(worker.unit), self._share
-            if (
+            self._quarantine.forget(worker.unit)
+            must_end = (
                 not worker.backlog.units
                 or self._stopping
                 or (share is not None and done and not share.keeps(in_turn=len(self._worker_queues) > 1))
-            ):
+            )
+            unit = [] if must_end else self._quarantine.take(worker.backlog)
+            if not unit:
                 self._remove(worker)
                 return []
             self._held -= done
-            unit = worker.unit = worker.backlog.units.popleft()[0]
+            worker.unit = unit
             worker.since = now
         if done or share is not None:
             self._room.set()
@@ -455,7 +410,7 @@ class Dispatcher:
             lease.begin(unit[0].leased_offset + 1)
         return unit
 
-    def _make_way(self, worker: _Worker) -> None:
+    def _make_way(self, worker: Worker) -> None:
         """Give a worker's place to another, and let it end after its call. A batch may yet be tried again in halves,
         so it keeps its place."""
         with self._mutex:
@@ -463,7 +418,7 @@ class Dispatcher:
                 return
             took, pace = self._now() - worker.since, self._pace
             self._pace = took if pace is None else pace + (took - pace) / 8
-            backlog, worker.backlog = worker.backlog, _WorkerQueue()
+            backlog, worker.backlog = worker.backlog, WorkerQueue()
             worker.has_made_way = True
             worker.backlog.workers += 1
             backlog.workers -= 1
@@ -474,9 +429,10 @@ class Dispatcher:
                 self._start_workers(backlog)
         self._room.set()
 
-    def _remove(self, worker: _Worker) -> None:
+    def _remove(self, worker: Worker) -> None:
         """Forget a worker and its unit. Called under the mutex."""
         del self._workers[worker]
+        self._quarantine.forget(worker.unit)
         worker.backlog.workers -= 1
         self._held -= len(worker.unit)
         if len(self._tasks) > 2 * len(self._workers):  # not for each worker, or short jobs would cost a pass each
@@ -490,7 +446,7 @@ class Dispatcher:
         """Whether the consumer or its event loop is stopping, so that cancelled workers should exit."""
         return self._stopping or self._main.is_ending()
 
-    async def _handle(self, worker: _Worker, unit: Unit) -> None:
+    async def _handle(self, worker: Worker, unit: Unit) -> None:
         contexts: list[InterceptContext] = []
         interceptors = self._consumer.interceptors()
         try:
@@ -518,7 +474,7 @@ class Dispatcher:
             # Raised by an interceptor's `around`.
             await self._failure_handler.fail(unit, failure)
 
-    async def _listen(self, worker: _Worker, unit: Unit, contexts: list[InterceptContext]) -> None:
+    async def _listen(self, worker: Worker, unit: Unit, contexts: list[InterceptContext]) -> None:
         """Call the listener and settle the messages."""
         attributes = contexts[0].attributes
         for other in contexts[1:]:
@@ -549,7 +505,7 @@ class Dispatcher:
             self._succeed(unit, contexts, ack=self._consumer.auto_ack)
 
     async def _bisect(
-        self, worker: _Worker, unit: Unit, contexts: list[InterceptContext], failure: BaseException
+        self, worker: Worker, unit: Unit, contexts: list[InterceptContext], failure: BaseException
     ) -> None:
         """Handle a failed call. A batch is tried in halves until the bad message is isolated."""
         rest = [index for index, message in enumerate(unit) if message.leased_offset in message.lease.pending]
@@ -562,6 +518,8 @@ class Dispatcher:
                 await self._listen(worker, [unit[index] for index in part], [contexts[index] for index in part])
 
     def _succeed(self, unit: Unit, contexts: list[InterceptContext], *, ack: bool) -> None:
+        if unit[0].lease.has_returns:  # The listener may have nacked a message itself.
+            self._note_returns(unit)
         if ack:
             self._settle(unit)
         if interceptors := self._consumer.interceptors():
@@ -569,9 +527,14 @@ class Dispatcher:
                 run_post(interceptors, POST_RECEIVE, message, context)
 
     async def _fail(self, unit: Unit, contexts: list[InterceptContext], failure: BaseException) -> None:
+        self._note_returns(unit, has_failed=True)
         await self._failure_handler.fail(unit, failure)
         for message, context in zip(unit, contexts, strict=False):
             run_post(self._consumer.interceptors(), ON_ERROR, message, context, failure)
+
+    def _note_returns(self, unit: Unit, *, has_failed: bool = False) -> None:
+        with self._mutex:
+            self._quarantine.note_returns(unit, has_failed=has_failed)
 
     def _report_lost(self, unit: Unit, contexts: list[InterceptContext], failure: BaseException) -> None:
         """Log the qos 1 messages of a failed call, which are not redelivered."""
@@ -597,6 +560,9 @@ class Dispatcher:
         """Interrupt the calls that are cancelled or over their time limit, and abandon those that go on."""
         now = self._now()
         with self._mutex:
+            for backlog in self._quarantine.readmit():
+                self._start_workers(backlog)
+
             for worker in list(self._workers):
                 if (call := worker.call) is None:
                     continue
@@ -614,7 +580,7 @@ class Dispatcher:
                 self._alarm.ring_by(call.give_up_at if call.cancelled else call.since + limit)
         self._room.set()
 
-    def _abandon(self, worker: _Worker, call: Call) -> None:
+    def _abandon(self, worker: Worker, call: Call) -> None:
         """Replace a worker whose call does not end, and settle its messages. Called under the mutex."""
         worker.is_abandoned = True
         self._remove(worker)
@@ -623,14 +589,14 @@ class Dispatcher:
         self._leave_running(worker.part, call, lambda: not worker.task.is_done())
         self._tasks.add(Task(self._settle_abandoned, worker, call))
 
-    async def _settle_abandoned(self, worker: _Worker, call: Call) -> None:
+    async def _settle_abandoned(self, worker: Worker, call: Call) -> None:
         part = worker.part
         release([message for message in worker.unit if not any(message is each for each in part)])
         await self._settle_cancelled(part, worker.contexts, call)
         with self._mutex:
             self._start_workers(worker.backlog)
 
-    async def _after_cancellation(self, worker: _Worker, call: Call) -> None:
+    async def _after_cancellation(self, worker: Worker, call: Call) -> None:
         """Settle the messages of a cancelled call that has returned, unless that is done."""
         unit, contexts = worker.part, worker.contexts
         with self._mutex:
@@ -679,7 +645,7 @@ class Dispatcher:
     def _leases(self) -> set[Lease]:
         """The leases of the running and the waiting messages."""
         with self._mutex:
-            return {message.lease for message in (*self._running(), *self._waiting())}
+            return {message.lease for message in (*self._running(), *self._waiting(), *self._quarantine.messages())}
 
     def _running(self) -> Unit:
         return [message for worker in self._workers for message in worker.unit]
@@ -705,6 +671,8 @@ class Dispatcher:
     def suspend(self) -> None:
         """Pause fetching and release waiting messages; their deliveries do not count."""
         self._fetch.interrupt()
+        with self._mutex:
+            self._quarantine.recall(lambda _: True)
         self._release_waiting()
         self._room.set()
 
@@ -714,6 +682,7 @@ class Dispatcher:
             for backlog in self._worker_queues.values():
                 backlog.units.clear()
             self._held -= len(waiting)
+            self._quarantine.forget(waiting)
         release(waiting)
 
     def _release_partitions(self, partitions: Container[int]) -> None:
@@ -741,6 +710,7 @@ class Dispatcher:
         """Release some of the waiting messages."""
         leaving: Unit = []
         with self._mutex:
+            recalled = self._quarantine.recall(is_chosen)
             for backlog in self._worker_queues.values():
                 units, backlog.units = backlog.units, deque()
                 for unit, since in units:
@@ -750,6 +720,9 @@ class Dispatcher:
                     if staying:
                         backlog.units.append((staying, since))
             self._held -= len(leaving)
+            self._quarantine.forget(leaving)
+            for backlog in recalled:
+                self._start_workers(backlog)
         release(leaving)
         self._room.set()
 
@@ -784,6 +757,7 @@ class Dispatcher:
             task.cancel()
         with self._mutex:
             left = self._running()
+            self._quarantine.forget(left)
         release(left)
         self._keeper.stop()
         await flush_and_close(self._subscription)

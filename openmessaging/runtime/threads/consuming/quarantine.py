@@ -1,0 +1,133 @@
+# Generated from openmessaging/runtime/aio/consuming/quarantine.py by scripts/unasync.py: change that file instead.
+"""`Quarantine`: holds back the listener calls whose messages may have crashed a process, until it is their turn.
+
+`runtime/gate.py` has the rules. A held call has no worker and has not begun, so other calls go on, unless they must
+keep their order. All methods are called under the dispatcher's mutex.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from time import monotonic
+from typing import NamedTuple
+
+from openmessaging.runtime.gate import Suspicion, Turn
+from openmessaging.runtime.suspects import GATE, POLL, Returns
+from openmessaging.runtime.threads.consuming.failure_handler import FailureHandler
+from openmessaging.runtime.threads.consuming.message import ReceivedMessage
+from openmessaging.runtime.threads.consuming.workers import Unit, WorkerQueue
+from openmessaging.runtime.threads.primitives import Alarm
+
+_MAX_REPLACED = 1_000
+"""For up to this many held messages, the dispatcher fetches others."""
+
+
+class _Held(NamedTuple):
+    unit: Unit
+    backlog: WorkerQueue
+
+
+class Quarantine:
+    """One dispatcher's use of the gate. When `alarm` rings, the dispatcher calls `readmit`."""
+
+    def __init__(self, failure_handler: FailureHandler, alarm: Alarm, *, keeps_order: bool) -> None:
+        self._failure_handler = failure_handler
+        self._alarm = alarm
+        self._keeps_order = keeps_order
+        self._returns = Returns()
+        self._held: dict[Turn, _Held] = {}
+        self._held_messages = 0
+        self._admitted: dict[int, Turn] = {}
+        """The turns of the calls that may start or run, by the `id` of their first messages."""
+
+    def take(self, backlog: WorkerQueue) -> Unit:
+        """Remove and return the next unit that may start, which is empty if there is none."""
+        while backlog.units and not backlog.is_blocked:
+            unit = backlog.units.popleft()[0]
+            attempt = unit[0].arrival.delivery.attempt
+            is_plain = attempt <= 1 < self._failure_handler.max_delivery
+            if is_plain or id(unit[0]) in self._admitted or self._passes(unit, attempt, backlog):
+                return unit
+        return []
+
+    def _passes(self, unit: Unit, attempt: int, backlog: WorkerQueue) -> bool:
+        """Return whether a unit may start now, and otherwise hold it."""
+        suspicion = self._suspicion_of(unit, attempt)
+        if suspicion is None:
+            return True
+
+        turn = GATE.join(suspicion, self._wake)
+        if turn.is_admitted:
+            self._admitted[id(unit[0])] = turn
+            return True
+
+        for message in unit:  # Otherwise the start of a later message would count for these too.
+            message.lease.per_message = True
+        self._held[turn] = _Held(unit, backlog)
+        self._held_messages += len(unit)
+        backlog.is_blocked = self._keeps_order
+        self._alarm.ring_by(self._alarm.now() + POLL)
+        return False
+
+    def _suspicion_of(self, unit: Unit, attempt: int) -> Suspicion | None:
+        max_delivery = self._failure_handler.max_delivery
+        if attempt > 1 and not all(self._returns.explains(message.message_id, attempt) for message in unit):
+            return self._returns.presume(attempt, max_delivery, monotonic())
+        if attempt == max_delivery:
+            return Suspicion(0, attempt, is_last_attempt=True)
+        return None
+
+    def _wake(self, turn: Turn) -> None:
+        """Any thread may call this. If the turn is not held yet, the next poll makes up for it."""
+        if turn in self._held:
+            self._alarm.ring_soon()
+
+    def readmit(self) -> list[WorkerQueue]:
+        """Put the units whose turn has come at the front of their worker queues, and return those queues."""
+        if not self._held:
+            return []
+
+        GATE.poll()
+        backlogs = []
+        for turn in [each for each in self._held if each.is_admitted]:
+            self._admitted[id(self._held[turn].unit[0])] = turn
+            backlogs.append(self._put_back(turn))
+
+        self._alarm.ring_by(self._alarm.now() + POLL)
+        return backlogs
+
+    def recall(self, is_chosen: Callable[[ReceivedMessage], bool]) -> list[WorkerQueue]:
+        """Put the units with chosen messages back into their worker queues, to be released. Returns those queues."""
+        backlogs = []
+        for turn, held in list(self._held.items()):
+            if any(map(is_chosen, held.unit)):
+                backlogs.append(self._put_back(turn))
+                GATE.leave(turn)
+        return backlogs
+
+    def _put_back(self, turn: Turn) -> WorkerQueue:
+        unit, backlog = self._held.pop(turn)
+        self._held_messages -= len(unit)
+        backlog.units.appendleft((unit, self._alarm.now()))
+        backlog.is_blocked = False
+        return backlog
+
+    def forget(self, messages: Unit) -> None:
+        """End the turns of messages whose call is over, or which are released."""
+        for message in messages if self._admitted else ():
+            if (turn := self._admitted.pop(id(message), None)) is not None:
+                GATE.leave(turn)
+
+    def note_returns(self, unit: Unit, *, has_failed: bool) -> None:
+        """Remember which messages a call has returned for a retry, so that they are no suspects when they come back."""
+        for message in unit:
+            if has_failed or message.lease.was_returned(message.leased_offset):
+                self._returns.note(message.message_id, message.arrival.delivery.attempt, monotonic())
+
+    def messages(self) -> Unit:
+        """Return the held messages."""
+        return [message for held in self._held.values() for message in held.unit]
+
+    def room(self) -> int:
+        """Return how many messages to fetch in place of the held ones."""
+        return min(self._held_messages, _MAX_REPLACED)
