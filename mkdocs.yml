@@ -43,6 +43,7 @@ nav:
           - how-to/limit-jobs.md
       - Handle failures:
           - how-to/retry-jobs.md
+          - how-to/interrupted-jobs.md
           - how-to/job-timeouts.md
           - how-to/cancel-jobs.md
           - how-to/long-jobs.md

@@ -54,7 +54,9 @@ async def listen(n: int):
     await awork(n)
 """
 THREADS = """
-with oms.get_messaging_access_point(url) as mq:
+from openmessaging import blocking
+
+with blocking.connect(url) as mq:
     consumer = mq.create_push_consumer(group="g", concurrency=5, retry=retry, start="earliest")
     consumer.bind_queue("numbers", lambda message, _: work(int(message.data)))
     with consumer:
