@@ -24,6 +24,7 @@ GATHERING = 0.05
 """Seconds for which the first suspect waits, so that those that were lost with it can join the line."""
 _QUIET = 1.0
 """Seconds without a suspect after which the next one counts as a first."""
+_POLL = 1.0
 
 
 @dataclass(frozen=True)
@@ -92,8 +93,8 @@ class Gate:
 
         if not self._line and not self._running:
             self._most_suspects = 0
-            if now > self._last_suspect_at + _QUIET:
-                self._opens_at = now + GATHERING
+            is_first = not 0 <= now - self._last_suspect_at <= _QUIET  # Each test kit has a clock of its own.
+            self._opens_at = now + GATHERING if is_first else now
 
         insort(self._line, turn, key=attrgetter("rank"))
         self._most_suspects = max(self._most_suspects, len(self._line) + len(self._running))
@@ -132,6 +133,10 @@ class Gate:
         for turn in admitted:
             turn.is_admitted = True
         return admitted
+
+    def next_check(self, now: float) -> float:
+        """Return when to call `admit` again, if no job joins or leaves before."""
+        return now + (GATHERING if now < self._opens_at else _POLL)
 
     def _take_overdue(self, now: float) -> list[Turn]:
         """Remove and return the jobs that have waited for too long. They start, and hold up no others."""

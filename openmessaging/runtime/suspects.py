@@ -7,13 +7,10 @@ import threading
 from collections import OrderedDict
 from collections.abc import Callable
 from random import SystemRandom
-from time import monotonic
 
-from openmessaging.runtime.gate import GATHERING, Gate, Suspicion, Turn
+from openmessaging.runtime.gate import Gate, Suspicion, Turn
 from openmessaging.system.fork import at_fork
 
-POLL = GATHERING * 1.2
-"""Seconds between two calls of `ProcessGate.poll` by a consumer that has waiting jobs."""
 _REMEMBERED = 50_000
 _FAILING_FOR = 600.0
 """Seconds after a failure in which the redeliveries of a queue are most likely ordinary retries."""
@@ -34,26 +31,27 @@ class ProcessGate:
         self._gate = Gate()
         self._mutex = threading.RLock()
 
-    def join(self, suspicion: Suspicion, wake: Callable[[Turn], object]) -> Turn:
+    def join(self, suspicion: Suspicion, now: float, wake: Callable[[Turn], object]) -> Turn:
         """Have a job wait for its turn. Any thread may call `wake`, also before this returns, so it must not block."""
-        turn = Turn(suspicion, monotonic(), _random(), wake)
+        turn = Turn(suspicion, now, _random(), wake)
         with self._mutex:
-            self._gate.join(turn, monotonic())
-        self.poll()
+            self._gate.join(turn, now)
+        self.poll(now)
         return turn
 
-    def leave(self, turn: Turn) -> None:
+    def leave(self, turn: Turn, now: float) -> None:
         """Forget a job that has ended, or no longer waits."""
         with self._mutex:
-            self._gate.leave(turn, monotonic())
-        self.poll()
+            self._gate.leave(turn, now)
+        self.poll(now)
 
-    def poll(self) -> None:
-        """Wake the jobs that may start now."""
+    def poll(self, now: float) -> float:
+        """Wake the jobs that may start now. Returns when a consumer that has waiting jobs must call this again."""
         with self._mutex:
-            admitted = self._gate.admit(monotonic())
+            admitted = self._gate.admit(now)
         for turn in admitted:
             turn.wake(turn)
+        return self._gate.next_check(now)
 
 
 GATE = ProcessGate()

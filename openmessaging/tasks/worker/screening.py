@@ -10,13 +10,12 @@ import asyncio
 import logging
 from collections.abc import Collection
 from contextlib import suppress
-from time import monotonic
 from typing import TYPE_CHECKING
 
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.runtime.aio.primitives import Alarm
 from openmessaging.runtime.gate import Suspicion, Turn
-from openmessaging.runtime.suspects import GATE, POLL, Returns
+from openmessaging.runtime.suspects import GATE, Returns
 from openmessaging.system.loops import settle
 from openmessaging.tasks.worker.claimed import ClaimedJob
 from openmessaging.tasks.worker.history import earlier_runs, losses_in_a_row
@@ -68,14 +67,14 @@ class Screening:
         """Let other suspects run while a job waits for a result, since it may be one of theirs."""
         if (turn := self._turns.get(id(job.message))) is not None:
             turn.is_paused = is_waiting
-            GATE.poll()
+            GATE.poll(self._alarm.now())
 
     def leave(self, job: ClaimedJob, *, is_retried: bool) -> None:
         """Note that an attempt is over."""
         if is_retried:
-            self._returns.note(job.id, job.attempt, monotonic())
+            self._returns.note(job.id, job.attempt, self._alarm.now())
         if (turn := self._turns.pop(id(job.message), None)) is not None:
-            GATE.leave(turn)
+            GATE.leave(turn, self._alarm.now())
 
     def drop_lost(self, lease_ids: Collection[int]) -> None:
         """End the waits of the jobs whose leases are lost."""
@@ -112,7 +111,7 @@ class Screening:
     async def _suspicion_of(self, job: ClaimedJob) -> Suspicion | None:
         losses = await self._recorded_losses(job)
         if losses is None:
-            return self._returns.presume(job.attempt, job.max_attempts, monotonic())
+            return self._returns.presume(job.attempt, job.max_attempts, self._alarm.now())
         if not losses:
             return None
 
@@ -144,22 +143,21 @@ class Screening:
                 with suppress(RuntimeError):  # The event loop is closed.
                     self._loop.call_soon_threadsafe(settle, answer, True, None)
 
-        turn = self._turns[id(job.message)] = GATE.join(suspicion, wake)
+        turn = self._turns[id(job.message)] = GATE.join(suspicion, self._alarm.now(), wake)
         self._waiting[answer] = job
         try:
             if turn.is_admitted:
                 return True
 
             self._slots.set_aside(attempt)
-            self._alarm.ring_by(self._alarm.now() + POLL)
+            self._poll()
             return await answer and await self._slots.take_again(attempt)
         finally:
             del self._waiting[answer]
 
     def _poll(self) -> None:
-        GATE.poll()
         if self._waiting:
-            self._alarm.ring_by(self._alarm.now() + POLL)
+            self._alarm.ring_by(GATE.poll(self._alarm.now()))
 
 
 async def _take_back_attempt(job: ClaimedJob) -> None:

@@ -8,11 +8,10 @@ keep their order. All methods are called under the dispatcher's mutex.
 from __future__ import annotations
 
 from collections.abc import Callable
-from time import monotonic
 from typing import NamedTuple
 
 from openmessaging.runtime.gate import Suspicion, Turn
-from openmessaging.runtime.suspects import GATE, POLL, Returns
+from openmessaging.runtime.suspects import GATE, Returns
 from openmessaging.runtime.threads.consuming.failure_handler import FailureHandler
 from openmessaging.runtime.threads.consuming.message import ReceivedMessage
 from openmessaging.runtime.threads.consuming.workers import Unit, WorkerQueue
@@ -56,7 +55,7 @@ class Quarantine:
         if suspicion is None:
             return True
 
-        turn = GATE.join(suspicion, self._wake)
+        turn = GATE.join(suspicion, self._alarm.now(), self._wake)
         if turn.is_admitted:
             self._admitted[id(unit[0])] = turn
             return True
@@ -66,19 +65,19 @@ class Quarantine:
         self._held[turn] = _Held(unit, backlog)
         self._held_messages += len(unit)
         backlog.is_blocked = self._keeps_order
-        self._alarm.ring_by(self._alarm.now() + POLL)
+        self._alarm.ring_soon()
         return False
 
     def _suspicion_of(self, unit: Unit, attempt: int) -> Suspicion | None:
         max_delivery = self._failure_handler.max_delivery
         if attempt > 1 and not all(self._returns.explains(message.message_id, attempt) for message in unit):
-            return self._returns.presume(attempt, max_delivery, monotonic())
+            return self._returns.presume(attempt, max_delivery, self._alarm.now())
         if attempt == max_delivery:
             return Suspicion(0, attempt, is_last_attempt=True)
         return None
 
     def _wake(self, turn: Turn) -> None:
-        """Any thread may call this. If the turn is not held yet, the next poll makes up for it."""
+        """Any thread may call this. If the turn is not held yet, the alarm rings once it is."""
         if turn in self._held:
             self._alarm.ring_soon()
 
@@ -87,13 +86,11 @@ class Quarantine:
         if not self._held:
             return []
 
-        GATE.poll()
+        self._alarm.ring_by(GATE.poll(self._alarm.now()))
         backlogs = []
         for turn in [each for each in self._held if each.is_admitted]:
             self._admitted[id(self._held[turn].unit[0])] = turn
             backlogs.append(self._put_back(turn))
-
-        self._alarm.ring_by(self._alarm.now() + POLL)
         return backlogs
 
     def recall(self, is_chosen: Callable[[ReceivedMessage], bool]) -> list[WorkerQueue]:
@@ -102,7 +99,7 @@ class Quarantine:
         for turn, held in list(self._held.items()):
             if any(map(is_chosen, held.unit)):
                 backlogs.append(self._put_back(turn))
-                GATE.leave(turn)
+                GATE.leave(turn, self._alarm.now())
         return backlogs
 
     def _put_back(self, turn: Turn) -> WorkerQueue:
@@ -116,13 +113,13 @@ class Quarantine:
         """End the turns of messages whose call is over, or which are released."""
         for message in messages if self._admitted else ():
             if (turn := self._admitted.pop(id(message), None)) is not None:
-                GATE.leave(turn)
+                GATE.leave(turn, self._alarm.now())
 
     def note_returns(self, unit: Unit, *, has_failed: bool) -> None:
         """Remember which messages a call has returned for a retry, so that they are no suspects when they come back."""
         for message in unit:
             if has_failed or message.lease.was_returned(message.leased_offset):
-                self._returns.note(message.message_id, message.arrival.delivery.attempt, monotonic())
+                self._returns.note(message.message_id, message.arrival.delivery.attempt, self._alarm.now())
 
     def messages(self) -> Unit:
         """Return the held messages."""
