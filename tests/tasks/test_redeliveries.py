@@ -7,6 +7,7 @@ from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import wraps
 from itertools import pairwise
+from unittest.mock import patch
 
 import pytest
 
@@ -17,6 +18,7 @@ from openmessaging.model.errors import Code, error
 from openmessaging.model.jobs.types import LOST
 from openmessaging.model.message import Record
 from openmessaging.model.spi import Capability
+from openmessaging.runtime.suspects import ProcessGate
 from tests.tasks import simulated_broker
 from tests.tasks.simulated_broker import now
 
@@ -87,7 +89,8 @@ class Fleet:
 
     async def start(self, process, **settings):
         app = self.workers[process] = self.new_app(process, **settings)
-        await app.start()
+        with patch("openmessaging.tasks.worker.screening.GATE", ProcessGate()):  # A real process has its own.
+            await app.start()
 
     async def stop(self, process):
         with suppress(oms.OMSRuntimeException):

@@ -38,6 +38,7 @@ class Screening:
         self._queue = queue
         self._slots = slots
         self._loop = asyncio.get_running_loop()
+        self._gate = GATE
         self._returns = Returns()
         self._turns: dict[int, Turn] = {}
         """The turns of the jobs that wait or run, by the `id` of their messages."""
@@ -67,14 +68,14 @@ class Screening:
         """Let other suspects run while a job waits for a result, since it may be one of theirs."""
         if (turn := self._turns.get(id(job.message))) is not None:
             turn.is_paused = is_waiting
-            GATE.poll(self._alarm.now())
+            self._gate.poll(self._alarm.now())
 
     def leave(self, job: ClaimedJob, *, is_retried: bool) -> None:
         """Note that an attempt is over."""
         if is_retried:
             self._returns.note(job.id, job.attempt, self._alarm.now())
         if (turn := self._turns.pop(id(job.message), None)) is not None:
-            GATE.leave(turn, self._alarm.now())
+            self._gate.leave(turn, self._alarm.now())
 
     def drop_lost(self, lease_ids: Collection[int]) -> None:
         """End the waits of the jobs whose leases are lost."""
@@ -143,7 +144,7 @@ class Screening:
                 with suppress(RuntimeError):  # The event loop is closed.
                     self._loop.call_soon_threadsafe(settle, answer, True, None)
 
-        turn = self._turns[id(job.message)] = GATE.join(suspicion, self._alarm.now(), wake)
+        turn = self._turns[id(job.message)] = self._gate.join(suspicion, self._alarm.now(), wake)
         self._waiting[answer] = job
         try:
             if turn.is_admitted:
@@ -157,7 +158,7 @@ class Screening:
 
     def _poll(self) -> None:
         if self._waiting:
-            self._alarm.ring_by(GATE.poll(self._alarm.now()))
+            self._alarm.ring_by(self._gate.poll(self._alarm.now()))
 
 
 async def _take_back_attempt(job: ClaimedJob) -> None:
