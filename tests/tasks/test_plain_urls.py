@@ -183,6 +183,26 @@ async def test_an_app_without_delays_and_schedules_creates_and_starts_nothing(ur
 
 
 @on([("kafka", {}), ("rabbitmq", {}), ("nats", {}), ("pulsar", {})])
+@pytest.mark.parametrize("keep_results", [None, 60])
+async def test_a_cron_run_knows_its_job_and_is_retried_with_or_without_records(url, queue, keep_results):
+    app = oms.App(url, group=queue, title=queue, tasks={"keep_results": keep_results})
+    attempts = []
+
+    @app.cron(every=86_400, name=queue, skip_if_running=True, retry=oms.Backoff(0.1, max_delivery=2))
+    async def tick(job: oms.jobs.JobContext):
+        attempts.append((job.id, job.attempt))
+        if job.attempt == 1:
+            raise oms.Retry
+
+    async with app:
+        for count in (2, 4):  # The second run comes after the mark that ends the first.
+            sent = await app.send(f"cron.{queue}", b"", key="run")
+            await until_async(lambda: len(attempts), count.__eq__)
+            assert attempts[-2:] == [(sent.message_id, 1), (sent.message_id, 2)]
+            await until_async(lambda: not any(worker.is_busy() for worker in app.running.consumers.values()))
+
+
+@on([("kafka", {}), ("rabbitmq", {}), ("nats", {}), ("pulsar", {})])
 async def test_declared_schedules_run_and_the_command_line_manages_them(url, queue, caplog):
     shop, ticks = shop_on(url, queue, keep_results=None), []
     shop.app.title = queue
