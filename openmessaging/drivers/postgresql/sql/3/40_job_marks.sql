@@ -7,7 +7,8 @@ CREATE TABLE job_marks (
     number bigint GENERATED ALWAYS AS IDENTITY,
     PRIMARY KEY (key, queue)
 );
-CREATE INDEX ON job_marks (queue, subject, number) WHERE number >= 0; -- The condition keeps queries by key from using it.
+-- The condition keeps queries by key from using this index.
+CREATE INDEX ON job_marks (queue, subject, number) WHERE number >= 0;
 
 -- A subject's total is the sum of its rows. A writer merges those that nobody has locked, or else adds one. So no
 -- writer waits for another, and a subject has about as many rows as it has writers at once.
