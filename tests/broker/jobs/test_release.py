@@ -1,12 +1,15 @@
-"""The index beside 0.4.0, which knows nothing of it."""
+"""The index beside 0.4.0, which knows nothing of it, and beside 0.5.0, which knows no deadlines."""
 
 import json
 
 import pytest
+from msgspec.structs import replace
 
 import openmessaging as oms
+from openmessaging.model.jobs.operations import WithdrawnJob
+from openmessaging.model.jobs.types import JobState
 from tests import released
-from tests.broker.jobs.client import GROUP, QUEUE, Jobs
+from tests.broker.jobs.client import GROUP, KEEP, QUEUE, RETRYING, Jobs
 
 pytestmark = pytest.mark.slow
 
@@ -64,3 +67,40 @@ async def test_its_server_refuses_the_operations_by_name(tmp_path):
             with pytest.raises(oms.OMSRuntimeException) as refusal:
                 await (await access_point.get_driver()).count_jobs(QUEUE, GROUP)
     assert (refusal.value.code, refusal.value.field) == (1418, "operation")
+
+
+FIFTH_PROGRAM = """
+import json, sys
+import openmessaging as oms
+
+app = oms.App(sys.argv[1])
+
+@app.task(name="add")
+async def add():
+    return 7
+
+states = {each: add.handle(each).job().state for each in ("withdrawn", "hastened", "ends", "expires")}
+add.handle("ends").cancel()
+print(json.dumps(states))
+"""
+
+
+async def test_0_5_uses_a_store_with_withdrawn_jobs_and_deadlines_and_hands_it_back(tmp_path):
+    sources, store = released.released(released.FIFTH), str(tmp_path / "store")
+    (tmp_path / "shop.py").write_text(FIFTH_PROGRAM)
+    async with oms.connect(store) as access_point:
+        jobs = await Jobs(await access_point.get_driver()).create()
+        await jobs.send("hastened")
+        await jobs.finish(await jobs.start(), replace(RETRYING, delay=600.0))
+        assert await jobs.driver.run_job_now(QUEUE, GROUP, "hastened")
+        await jobs.send("ends", "expires", "withdrawn", body=b'{"ttl":0.001}')
+        await jobs.driver.withdraw_jobs(QUEUE, GROUP, [WithdrawnJob("withdrawn", JobState.CANCELLED, KEEP)])
+        await jobs.counts()
+
+    seen = json.loads(released.run(sources, "shop.py", store, directory=tmp_path))
+    assert seen == {"withdrawn": "cancelled", "hastened": "retrying", "ends": "waiting", "expires": "waiting"}
+
+    async with oms.connect(store) as access_point:
+        jobs = await Jobs(await access_point.get_driver()).join()
+        assert await jobs.driver.list_expired_jobs(QUEUE, GROUP, 10) == ["expires"]
+        assert [claim.job_id for claim in await jobs.claim(10)] == ["hastened", "ends", "expires"]
