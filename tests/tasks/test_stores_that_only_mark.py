@@ -19,10 +19,10 @@ def jobs_at(url, **settings):
     return Jobs(app)
 
 
-@pytest.fixture(params=["emulated", pytest.param("state-url", marks=pytest.mark.system("nats"))])
+@pytest.fixture(params=["emulated", pytest.param("state-url", marks=pytest.mark.system("rabbitmq"))])
 def jobs(request, tmp_path):
     if request.param == "state-url":
-        return jobs_at(request.getfixturevalue("nats_server").url, state_url=str(tmp_path))
+        return jobs_at(request.getfixturevalue("rabbitmq_server").url, state_url=str(tmp_path))
 
     request.getfixturevalue("emulated_jobs")
     return jobs_at(str(tmp_path))
