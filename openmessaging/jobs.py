@@ -1,5 +1,6 @@
 """Background jobs: tasks, steps, their state, state per key, and the modules that an app is put together from."""
 
+from openmessaging.app.job_queries import JobList
 from openmessaging.app.module import Module
 from openmessaging.app.state import KeyState
 from openmessaging.tasks.context import JobContext, current_job
@@ -16,6 +17,7 @@ __all__ = [
     "Job",
     "JobContext",
     "JobHandle",
+    "JobList",
     "JobState",
     "KeyState",
     "Limit",

@@ -16,7 +16,7 @@ from typing import cast
 import msgspec
 
 from openmessaging.model.driver.rpc import WORKER
-from openmessaging.model.errors import OMSRuntimeException, OMSSecurityException
+from openmessaging.model.errors import OMSDestinationException, OMSRuntimeException, OMSSecurityException
 from openmessaging.model.jobs.records import STATES
 from openmessaging.model.jobs.table import JobTable
 from openmessaging.model.jobs.types import JobState
@@ -102,6 +102,25 @@ async def connected_workers(catalog: Catalog, queues: Sequence[JobQueue]) -> lis
         with suppress(OMSSecurityException):
             found += [(worker, queue.name) for worker in await cast(JobTable, driver.job_table).workers(queue.name)]
     return found
+
+
+async def has_worker(catalog: Catalog, queue: JobQueue) -> bool | None:
+    """Return whether a worker serves a queue, or None if the system cannot tell. Raises OMSSecurityException."""
+    if await connected_workers(catalog, [queue]):
+        return True
+
+    driver = await catalog.access_point.get_driver()
+    are_workers_listed = catalog.access_point.is_own or driver.job_table is not None
+    if not are_workers_listed or not queue.has_tasks:
+        return None
+
+    try:
+        group = await driver.describe_group(queue.name, queue.group_name)
+    except OMSDestinationException:  # No worker has ever run.
+        return False
+
+    # Whoever holds a job may be a worker that does not announce itself, or one that has died.
+    return None if group.in_flight else False
 
 
 async def list_workers(catalog: Catalog) -> list[WorkerInfo]:

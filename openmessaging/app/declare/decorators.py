@@ -19,7 +19,7 @@ from openmessaging.app.declare.listener import listener as make_listener
 from openmessaging.app.declare.service import Service
 from openmessaging.app.declare.service import service as make_service
 from openmessaging.app.declare.signature import bad, marker, signature, without_none
-from openmessaging.app.job_methods import JobMethods
+from openmessaging.app.job_queries import JobQueries
 from openmessaging.app.schedule_methods import ScheduleDefinition, ScheduleMethods, check_settings, task_schedule
 from openmessaging.app.sender import Publisher
 from openmessaging.model.arguments.keywords import QueueSettings, ScheduleSettings
@@ -53,7 +53,7 @@ _CALLER = 2
 """The depth of the frame that calls a decorator, past that of `explains_keywords`."""
 
 
-class Declarations(JobMethods, ScheduleMethods):
+class Declarations(JobQueries, ScheduleMethods):
     """The declaring methods of `App` and `Module`."""
 
     @overload
