@@ -2,45 +2,46 @@
 
 from __future__ import annotations
 
-import shlex
-from datetime import datetime
-from typing import Any
+import asyncio
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any, NamedTuple
 
 import click
-import msgspec
 
 from openmessaging.cli.failure import NOTHING
-from openmessaging.cli.job_bulk import change_all
-from openmessaging.cli.job_options import (
-    STATES,
-    Named,
-    Source,
-    group_option,
-    job_argument,
-    selection_options,
-    source_options,
-    target_options,
-)
-from openmessaging.cli.options import duration
-from openmessaging.cli.output import as_text, as_time, escape_controls, print_fields, print_json, print_table
+from openmessaging.cli.job_bulk import PAST, change_all, json_key
+from openmessaging.cli.job_options import STATES, Source, selection_options, source_options, target_options
+from openmessaging.cli.job_show import print_jobs, show
+from openmessaging.cli.output import as_time, counted, print_json, print_table
 from openmessaging.model.jobs.types import JobState
 from openmessaging.tasks.admin.bulk import Action
 from openmessaging.tasks.admin.selection import Selection, select
 from openmessaging.tasks.admin.statistics import ErrorGroups
-from openmessaging.tasks.admin.waiting import WaitReason, wait_reasons
-from openmessaging.tasks.arguments.display import shortened
-from openmessaging.tasks.catalog import Catalog, ListedJob, Rows, decode_any_job
-from openmessaging.tasks.job import Attempt, Job, masked, time_of
+from openmessaging.tasks.admin.workflows import workflow_progress
+from openmessaging.tasks.catalog import Catalog, Rows, stands_for_workflow
 
-_LISTED_TEXT = 80
+_QUIET_SECONDS = 1.0
+"""A change that takes longer says that it is still at work."""
+
+
+class _Change(NamedTuple):
+    """What a command has done to the job or workflow with an id."""
+
+    why_not: str | None = None
+    jobs: int | None = None
+    """For a workflow, how many of its jobs were changed."""
 
 
 @click.group("job")
 def command() -> None:
-    """List, count, show, cancel and retry jobs.
+    """List, count, show, cancel and retry jobs, or run them now.
 
     A job is a call of a task, or a message to a listener with keep_results. The exit code is 3 if the job is unknown.
     """
+
+
+command.add_command(show)
 
 
 @command.command("list")
@@ -68,8 +69,7 @@ def list_(selection: Selection, limit: int, before: str, source: Source, as_json
         print_json(found)
         return
 
-    columns = ("id", "state", "task", "queue", "since", "attempt", "worker", "details", "ran", "arguments")
-    print_table(columns, list(map(_table_row, found.jobs)))
+    print_jobs(found.jobs, with_workflows=any(job.workflow_id for job in found.jobs))
     if found.more:
         advice = f"raise --limit, or go on with --before {found.cursor}" if len(found.jobs) == limit else "raise --scan"
         click.echo(f"oms: there may be more; {advice}", err=True)
@@ -117,50 +117,27 @@ def count(queue: str | None, source: Source, as_json: bool) -> None:
         print_table(("queue", "group", "task", *STATES), [tuple(row.values()) for row in rows.values()])
 
 
-@command.command("show")
-@job_argument(required=True)
-@group_option
-@click.option(
-    "--wait",
-    type=duration,
-    default="0",
-    metavar="DURATION",
-    help="Wait up to this long for the job to end, such as 30s.",
-)
-@source_options
-def show(named: Named, group: str | None, wait: float, source: Source, as_json: bool) -> int:
-    """Show the job ID: its state, arguments, what it waits for, its progress or result, and each attempt."""
-
-    async def look_up(catalog: Catalog) -> tuple[Job[Any], list[WaitReason]]:
-        queue, record = await catalog.record(*named, group, wait)
-        reasons = await wait_reasons(catalog, queue, record) if queue else []
-        return masked(decode_any_job(record, queue)), reasons
-
-    job, reasons = source.run(look_up)
-    if as_json:
-        print_json(_plain(msgspec.structs.asdict(job) | {"waiting_for": reasons}))
-    else:
-        _print_job(job, reasons)
-        if job.state is JobState.UNKNOWN:
-            search = escape_controls(f"oms job list --search {shlex.quote(job.id)}")
-            click.echo(f"oms: no job with this id is kept. If it is only a part of an id, run `{search}`", err=True)
-    return NOTHING if job.state is JobState.UNKNOWN else 0
-
-
 @command.command("cancel")
 @target_options
 @source_options
 def cancel(job_id: str | None, selection: Selection, yes: bool, source: Source, as_json: bool) -> int:
     """Cancel the job ID, or with --all every matching job. Waiting, delayed and running jobs can be cancelled.
 
-    The exit code is 3 if nothing was cancelled, for example because the job is done, failed or unknown.
+    The id of a chain or a group cancels all of its jobs. The exit code is 3 if nothing was cancelled, for example
+    because the job is done, failed or unknown.
     """
     if job_id is None:
         return change_all(source, Action.CANCEL, selection, yes=yes, as_json=as_json)
 
-    cancelled = source.run(lambda catalog: catalog.cancel(job_id, selection.queue, selection.group))
-    why_not = None if cancelled else "is done, failed or unknown; `oms job show` says which"
-    return _report(job_id, "cancelled", why_not, as_json)
+    async def end(catalog: Catalog) -> _Change:
+        unfinished = await _unfinished_jobs(catalog, job_id, selection)
+        with _saying_if_slow("still cancelling; a large workflow takes a while"):
+            if await catalog.cancel(job_id, selection.queue, selection.group):
+                return _Change(jobs=unfinished)
+
+        return _Change("is done, failed or unknown; `oms job show` says which")
+
+    return _report(job_id, Action.CANCEL, source.run(end), as_json)
 
 
 @command.command("retry")
@@ -169,80 +146,81 @@ def cancel(job_id: str | None, selection: Selection, yes: bool, source: Source, 
 def retry(job_id: str | None, selection: Selection, yes: bool, source: Source, as_json: bool) -> int:
     """Retry the failed job ID, or with --all every matching job. Each job gets all its attempts again.
 
-    The exit code is 3 if nothing was retried, for example because the job is not a dead letter.
+    The id of a chain or a group retries all of its failed jobs. The exit code is 3 if nothing was retried, for example
+    because the job is not a dead letter.
     """
     if job_id is None:
         return change_all(source, Action.RETRY, selection, yes=yes, as_json=as_json)
 
-    async def send_back(catalog: Catalog) -> str | None:
+    async def send_back(catalog: Catalog) -> _Change:
         queue, job = await catalog.record(job_id, selection.queue, selection.group)
+        if queue is not None and stands_for_workflow(job):
+            with _saying_if_slow("still retrying; a large workflow takes a while"):
+                retried = await catalog.retry(queue, job.id)
+            return _Change(None if retried else "is a workflow without a failed job that can be retried", retried)
+
         if queue is None or job.state is not JobState.FAILED:
-            return f"is {job.state}; only a failed job can be retried"
+            return _Change(f"is {job.state}; only a failed job can be retried")
         if await catalog.retry(queue, job.id):
-            return None
-        return "has left no dead letter; retry the step that failed, or enqueue it again"
+            return _Change()
+        return _Change("has left no dead letter; retry the step that failed, or enqueue it again")
 
-    return _report(job_id, "retried", source.run(send_back), as_json)
+    return _report(job_id, Action.RETRY, source.run(send_back), as_json)
 
 
-def _report(job_id: str, done: str, why_not: str | None, as_json: bool) -> int:
+@command.command("run-now")
+@target_options
+@source_options
+def run_now(job_id: str | None, selection: Selection, yes: bool, source: Source, as_json: bool) -> int:
+    """Make the delayed, postponed or retrying job ID due now, or with --all every matching job.
+
+    The job then starts as soon as a worker is free. The exit code is 3 if nothing was made due, for example because the
+    job is running or waits for an earlier step.
+    """
+    if job_id is None:
+        return change_all(source, Action.RUN_NOW, selection, yes=yes, as_json=as_json)
+
+    async def make_due(catalog: Catalog) -> _Change:
+        queue, job = await catalog.record(job_id, selection.queue, selection.group)
+        if queue is None or job.state not in (JobState.WAITING, JobState.RETRYING):
+            return _Change(f"is {job.state}; only a delayed, postponed or retrying job can be run now")
+        if await catalog.run_now(queue, job.id, selection.group):
+            return _Change()
+        return _Change("waits for an earlier step, or has just started; `oms job show` says which")
+
+    return _report(job_id, Action.RUN_NOW, source.run(make_due), as_json)
+
+
+async def _unfinished_jobs(catalog: Catalog, job_id: str, selection: Selection) -> int | None:
+    """Count the unfinished jobs of the workflow with an id. Returns None if it is not the id of a workflow."""
+    store = await catalog.store()
+    queues = await catalog.queues(selection.queue, selection.group, job_id)
+    for queue, job in (await store.get(queues, job_id)).items():
+        if progress := await workflow_progress(catalog, queue, job):
+            return progress.unfinished
+
+    return None
+
+
+@contextmanager
+def _saying_if_slow(text: str) -> Iterator[None]:
+    timer = asyncio.get_running_loop().call_later(_QUIET_SECONDS, lambda: click.echo(f"oms: {text}", err=True))
+    try:
+        yield
+    finally:
+        timer.cancel()
+
+
+def _report(job_id: str, action: Action, change: _Change, as_json: bool) -> int:
+    is_changed = change.why_not is None
     if as_json:
-        print_json({"id": job_id, done: why_not is None})
-    elif why_not is None:
-        print(f"{done} {job_id}")
+        jobs = {} if change.jobs is None else {"jobs": change.jobs}
+        print_json({"id": job_id, json_key(action): is_changed, **jobs})
+    elif not is_changed:
+        click.echo(f"oms: {job_id} {change.why_not}", err=True)
+    elif change.jobs is None:
+        print(f"{PAST[action]} {job_id}")
     else:
-        click.echo(f"oms: {job_id} {why_not}", err=True)
-    return 0 if why_not is None else NOTHING
+        print(f"{PAST[action]} {job_id} ({counted(change.jobs, 'job')} of the workflow)")
 
-
-def _table_row(job: ListedJob) -> tuple[Any, ...]:
-    ran = None if job.run_ms is None else f"{job.run_ms / 1000:.3f}s"
-    arguments = shortened(job.arguments or "", _LISTED_TEXT)
-    since = as_time(job.since_ms)
-    return job.id, job.state, job.task, job.queue, since, job.attempt, job.worker, _remark(job), ran, arguments
-
-
-def _remark(job: ListedJob) -> str:
-    if job.progress is not None:
-        return _shown(job.progress)
-    return f"due {as_time(job.due_ms)}" if job.due_ms else (job.error or "").partition("\n")[0][:_LISTED_TEXT]
-
-
-def _print_job(job: Job[Any], reasons: list[WaitReason]) -> None:
-    fields = msgspec.structs.asdict(job) | {"args": job.args or None, "kwargs": job.kwargs or None, "attempts": None}
-    # Apart, so that the longer names do not move the columns that scripts cut.
-    for part in (list(fields)[:6], list(fields)[6:]):
-        if lines := {name: _shown(fields[name]) for name in part if fields[name] is not None}:
-            print_fields({**lines})
-
-    for reason in reasons:
-        until = f", until {_shown(time_of(reason.until_ms) or as_time(reason.until_ms))}" if reason.until_ms else ""
-        step = f" (job {reason.job.id})" if reason.job else ""
-        print(escape_controls(f"waiting for {reason.text}{step}{until}"))
-
-    for attempt in job.attempts:
-        _print_attempt(attempt)
-
-
-def _print_attempt(attempt: Attempt) -> None:
-    until = f" to {_shown(attempt.ended_at)}" if attempt.ended_at else ""
-    print(f"\n#{attempt.number} on {_shown(attempt.worker)}, from {_shown(attempt.started_at)}{until}")
-    for line in (attempt.traceback or attempt.error or "").splitlines():
-        print(f"  {escape_controls(line)}")
-
-
-def _plain(value: Any) -> Any:
-    """A value that JSON can hold: a key or a path becomes its text."""
-    if isinstance(value, dict):
-        return {str(key): _plain(each) for key, each in value.items()}
-    if isinstance(value, list | tuple | set | frozenset):
-        return [_plain(each) for each in value]
-    return msgspec.to_builtins(value, enc_hook=str)
-
-
-def _shown(value: Any) -> str:
-    if isinstance(value, str):
-        return escape_controls(value)
-    if isinstance(value, datetime):
-        return value.isoformat(" ", "milliseconds").replace("+00:00", "Z")
-    return as_text(value if isinstance(value, bytes) else msgspec.json.encode(_plain(value)))
+    return 0 if is_changed else NOTHING

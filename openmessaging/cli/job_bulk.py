@@ -1,4 +1,4 @@
-"""`oms job retry --all` and `oms job cancel --all`."""
+"""`--all` of `oms job retry`, `cancel` and `run-now`."""
 
 from __future__ import annotations
 
@@ -11,38 +11,44 @@ from openmessaging.cli.failure import FAILED, NOTHING
 from openmessaging.cli.job_options import Source
 from openmessaging.cli.options import confirm
 from openmessaging.cli.output import print_json
-from openmessaging.tasks.admin.bulk import Action, BulkResult, change_matching, without_undeclared_tasks
+from openmessaging.tasks.admin.bulk import Action, BulkResult, change_matching, changeable
 from openmessaging.tasks.admin.selection import SEARCHED, Selection, select
 from openmessaging.tasks.catalog import Catalog
 
-_PAST = {Action.RETRY: "retried", Action.CANCEL: "cancelled"}
+PAST = {Action.RETRY: "retried", Action.CANCEL: "cancelled", Action.RUN_NOW: "made due"}
 
 
 def change_all(source: Source, action: Action, selection: Selection, *, yes: bool, as_json: bool) -> int:
     """Ask, change all jobs of a selection, and print how many they were. Returns the exit code."""
     selection = action.narrow(selection)
     if not yes:
-        matching = source.run(partial(_count, selection))
+        matching = source.run(partial(_count, action, selection))
         if not matching.changed:
             return _report(action, selection, matching, as_json)
-        confirm(f"{action.capitalize()} {matching.changed:,} job(s)?", yes)
+        when = " now" if action is Action.RUN_NOW else ""
+        confirm(f"{action.capitalize()} {matching.changed:,} job(s){when}?", yes)
 
     total = BulkResult(cursor="")
     try:
         source.run(partial(_change, action, selection, total))
     except BaseException:
         if total.changed and not as_json:
-            click.echo(f"oms: {_PAST[action]} at least {total.changed:,} before it stopped", err=True)
+            click.echo(f"oms: {PAST[action]} at least {total.changed:,} before it stopped", err=True)
         raise
     return _report(action, selection, total, as_json)
 
 
-async def _count(selection: Selection, catalog: Catalog) -> BulkResult:
+def json_key(action: Action) -> str:
+    """Return the field in which `--json` says what an action has changed."""
+    return PAST[action].replace(" ", "_")
+
+
+async def _count(action: Action, selection: Selection, catalog: Catalog) -> BulkResult:
     """Return what the result would be if all of the changes succeeded."""
     total = BulkResult(cursor="")
     while total.cursor is not None:
         page = await select(catalog, selection, SEARCHED, total.cursor)
-        jobs = await without_undeclared_tasks(catalog, selection, page.jobs)
+        jobs = await changeable(catalog, action, selection, page.jobs)
         total.changed += len(jobs)
         total.skipped += len(page.jobs) - len(jobs)
         total.more = page.more
@@ -59,14 +65,14 @@ async def _change(action: Action, selection: Selection, total: BulkResult, catal
         total.cursor = step.cursor
 
         if sys.stderr.isatty():
-            click.echo(f"{_PAST[action]} {total.changed:,}\r", nl=False, err=True)
+            click.echo(f"{PAST[action]} {total.changed:,}\r", nl=False, err=True)
 
 
 def _report(action: Action, selection: Selection, total: BulkResult, as_json: bool) -> int:
     if as_json:
-        print_json({_PAST[action]: total.changed, "skipped": total.skipped, "more": total.more})
+        print_json({json_key(action): total.changed, "skipped": total.skipped, "more": total.more})
     else:
-        print(f"{_PAST[action]} {total.changed:,}, skipped {total.skipped:,}")
+        print(f"{PAST[action]} {total.changed:,}, skipped {total.skipped:,}")
         if selection.task and not total.changed and not total.skipped:
             hint = "--task takes the whole name, such as module.function; `oms job list` shows the names"
             click.echo(f"oms: no job of the task {selection.task!r} matches. {hint}", err=True)

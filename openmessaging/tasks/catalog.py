@@ -20,6 +20,7 @@ from openmessaging.model.errors import (
     error,
 )
 from openmessaging.model.formats.codec import JsonCodec
+from openmessaging.model.jobs.call import GROUP, read_call_or_empty
 from openmessaging.model.jobs.records import STATES
 from openmessaging.model.jobs.types import (
     ENDED,
@@ -81,6 +82,8 @@ class ListedJob(msgspec.Struct, frozen=True):
     """How long its latest attempt took, if that has ended."""
     retry_ms: int | None
     """When its next attempt is due."""
+    workflow_id: str | None
+    """None for a lone job, and for a call that is too large for a list."""
 
 
 class Listing(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -192,19 +195,62 @@ class Catalog:
         return [count for counts in found.values() for count in counts]
 
     async def cancel(self, job_id: str, queue: str | None, group: str | None) -> bool:
-        """Cancel a job, as `App.cancel_job` does. Raises `ErrorKind.BAD_ARGUMENT` if its group is not known."""
+        """Cancel a job or a whole workflow, as `App.cancel_job` does.
+
+        Raises `ErrorKind.BAD_ARGUMENT` if its group is not known, and `Code.FORBIDDEN` if it reaches beyond the scope.
+        """
         store = await self.store()
         for candidate in await self.queues(queue, group, job_id):
             if candidate.group is None and await store.get([candidate], job_id):
-                name = await self.group_of(candidate.name, group)
-                await store.prepare(JobQueue(candidate.name, name, KEEP_RESULTS))  # Its first worker corrects that.
+                await self.with_group(candidate, group)
+            await self.require_in_scope(candidate, job_id)
 
         return await self.client.cancel(await self.queues(queue, group, job_id), job_id)
 
-    async def retry(self, queue: JobQueue, job_id: str) -> bool:
-        """Retry one failed job, and have its later steps wait again. Returns False if it has no dead letter."""
+    async def retry(self, queue: JobQueue, job_id: str) -> int:
+        """Retry a failed job, or all failed jobs of a workflow, and return their number.
+
+        Raises as `JobControl.retry`, and `Code.FORBIDDEN` if the workflow reaches beyond the scope.
+        """
+        await self.require_in_scope(queue, job_id)
         control = await self.client.control(queue)
-        return bool(await control.retry(job_id, with_workflow=False))
+        return await control.retry(job_id)
+
+    async def run_now(self, queue: JobQueue, job_id: str, group: str | None) -> bool:
+        """Make a job due now. Raises as `JobControl.run_now` and `group_of`."""
+        control = await self.client.control(await self.with_group(queue, group))
+        return await control.run_now(job_id)
+
+    async def with_group(self, queue: JobQueue, group: str | None) -> JobQueue:
+        """Return a queue whose jobs can be changed, even if no worker has run in it yet. Raises as `group_of`."""
+        if queue.group is not None:
+            return queue
+
+        name = await self.group_of(queue.name, group)
+        prepared = JobQueue(queue.name, name, KEEP_RESULTS)  # Its first worker corrects the retention.
+        await (await self.store()).prepare(prepared)
+        return prepared
+
+    def is_in_scope(self, queue: JobQueue) -> bool:
+        """Return whether the catalog may show and change the jobs of a queue."""
+        return self.scope is None or self.scope.has_group(queue.name, queue.group)
+
+    async def require_in_scope(self, queue: JobQueue, job_id: str) -> None:
+        """Raise `Code.FORBIDDEN` if an id stands for several jobs, and some of them may be outside the scope."""
+        if self.scope is None:
+            return
+
+        access = (await self.client.control(queue)).access
+        job = await access.get(queue, job_id)
+        place = job.call.workflow
+        if place is None or not (place.is_last or job.record.task == GROUP):
+            return
+
+        for other in access.queues_of(place):
+            if not self.is_in_scope(other):
+                text = f"the workflow has jobs in {other.name}, which does not belong to this app"
+                step = "Import the tasks of that queue, or give the system's URL instead of the app"
+                raise error(Code.FORBIDDEN, text, next_step=step)
 
     async def delete(self, queue: JobQueue, job_id: str) -> None:
         """See `JobStore.delete`."""
@@ -306,6 +352,17 @@ def decode_any_job(record: JobRecord, queue: JobQueue | None) -> Job[Any]:
     return decode_job(record, queue, _AnyCodec())
 
 
+def workflow_id_of(call: bytes | None) -> str | None:
+    """Return the id of the workflow to which a call belongs, if any."""
+    return read_call_or_empty(call).part_of or None
+
+
+def stands_for_workflow(job: JobRecord) -> bool:
+    """Return whether a job's id is also that of a workflow which has a record."""
+    place = read_call_or_empty(job.call).workflow
+    return place is not None and place.is_last
+
+
 async def _from_readable(queues: list[JobQueue], read: Callable[[JobQueue], Awaitable[T]]) -> dict[JobQueue, T]:
     """Read from each queue that the account may read. Raises OMSSecurityException if that is none of them."""
     found = {}
@@ -343,6 +400,7 @@ def _listed(row: JobRow, queue: JobQueue) -> ListedJob:
         short_arguments(row.call),
         row.run_ms,
         row.retry_ms or None,
+        workflow_id_of(row.call),
     )
 
 

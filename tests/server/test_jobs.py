@@ -8,6 +8,7 @@ from contextlib import asynccontextmanager
 import pytest
 
 import openmessaging as oms
+from openmessaging.jobs import group
 from tests.endpoint.security.helpers import add_user
 from tests.servers import memory, serving
 from tests.tasks.shop import Shop
@@ -45,6 +46,16 @@ async def test_each_state_is_told_and_a_wait_ends_with_the_job():
                 with pytest.raises(oms.OMSRuntimeException) as refusal:
                     await call("find_job", ids["done"], *arguments)
                 assert refusal.value.code == code
+
+
+async def test_the_id_of_a_workflow_cancels_all_of_it():
+    with serving(memory()) as node:
+        shop = Shop(node.url)
+        async with shop.app.sending(), calls(node.url) as call:
+            handle = await group([shop.report.step(), shop.mail.step()]).then(shop.echo).aenqueue()
+
+            assert await call("cancel_job", handle.id, TASKS)
+            assert [job.state for job in await handle.amembers()] == ["cancelled"] * 3
 
 
 async def test_a_wait_does_not_hold_up_a_shutdown(monkeypatch):

@@ -3,8 +3,6 @@
 import asyncio
 from dataclasses import dataclass
 
-import pytest
-
 import openmessaging as oms
 from openmessaging.jobs import group
 from openmessaging.tasks.store.interface import LIST_STEP

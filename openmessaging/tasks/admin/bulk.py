@@ -1,4 +1,4 @@
-"""Retries or cancels many jobs, in steps that keep no state on a server.
+"""Retries, cancels or hastens many jobs, in steps that keep no state on a server.
 
 The steps go from the newest job to the oldest. A job that changes its state becomes the newest, so a retried job that
 fails again is not met a second time, and neither is one that is enqueued meanwhile.
@@ -13,12 +13,13 @@ from enum import StrEnum
 import msgspec
 from msgspec.structs import replace
 
-from openmessaging.model.errors import Code, OMSRuntimeException, bad_argument
+from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, bad_argument
 from openmessaging.model.jobs.call import GROUP
-from openmessaging.model.jobs.types import JobState
+from openmessaging.model.jobs.types import JobRow, JobState
+from openmessaging.runtime.clock import now_ms
 from openmessaging.tasks.admin.selection import PAGE, Selection, select
 from openmessaging.tasks.admin.waiting import task_of_a_member
-from openmessaging.tasks.catalog import Catalog, QueuedRow
+from openmessaging.tasks.catalog import Catalog, QueuedRow, stands_for_workflow
 from openmessaging.tasks.store.interface import JobQueue
 
 _CONCURRENCY = 25
@@ -32,6 +33,7 @@ class Action(StrEnum):
 
     RETRY = "retry"
     CANCEL = "cancel"
+    RUN_NOW = "run"
 
     def narrow(self, selection: Selection) -> Selection:
         """Limit a selection to the jobs to which this applies. Raises `ErrorKind.BAD_ARGUMENT` for another state."""
@@ -46,6 +48,7 @@ class Action(StrEnum):
 _STATES = {
     Action.RETRY: (JobState.FAILED,),
     Action.CANCEL: (JobState.WAITING, JobState.RUNNING, JobState.RETRYING),
+    Action.RUN_NOW: (JobState.WAITING, JobState.RETRYING),
 }
 
 
@@ -53,9 +56,9 @@ class BulkResult(msgspec.Struct):
     """What one step has done."""
 
     changed: int = 0
-    """The number of jobs that were retried or cancelled."""
+    """The number of jobs that were retried, cancelled or made due. A cancelled workflow counts as one."""
     skipped: int = 0
-    """Jobs in another state by now, and failed ones that have no dead letter or whose unique key is taken."""
+    """Jobs that the action does not fit, such as those in another state by now, or without a dead letter to retry."""
     more: bool = False
     """Whether other jobs may match. Without a cursor, they are beyond what a system without an index can search."""
     cursor: str | None = None
@@ -63,7 +66,10 @@ class BulkResult(msgspec.Struct):
 
 
 async def change_matching(catalog: Catalog, action: Action, selection: Selection, before: str = "") -> BulkResult:
-    """Retry or cancel the next few hundred jobs of a selection. Raises as `Action.narrow` and the store."""
+    """Change the next few hundred jobs of a selection. Raises as `Action.narrow` and the store.
+
+    The last job of a workflow stands only for itself here, since the others may not match.
+    """
     page = await select(catalog, action.narrow(selection), PAGE, before)
     result = BulkResult(more=page.more, cursor=page.cursor)
 
@@ -74,13 +80,30 @@ async def change_matching(catalog: Catalog, action: Action, selection: Selection
             return replace(result, more=True, cursor=page.jobs[start - 1].row.cursor)
 
         batch = page.jobs[start : start + _CONCURRENCY]
-        jobs = await without_undeclared_tasks(catalog, selection, batch)
+        jobs = await changeable(catalog, action, selection, batch)
         result.skipped += len(batch) - len(jobs)
         await _tally(result, (_change(catalog, action, job.id, queue, selection.group) for job, queue in jobs))
     return result
 
 
-async def without_undeclared_tasks(catalog: Catalog, selection: Selection, jobs: list[QueuedRow]) -> list[QueuedRow]:
+async def changeable(catalog: Catalog, action: Action, selection: Selection, jobs: list[QueuedRow]) -> list[QueuedRow]:
+    """Return those of a selection's jobs on which an action is tried."""
+    if action is Action.RUN_NOW:
+        now = now_ms()
+        jobs = [job for job in jobs if _may_be_due_later(job.row, now)]
+
+    return await _without_undeclared_tasks(catalog, selection, jobs)
+
+
+def _may_be_due_later(job: JobRow, now: int) -> bool:
+    if job.retry_ms:
+        return job.retry_ms > now
+
+    # Some systems do not tell when the next attempt is due.
+    return job.state is JobState.RETRYING or (job.due_ms or 0) > now
+
+
+async def _without_undeclared_tasks(catalog: Catalog, selection: Selection, jobs: list[QueuedRow]) -> list[QueuedRow]:
     """Leave out the jobs of tasks that the catalog's app does not declare, unless the selection names their task."""
     scope = catalog.scope
     if scope is None or selection.task is not None:
@@ -103,47 +126,61 @@ async def without_undeclared_tasks(catalog: Catalog, selection: Selection, jobs:
 async def change_by_id(
     catalog: Catalog, action: Action, ids: Sequence[str], queue: str | None, group: str | None
 ) -> BulkResult:
-    """Retry or cancel the jobs with these ids. An unknown one is skipped. Raises as `Catalog.find` and the store."""
+    """Change the jobs and whole workflows with these ids. An unknown one is skipped. Raises as `Catalog.find`."""
+    workflows: list[tuple[JobQueue, str]] = []
 
-    async def find_and_change(job_id: str) -> bool:
+    async def change_unless_workflow(job_id: str) -> int | None:
         found_in, job = await catalog.record(job_id, queue, group)
-        if found_in is None or job.state not in _STATES[action]:
-            return False
-        return await _change(catalog, action, job_id, found_in, group)
+        if found_in is None:
+            return 0
+        if action is not Action.RUN_NOW and stands_for_workflow(job):
+            workflows.append((found_in, job_id))
+            return None
+        if job.state not in _STATES[action]:
+            return 0
+        return await _change(catalog, action, job_id, found_in, group, by_id=True)
 
     distinct = list(dict.fromkeys(ids))
     result = BulkResult()
     for start in range(0, len(distinct), _CONCURRENCY):
-        await _tally(result, map(find_and_change, distinct[start : start + _CONCURRENCY]))
+        await _tally(result, map(change_unless_workflow, distinct[start : start + _CONCURRENCY]))
+
+    # Workflows come last, so that a member whose id was given too is not changed twice at once.
+    for found_in, job_id in workflows:
+        await _tally(result, [_change(catalog, action, job_id, found_in, group, by_id=True)])
     return result
 
 
-async def _tally(result: BulkResult, changes: Iterable[Awaitable[bool]]) -> None:
+async def _tally(result: BulkResult, changes: Iterable[Awaitable[int | None]]) -> None:
     """Make changes at once and count them. If one raises, the others have ended when this does."""
     for outcome in await asyncio.gather(*changes, return_exceptions=True):
         if isinstance(outcome, BaseException):
             raise outcome
 
         if outcome:
-            result.changed += 1
-        else:
+            result.changed += outcome
+        elif outcome is not None:
             result.skipped += 1
 
 
-async def _change(catalog: Catalog, action: Action, job_id: str, queue: JobQueue, group: str | None) -> bool:
-    if action is Action.RETRY:
-        return await _retry(catalog, job_id, queue)
-    if queue.group is None:  # No worker has run yet, so the group has to be prepared.
-        return await catalog.cancel(job_id, queue.name, group)
+async def _change(
+    catalog: Catalog, action: Action, job_id: str, queue: JobQueue, group: str | None, *, by_id: bool = False
+) -> int:
+    """Change a job, and with `by_id` the workflow that it stands for. Returns 0 if it is skipped."""
+    queue = await catalog.with_group(queue, group)
+    if by_id and action is not Action.RUN_NOW:
+        await catalog.require_in_scope(queue, job_id)
 
     control = await catalog.client.control(queue)
-    return await control.cancel(job_id, with_workflow=False)
-
-
-async def _retry(catalog: Catalog, job_id: str, queue: JobQueue) -> bool:
     try:
-        return await catalog.retry(queue, job_id)
+        if action is Action.RETRY:
+            return await control.retry(job_id, with_workflow=by_id)
+        if action is Action.CANCEL:
+            return await control.cancel(job_id, with_workflow=by_id)
+        return await control.run_now(job_id)
     except OMSRuntimeException as failure:
-        if failure.code == Code.DESTINATION_ALREADY_EXISTS:  # Another job holds its unique key.
-            return False
+        is_key_taken = action is Action.RETRY and failure.code == Code.DESTINATION_ALREADY_EXISTS
+        is_debounced = action is Action.RUN_NOW and failure.kind == ErrorKind.BAD_ARGUMENT
+        if is_key_taken or is_debounced:
+            return 0
         raise

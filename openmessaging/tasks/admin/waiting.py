@@ -18,7 +18,7 @@ from openmessaging.tasks.presence import connected_workers
 from openmessaging.tasks.store.changes import Changes
 from openmessaging.tasks.store.interface import JobQueue
 
-WaitKind = Literal["time", "debounce", "retry", "step", "task", "limit", "pause", "worker", "turn"]
+WaitKind = Literal["time", "debounce", "retry", "postponed", "step", "task", "limit", "pause", "worker", "turn"]
 
 _CANNOT_TELL = (OMSDestinationException, OMSSecurityException, OMSUnsupportException)
 """A job is still shown if its account or its system cannot answer one of the questions here."""
@@ -88,11 +88,15 @@ def _own_reasons(job: JobRecord, call: TaskCall) -> list[WaitReason]:
 
     if job.error:  # A worker has put it off, and said why.
         return [WaitReason("task", f"a worker that can run it. The last one said: {job.error}")]
-    if call.due_ms <= now_ms():
+    if job.retry_ms > now_ms():
+        return [WaitReason("postponed", "the time to which it has postponed itself", job.retry_ms)]
+
+    due_ms = call.due_ms if job.due_ms is None else job.due_ms
+    if due_ms <= now_ms():
         return []
     if call.burst is not None:
-        return [WaitReason("debounce", "its debounce: a further enqueue delays it again", call.due_ms)]
-    return [WaitReason("time", "the time to which it was delayed", call.due_ms)]
+        return [WaitReason("debounce", "its debounce: a further enqueue delays it again", due_ms)]
+    return [WaitReason("time", "the time to which it was delayed", due_ms)]
 
 
 async def _find_step(catalog: Catalog, queue: JobQueue, address: JobAddress) -> JobRecord | None:

@@ -1,4 +1,4 @@
-"""Endpoints for many jobs at once: list, count, chart, group by error, retry and cancel."""
+"""Endpoints for many jobs at once: list, count, chart, group by error, retry, cancel and run now."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ class BulkJobRequest(JobsFilter, forbid_unknown_fields=True):
     """The jobs to change: those in `ids`, or `all` that match the other fields."""
 
     ids: Annotated[list[str], Meta(max_length=_MAX_IDS)] | None = None
-    """The ids of the jobs. Only `queue` and `group` can be given with them."""
+    """The ids of the jobs or whole workflows. Only `queue` and `group` can be given with them."""
     all: bool = False
     """Whether to change every job that matches the filters."""
 
@@ -131,6 +131,11 @@ async def cancel_many(request: Request) -> BulkResult:
     return await _change(request, Action.CANCEL)
 
 
+async def run_many_now(request: Request) -> BulkResult:
+    """POST /v1/job-runs"""
+    return await _change(request, Action.RUN_NOW)
+
+
 async def _change(request: Request, action: Action) -> BulkResult:
     given: BulkJobRequest = request.input
     catalog = await catalog_of(request)
@@ -183,6 +188,12 @@ ROUTES: list[Route] = tagged(
         name="cancelJobs", method="POST", path="/v1/job-cancellations", handler=cancel_many, input=BulkJobRequest,
         answer=BulkResult, errors=(1404, 1405),
         summary="Cancel many jobs",
+        description=_IN_STEPS,
+    ),
+    Route(
+        name="runJobsNow", method="POST", path="/v1/job-runs", handler=run_many_now, input=BulkJobRequest,
+        answer=BulkResult, errors=(1404, 1405),
+        summary="Make many delayed, postponed or retrying jobs due now",
         description=_IN_STEPS,
     ),
 )  # fmt: skip

@@ -8,12 +8,14 @@ from typing import Any, Literal, cast
 import msgspec
 
 from openmessaging.model.jobs.call import JobAddress
+from openmessaging.model.jobs.types import JobRecord
 from openmessaging.tasks.admin.statistics import TaskSeries
 from openmessaging.tasks.admin.waiting import WaitKind, WaitReason
 from openmessaging.tasks.arguments import values
-from openmessaging.tasks.catalog import ListedJob
+from openmessaging.tasks.catalog import ListedJob, workflow_id_of
 from openmessaging.tasks.job import Job
 from openmessaging.tasks.presence import WorkerInfo
+from openmessaging.tasks.workflows.outcome import WorkflowProgress
 
 State = Literal["waiting", "running", "retrying", "done", "failed", "cancelled"]
 
@@ -48,6 +50,21 @@ class WaitReasonView(msgspec.Struct, rename="camel"):
     """When the wait ends, in milliseconds since the epoch, if that is known."""
     job: JobAddress | None
     """The job that has to end first."""
+
+
+class WorkflowView(msgspec.Struct):
+    """How many jobs of a chain or a group have ended, and how. Groups themselves and failure handlers do not count."""
+
+    total: int
+    """The number of its jobs."""
+    done: int
+    """How many have succeeded."""
+    failed: int
+    """How many have failed for good, or were skipped after a failure."""
+    cancelled: int
+    """How many were cancelled."""
+    unfinished: int
+    """How many are waiting, running or retrying."""
 
 
 class JobView(msgspec.Struct, rename="camel"):
@@ -85,6 +102,12 @@ class JobView(msgspec.Struct, rename="camel"):
     """Its first attempt and the latest 20."""
     waiting_for: list[WaitReasonView]
     """What it is waiting for. Empty unless it is waiting or retrying, and `explain` is set."""
+    retry_timestamp: int | None
+    """When the next attempt of a retrying or postponed job is due, in milliseconds since the epoch."""
+    workflow_id: str | None
+    """The id of the chain or group to which it belongs, which is the id of that workflow's last job."""
+    workflow: WorkflowView | None
+    """If `id` is that of a workflow, its progress. Null if you may not read all of its queues."""
 
 
 class JobSummary(msgspec.Struct, rename="camel"):
@@ -118,6 +141,8 @@ class JobSummary(msgspec.Struct, rename="camel"):
     """Milliseconds that its latest attempt took, if that has ended."""
     retry_timestamp: int | None
     """When its next attempt is due, in milliseconds since the epoch."""
+    workflow_id: str | None
+    """The id of the chain or group to which it belongs. Null also for a call of more than 8,192 bytes."""
 
 
 class JobList(msgspec.Struct):
@@ -129,6 +154,15 @@ class JobList(msgspec.Struct):
     """Whether there may be others, beyond the limit or the records that were searched."""
     cursor: str | msgspec.UnsetType = msgspec.UNSET
     """The `before` of the next page, if there may be one."""
+
+
+class JobMemberList(msgspec.Struct):
+    """Jobs of a workflow, in the order in which they were given."""
+
+    jobs: list[JobSummary]
+    """The matching jobs of this page."""
+    cursor: str | None
+    """The `after` of the next page, or null if this is the last."""
 
 
 class JobCountView(msgspec.Struct):
@@ -212,8 +246,11 @@ class JobWorkerList(msgspec.Struct):
     """One entry for each worker process."""
 
 
-def view_of(job: Job[Any], group: str | None, reasons: list[WaitReason]) -> JobView:
+def view_of(
+    job: Job[Any], record: JobRecord, group: str | None, reasons: list[WaitReason], progress: WorkflowProgress | None
+) -> JobView:
     """Convert a job that is not unknown."""
+    workflow = None if progress is None else msgspec.convert(progress, WorkflowView, from_attributes=True)
     attempts = [
         JobAttemptView(e.number, e.worker, _ms(e.started_at), _ms(e.ended_at), e.error, e.exception, e.traceback)
         for e in job.attempts
@@ -223,6 +260,7 @@ def view_of(job: Job[Any], group: str | None, reasons: list[WaitReason]) -> JobV
         {name: _tagged(each) for name, each in job.kwargs.items()}, job.attempt, _tagged(job.progress),
         _tagged(job.result), job.error, _ms(job.enqueued_at), _ms(job.due_at), _ms(job.ended_at), attempts,
         [WaitReasonView(each.kind, each.text, each.until_ms, each.job) for each in reasons],
+        record.retry_ms or None, workflow_id_of(record.call), workflow,
     )  # fmt: skip
 
 
@@ -230,7 +268,7 @@ def summary_of(job: ListedJob) -> JobSummary:
     """Convert a job of a list."""
     return JobSummary(
         job.id, cast(State, job.state), job.queue, job.group, job.task, job.since_ms, job.attempt, job.worker,
-        job.due_ms, _tagged(job.progress), job.error, job.arguments, job.run_ms, job.retry_ms,
+        job.due_ms, _tagged(job.progress), job.error, job.arguments, job.run_ms, job.retry_ms, job.workflow_id,
     )  # fmt: skip
 
 

@@ -1,4 +1,4 @@
-"""Endpoints for one job: wait for its result, cancel, retry, delete; and for the workers."""
+"""Endpoints for one job or workflow: wait for its result, cancel, retry, run now, delete; and for the workers."""
 
 from __future__ import annotations
 
@@ -10,8 +10,11 @@ from msgspec import Meta
 from openmessaging.model.errors import Code, error
 from openmessaging.model.jobs.types import JobRecord, JobState
 from openmessaging.server.http.api.job_views import (
+    JobMemberList,
     JobView,
     JobWorkerList,
+    State,
+    summary_of,
     view_of,
     worker_of,
 )
@@ -20,7 +23,8 @@ from openmessaging.server.http.protocol.request import Request, Response, respon
 from openmessaging.server.http.protocol.router import Route, tagged
 from openmessaging.tasks import presence
 from openmessaging.tasks.admin.waiting import wait_reasons
-from openmessaging.tasks.catalog import Catalog, decode_any_job
+from openmessaging.tasks.admin.workflows import workflow_members, workflow_progress
+from openmessaging.tasks.catalog import Catalog, decode_any_job, stands_for_workflow
 from openmessaging.tasks.job import masked
 from openmessaging.tasks.store.interface import JobQueue
 
@@ -47,6 +51,17 @@ class JobQuery(JobPlace, forbid_unknown_fields=True):
     """Whether to find out what the job is waiting for."""
 
 
+class MembersQuery(JobPlace, forbid_unknown_fields=True):
+    """Where to look for a workflow, and which of its jobs to list."""
+
+    state: State | None = None
+    """Only jobs in this state."""
+    limit: Annotated[int, Meta(ge=1, le=1000)] = 50
+    """The maximum number of jobs to return."""
+    after: str = ""
+    """Where to continue: the `cursor` of the previous response."""
+
+
 async def describe(request: Request) -> Response:
     """GET /v1/jobs/{jobId}"""
 
@@ -55,7 +70,9 @@ async def describe(request: Request) -> Response:
 
     [(queue, record)] = await request.app.long_poll(ended()) or [await _find(request)]
 
-    reasons = await wait_reasons(await catalog_of(request), queue, record) if request.query.explain else []
+    catalog = await catalog_of(request)
+    reasons = await wait_reasons(catalog, queue, record) if request.query.explain else []
+    progress = await workflow_progress(catalog, queue, record)
 
     job = decode_any_job(record, queue)
     shown = masked(job)
@@ -63,7 +80,7 @@ async def describe(request: Request) -> Response:
         shown = msgspec.structs.replace(shown, result=job.result)
 
     try:
-        return respond(request, view_of(shown, queue.group, reasons))
+        return respond(request, view_of(shown, record, queue.group, reasons, progress))
     except OverflowError as cause:
         raise HttpError(
             406,
@@ -71,6 +88,16 @@ async def describe(request: Request) -> Response:
             "the job contains a number that is too large for MessagePack",
             next_step="Accept JSON",
         ) from cause
+
+
+async def list_members(request: Request) -> JobMemberList:
+    """GET /v1/jobs/{jobId}/members"""
+    query: MembersQuery = request.query
+    state = JobState(query.state) if query.state else None
+    queue, job = await _find(request)
+
+    members = await workflow_members(await catalog_of(request), queue, job, state, query.limit, query.after)
+    return JobMemberList(list(map(summary_of, members.jobs)), members.cursor)
 
 
 async def cancel(request: Request) -> None:
@@ -84,15 +111,36 @@ async def cancel(request: Request) -> None:
 
 async def retry(request: Request) -> None:
     """POST /v1/jobs/{jobId}/retry"""
-    queue, job_id = await _failed(request)
-    if not await (await catalog_of(request)).retry(queue, job_id):
+    queue, job = await _find(request)
+    if stands_for_workflow(job):
+        why_not = f"the workflow {job.id} has no failed job that can be retried"
+        step = "Retry it after one of its jobs has failed, or enqueue it again"
+    else:
+        _require_failed(job)
+        why_not = f"the job {job.id} has left no dead letter"
         step = "Retry the step that failed, or enqueue it again"
-        raise HttpError(409, Code.BAD_REQUEST, f"the job {job_id} has left no dead letter", next_step=step)
+
+    if not await (await catalog_of(request)).retry(queue, job.id):
+        raise HttpError(409, Code.BAD_REQUEST, why_not, next_step=step)
+
+
+async def run_now(request: Request) -> None:
+    """POST /v1/jobs/{jobId}/run"""
+    queue, job = await _find(request)
+    step = "Choose a delayed, postponed or retrying job"
+    if job.state not in (JobState.WAITING, JobState.RETRYING):
+        raise HttpError(409, Code.BAD_REQUEST, f"the job {job.id} is {job.state}", next_step=step)
+
+    if not await (await catalog_of(request)).run_now(queue, job.id, request.query.group):
+        text = f"the job {job.id} waits for an earlier step, or has just started"
+        raise HttpError(409, Code.BAD_REQUEST, text, next_step=step)
 
 
 async def delete(request: Request) -> None:
     """DELETE /v1/jobs/{jobId}"""
-    await (await catalog_of(request)).delete(*await _failed(request))
+    queue, job = await _find(request)
+    _require_failed(job)
+    await (await catalog_of(request)).delete(queue, job.id)
 
 
 async def list_workers(request: Request) -> JobWorkerList:
@@ -116,11 +164,9 @@ async def _find(request: Request, wait: float = 0.0) -> tuple[JobQueue, JobRecor
     return queue, job
 
 
-async def _failed(request: Request) -> tuple[JobQueue, str]:
-    queue, job = await _find(request)
+def _require_failed(job: JobRecord) -> None:
     if job.state is not JobState.FAILED:
         raise HttpError(409, Code.BAD_REQUEST, f"the job {job.id} is {job.state}", next_step="Choose a failed job")
-    return queue, job.id
 
 
 ROUTES: list[Route] = tagged(
@@ -132,14 +178,28 @@ ROUTES: list[Route] = tagged(
         "result unless `mask` is set.",
     ),
     Route(
+        name="listJobMembers", method="GET", path=f"{JOB}/members", handler=list_members, query=MembersQuery,
+        answer=JobMemberList, errors=(1404, 1405),
+        summary="List the jobs of a chain or a group",
+        description="The id is that of the workflow, or of any job in it. For a lone job, the list is empty.",
+    ),
+    Route(
         name="cancelJob", method="POST", path=f"{JOB}/cancel", handler=cancel, query=JobPlace, status=204,
         errors=(1404, 1405, 409),
         summary="Cancel a job that waits or runs",
+        description="The id of a chain or a group cancels all of its jobs.",
     ),
     Route(
         name="retryJob", method="POST", path=f"{JOB}/retry", handler=retry, query=JobPlace, status=204,
         errors=(1404, 1405, 1406, 409),
         summary="Run a failed job again",
+        description="The id of a chain or a group retries all of its failed jobs. To learn their number, give the id "
+        "to `/v1/job-retries` instead.",
+    ),
+    Route(
+        name="runJobNow", method="POST", path=f"{JOB}/run", handler=run_now, query=JobPlace, status=204,
+        errors=(1404, 1405, 409),
+        summary="Make a delayed, postponed or retrying job due now",
     ),
     Route(
         name="deleteJob", method="DELETE", path=JOB, handler=delete, query=JobPlace, status=204,

@@ -7,6 +7,7 @@ import msgspec
 import pytest
 
 import openmessaging as oms
+from openmessaging.jobs import group
 from tests.endpoint.security.helpers import add_user
 from tests.server.cluster.nodes import Nodes
 from tests.server.http.clients import CLIENT
@@ -43,8 +44,8 @@ def operate(http, shop):
 
     assert sorted(each["state"] for each in ask("GET", "job-counts")["counts"]) == sorted(ids)
     assert [sum(each["failed"]) for each in ask("GET", "job-timeline")["tasks"]] == [1, 0]
-    [group] = ask("GET", "job-errors")["errors"]
-    assert listed(error=group["error"]) == [ids["failed"]]
+    [errors] = ask("GET", "job-errors")["errors"]
+    assert listed(error=errors["error"]) == [ids["failed"]]
     assert ask("GET", f"jobs/{ids['waiting']}?explain=true")["waitingFor"][0]["kind"] == "time"
     assert ask("POST", "job-retries", json={"ids": [ids["done"]]})["skipped"] == 1
     for unclear in ({}, {"task": "shop.echo"}, {"ids": [], "all": True}, {"ids": ["a"], "task": "b"}):
@@ -157,7 +158,8 @@ def test_steps(node, client):
         assert states() == [(task, "waiting") for task in ("oms.group", "shop.charge", "shop.echo")]
         client.patch("/v1/queues/tasks/groups/default", json={"paused": False})
         until(lambda: states() == [(task, "failed") for task in ("oms.group", "shop.charge", "shop.echo")])
-        assert "no dead letter" in client.post(f"/v1/jobs/{last.id}/retry").text
+        [inner] = client.get("/v1/jobs?task=oms.group").json()["jobs"]
+        assert "no dead letter" in client.post(f"/v1/jobs/{inner['id']}/retry").text
         assert client.delete(f"/v1/jobs/{last.id}").status_code == 204
         assert len(states()) == 2
 
@@ -196,6 +198,16 @@ def test_rights(tmp_path):
             allowed("POST", f"jobs/{ids['waiting']}/cancel") == allowed("POST", "schedules/closing/run") == rights[3:]
         )
         assert allowed("DELETE", f"jobs/{other.id}") == allowed("POST", f"jobs/{ids['failed']}/retry") == rights[4:]
+
+        run_now = f"{node.http}/v1/jobs/{shop.echo.using(delay=3600).enqueue().id}/run"
+        assert [CLIENT.post(run_now, auth=("", token)).status_code for token in tokens[2:4]] == [403, 204]
+
+        # Its member is in a queue on which nobody has rights.
+        workflow = group([shop.report.using(delay=3600).step()]).then(shop.echo).enqueue()
+        shown = CLIENT.get(f"{node.http}/v1/jobs/{workflow.id}", auth=("", tokens[-1])).json()
+        assert (shown["workflowId"], shown["workflow"]) == (workflow.id, None)
+        assert allowed("GET", f"jobs/{workflow.id}/members") == allowed("POST", f"jobs/{workflow.id}/cancel") == ()
+        assert [job.state for job in workflow.members()] == ["waiting", "waiting"]
 
 
 def test_pages_have_each_job_once_while_new_ones_arrive(client):
