@@ -318,8 +318,10 @@ export interface JobBase {
   task: string | null;
   attempt: number;
   dueTimestamp: number | null;
+  retryTimestamp: number | null;
   progress: unknown;
   error: string | null;
+  workflowId: string | null;
 }
 
 export interface JobSummary extends JobBase {
@@ -327,7 +329,6 @@ export interface JobSummary extends JobBase {
   worker: string | null;
   arguments: string | null;
   runMs: number | null;
-  retryTimestamp: number | null;
 }
 
 export interface JobList {
@@ -392,6 +393,19 @@ export interface Attempt {
   traceback: string | null;
 }
 
+export interface Workflow {
+  total: number;
+  done: number;
+  failed: number;
+  cancelled: number;
+  unfinished: number;
+}
+
+export interface MemberList {
+  jobs: JobSummary[];
+  cursor: string | null;
+}
+
 export interface Job extends JobBase {
   args: unknown[];
   kwargs: Record<string, unknown>;
@@ -400,6 +414,7 @@ export interface Job extends JobBase {
   endedTimestamp: number | null;
   attempts: Attempt[];
   waitingFor: WaitReason[];
+  workflow: Workflow | null;
 }
 
 export interface JobWorker {

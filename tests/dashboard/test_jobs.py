@@ -8,6 +8,7 @@ import pytest
 from pydantic import SecretStr
 
 import openmessaging as oms
+from openmessaging.jobs import group
 from openmessaging.tasks.store.emulated import store as emulated
 from tests.cli.conftest import oms_cli  # noqa: F401 - a fixture
 from tests.cli.test_dashboard import started, stop
@@ -81,6 +82,46 @@ def test_retry_cancel_delete_and_run_now(visit, shop, oms_cli):  # noqa: F811
             settle(page)
             expect(page.locator(".failure")).to_have_count(0)
     stop(process)
+
+
+def test_a_workflow_is_watched_repaired_and_cancelled_as_one(visit, shop):
+    members = [shop.charge.step(1), shop.report.step(), *(shop.echo.step(number) for number in range(30))]
+    workflow = group(members).then(shop.echo).enqueue()
+
+    with visit("#/jobs?task=shop.report", http=shop.node.http) as page:
+        follow(page, "in a workflow")
+        bar = page.get_by_role("progressbar", name="Jobs that have ended")
+        expect(bar).to_have_attribute("aria-valuetext", "30 of 33 done, 1 failed, 0 cancelled, 2 unfinished")
+        expect(page.get_by_role("rowheader")).to_have_count(25)
+        page.screenshot(path=PICTURES / "workflow.png", full_page=True)
+        assert not violations(page)
+        press(page, "Next")
+        expect(page.get_by_role("rowheader")).to_have_count(8)
+
+        press(page, "Failed 1")
+        follow(page, "shop.charge")
+        follow(page, f"the workflow …{workflow.id[-8:]}")
+        shop.declines = False
+        press(page, "Retry the workflow of shop.echo")
+        expect(page.get_by_text("1 job will run again")).to_be_visible()
+        expect(bar).to_have_attribute("aria-valuetext", "31 of 33 done, 0 failed, 0 cancelled, 2 unfinished")
+
+        page.locator(".heading").get_by_role("button", name="Cancel the workflow").click()
+        press(page, "Cancel all its jobs")
+        expect(bar).to_have_attribute("aria-valuetext", "31 of 33 done, 0 failed, 2 cancelled, 0 unfinished")
+
+
+def test_delayed_and_retrying_jobs_are_run_now(visit, shop):
+    with visit("#/jobs", http=shop.node.http) as page:
+        press(page, "Run now: shop.echo")
+        expect(row(page, '"later"')).to_contain_text("done")
+
+        press(page, "Retrying 1")
+        page.screenshot(path=PICTURES / "retrying.png")
+        press(page, "Run all 1 now…")
+        press(page, "Run 1 job now")
+        expect(page.get_by_role("heading", name="Brought forward 1 job")).to_be_visible()
+        until(lambda: shop.mail.handle(shop.ids["retrying"]).job().attempt == 2)
 
 
 def test_counts_charts_and_a_search(visit, shop):

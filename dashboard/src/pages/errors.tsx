@@ -2,7 +2,7 @@
 import { useState } from "preact/hooks";
 import { get, query } from "../api";
 import { count, span, sum } from "../format";
-import { Bulk, type BulkOrder, actionFor } from "../parts/bulk";
+import { Bulk, type BulkOrder, actionsFor } from "../parts/bulk";
 import { jobsWith, total, useCounts } from "../parts/job";
 import { Failure, Page, Waiting } from "../parts/page";
 import { type Column, Table } from "../parts/table";
@@ -38,7 +38,6 @@ async function load(state: string, signal: AbortSignal, progress?: (jobs: number
 }
 
 function columns(state: string, isPartial: boolean, ask: (order: BulkOrder) => void): Column<ErrorGroup>[] {
-  const action = actionFor(state)!;
   const filterOf = ({ task, error }: ErrorGroup) => ({ state, task: task ?? undefined, error });
   return [
     {
@@ -61,9 +60,13 @@ function columns(state: string, isPartial: boolean, ask: (order: BulkOrder) => v
       // Without a task, the filter would also match other groups.
       show: (group) =>
         group.task && (
-          <button type="button" class="small" aria-label={`${action.verb} all: ${keyOf(group)}`} onClick={() => ask({ action, target: filterOf(group), total: isPartial ? undefined : group.count })}>
-            {action.verb} all…
-          </button>
+          <div class="buttons">
+            {actionsFor(state).map((action) => (
+              <button key={action.verb} type="button" class="small" aria-label={`${action.verb} all${action.when}: ${keyOf(group)}`} onClick={() => ask({ action, target: filterOf(group), total: isPartial ? undefined : group.count })}>
+                {action.verb} all{action.when}…
+              </button>
+            ))}
+          </div>
         ),
     },
   ];

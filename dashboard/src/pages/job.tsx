@@ -2,9 +2,10 @@
 import type { ComponentChildren } from "preact";
 import { getExact, path, query } from "../api";
 import { duration, plain, span, time } from "../format";
-import { JobButtons, StateTag, shortId, titleOf } from "../parts/job";
+import { JobButtons, StateTag, shortId, titleOf, workflowOf } from "../parts/job";
 import { Facts, Traceback } from "../parts/message";
 import { Failure, Page, Waiting } from "../parts/page";
+import { WorkflowCard } from "../parts/workflow";
 import { go, place, to } from "../router";
 import type { Attempt, Job, WaitReason } from "../types";
 import { useLoaded } from "../use";
@@ -69,6 +70,7 @@ function Details({ job }: { job: Job }) {
     ["state", <StateTag job={job} />],
     ["error", job.error],
     ["id", <span class="mono">{job.id}</span>],
+    ["part of", job.workflowId !== job.id && job.workflowId && <a href={workflowOf(job)}>the workflow {shortId(job.workflowId)}</a>],
     ["queue", <a href={to("queues", job.queue)}>{plain(job.queue)}</a>],
     ["group", job.group ?? "no worker has started yet"],
     ["enqueued", job.enqueuedTimestamp && time(job.enqueuedTimestamp)],
@@ -101,6 +103,8 @@ export function JobPage({ id }: { id: string }) {
       {data ? (
         <>
           <Failure text={failure} />
+          {data.workflow && <WorkflowCard job={data} progress={data.workflow} changed={reload} />}
+          {data.workflow && <h2>Its last step</h2>}
           <Details job={data} />
         </>
       ) : (

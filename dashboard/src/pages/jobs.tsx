@@ -1,12 +1,13 @@
 // The jobs that match a filter, the newest first, and what can be done to several at once.
 import { useState } from "preact/hooks";
 import { get, query } from "../api";
-import { count, duration, plain, span, time } from "../format";
-import { ACTIONS, Bulk, type BulkOrder, actionFor } from "../parts/bulk";
+import { count } from "../format";
+import { ACTIONS, type Action, Bulk, type BulkOrder, actionsFor } from "../parts/bulk";
 import { Input } from "../parts/field";
-import { JobButtons, JobLink, STATES, StateTag, shortId, total, useCounts } from "../parts/job";
+import { STATES, nextStart, total, useCounts } from "../parts/job";
+import { jobColumns } from "../parts/job-columns";
 import { Failure, Page, Waiting } from "../parts/page";
-import { type Column, Table } from "../parts/table";
+import { Table } from "../parts/table";
 import { Tabs } from "../parts/tabs";
 import { go, place, remember } from "../router";
 import { server } from "../session";
@@ -27,53 +28,6 @@ async function load(filter: JobFilter, before: string | undefined, signal: Abort
   const page = await get<JobList>(`jobs${query({ ...filter, before })}`, signal);
   return page.jobs.length || !page.cursor ? page : load(filter, page.cursor, signal, progress, steps + 1);
 }
-
-function when({ state, sinceTimestamp, dueTimestamp, retryTimestamp }: JobSummary) {
-  const now = Date.now();
-  const next = (state === "waiting" ? dueTimestamp : retryTimestamp) ?? 0;
-  const age = span(now - sinceTimestamp);
-  const past = state === "waiting" ? `for ${age}` : `${age} ago`;
-  return (
-    <span class="whole" title={time(next > now ? next : sinceTimestamp)}>
-      {next > now ? `in ${span(next - now)}` : past}
-    </span>
-  );
-}
-
-function runTime(job: JobSummary): string {
-  if (job.state === "running") return span(Date.now() - job.sinceTimestamp);
-  return job.runMs === null ? "" : duration(job.runMs);
-}
-
-const columns = (reload: () => void): Column<JobSummary>[] => [
-  {
-    name: "Job",
-    show: (job) => (
-      <>
-        <JobLink job={job} />{" "}
-        <span class="mono muted whole" title={job.id}>
-          {shortId(job.id)}
-        </span>
-        <span class="remark mono">{job.arguments ?? "…"}</span>
-      </>
-    ),
-  },
-  {
-    name: "State",
-    show: (job) => (
-      <>
-        <StateTag job={job} />
-        <div class="narrow muted">{when(job)}</div>
-      </>
-    ),
-  },
-  { name: "When", wide: true, show: when },
-  { name: "Run time", number: true, wide: true, show: (job) => <span title={job.worker ? `on ${job.worker}` : undefined}>{runTime(job)}</span> },
-  { name: "Attempt", number: true, wide: true, show: (job) => job.attempt || "" },
-  { name: "Queue", wide: true, show: (job) => <span class="whole">{plain(job.queue)}</span> },
-  { name: "Progress or error", wide: true, show: (job) => <span class="remark mono">{job.progress === null ? job.error : JSON.stringify(job.progress)}</span> },
-  { name: "Action", wide: true, changes: true, show: (job) => <JobButtons job={job} changed={reload} /> },
-];
 
 function FilterForm({ filter, tasks, apply }: { filter: JobFilter; tasks: string[]; apply: (changes: JobFilter) => void }) {
   const [task, setTask] = useState(filter.task ?? "");
@@ -103,22 +57,26 @@ function FilterForm({ filter, tasks, apply }: { filter: JobFilter; tasks: string
 }
 
 function Toolbar({ filter, matching, ticked, ask }: { filter: JobFilter; matching?: number; ticked: JobSummary[]; ask: (order: BulkOrder) => void }) {
-  const forAll = actionFor(filter.state);
-  const forTicked = Object.values(ACTIONS).map((action) => ({ action, jobs: ticked.filter((job) => actionFor(job.state) === action) }));
+  const forAll = actionsFor(filter.state);
+  const fits = (action: Action, job: JobSummary): boolean => action.states.includes(job.state) && (action !== ACTIONS.run || job.state === "retrying" || nextStart(job) > Date.now());
+  const forTicked = Object.values(ACTIONS).map((action) => ({ action, jobs: ticked.filter((job) => fits(action, job)) }));
+  // Of the waiting jobs, only the delayed ones can be run now, and nobody has counted those.
+  const totalFor = (action: Action): number | undefined => (action === ACTIONS.run && filter.state === "waiting" ? undefined : matching);
   return (
     <div class="toolbar">
       {forTicked
-        .filter(({ action }) => !filter.state || action === forAll)
+        .filter(({ action }) => !filter.state || forAll.includes(action))
         .map(({ action, jobs }) => (
           <button key={action.verb} type="button" class="small" disabled={!jobs.length} onClick={() => ask({ action, target: jobs, total: jobs.length })}>
-            {action.verb} {jobs.length || ""} selected…
+            {action.verb} {jobs.length || ""} selected{action.when}…
           </button>
         ))}
-      {forAll && (
-        <button type="button" class="small" onClick={() => ask({ action: forAll, target: filter, total: matching })}>
-          {forAll.verb} all {matching === undefined ? "that match" : count(matching)}…
+      {forAll.map((action) => (
+        <button key={action.verb} type="button" class="small" onClick={() => ask({ action, target: filter, total: totalFor(action) })}>
+          {action.verb} all {totalFor(action) === undefined ? "that match" : count(matching!)}
+          {action.when}…
         </button>
-      )}
+      ))}
       {ticked.length > 0 && <span class="tag warn">updates paused</span>}
     </div>
   );
@@ -162,7 +120,7 @@ function Jobs({ filter, matching, changed }: { filter: JobFilter; matching?: num
     changed();
   };
   const ticked = held?.ticked ?? [];
-  const mayChange = !server.value.readOnly && page.jobs.length > 0 && (!filter.state || actionFor(filter.state) !== undefined);
+  const mayChange = !server.value.readOnly && page.jobs.length > 0 && (!filter.state || actionsFor(filter.state).length > 0);
   const ticks = { ticked, name: (job: JobSummary) => job.id, set: (jobs: JobSummary[]) => hold(jobs.length ? { page, ticked: jobs } : null) };
   const isAllShown = !page.more && !cursors.length;
 
@@ -170,7 +128,7 @@ function Jobs({ filter, matching, changed }: { filter: JobFilter; matching?: num
     <>
       <Failure text={failure} />
       {mayChange && <Toolbar filter={filter} matching={isAllShown ? page.jobs.length : matching} ticked={ticked} ask={ask} />}
-      <Table caption="Jobs, the newest first" columns={columns(refresh)} rows={page.jobs} id={keyOf} ticks={mayChange ? ticks : undefined} empty={isAllShown ? "There is no such job." : "No more were found."} />
+      <Table caption="Jobs, the newest first" columns={jobColumns(refresh, true)} rows={page.jobs} id={keyOf} ticks={mayChange ? ticks : undefined} empty={isAllShown ? "There is no such job." : "No more were found."} />
       <Pager page={page} cursors={cursors} turn={(next) => (hold(null), setCursors(next))} />
       {order && <Bulk order={order} close={(hasRun) => (ask(null), hasRun && refresh())} />}
     </>

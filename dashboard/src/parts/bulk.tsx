@@ -1,4 +1,4 @@
-// Retrying or cancelling many jobs: the question, the progress and the result. The page drives the steps.
+// Retrying, cancelling or hastening many jobs: the question, the progress and the result. The page drives the steps.
 import { useEffect, useRef, useState } from "preact/hooks";
 import { change } from "../api";
 import { count, plain, several } from "../format";
@@ -8,8 +8,9 @@ import { Confirm, Dialog } from "./confirm";
 import { Failure } from "./page";
 
 export const ACTIONS = {
-  retry: { verb: "Retry", doing: "Retrying", done: "Retried", path: "job-retries", states: ["failed"], effect: "Each runs again, with all its attempts." },
-  cancel: { verb: "Cancel", doing: "Cancelling", done: "Cancelled", path: "job-cancellations", states: ["waiting", "running", "retrying"], effect: "They and the steps after them will not run. This cannot be undone." },
+  retry: { verb: "Retry", when: "", doing: "Retrying", done: "Retried", path: "job-retries", states: ["failed"], effect: "Each runs again, with all its attempts.", skips: ", or without a dead letter, or with a unique key that another job holds" },
+  run: { verb: "Run", when: " now", doing: "Bringing forward", done: "Brought forward", path: "job-runs", states: ["waiting", "retrying"], effect: "Each starts as soon as a worker is free, without the rest of its delay or back-off.", skips: ", or due already, or debounced, or behind an earlier step" },
+  cancel: { verb: "Cancel", when: "", doing: "Cancelling", done: "Cancelled", path: "job-cancellations", states: ["waiting", "running", "retrying"], effect: "They and the steps after them will not run. This cannot be undone.", skips: "" },
 };
 
 export type Action = (typeof ACTIONS)["retry"];
@@ -22,7 +23,7 @@ export interface BulkOrder {
   total?: number;
 }
 
-export const actionFor = (state: string | undefined): Action | undefined => Object.values(ACTIONS).find((each) => each.states.includes(state ?? ""));
+export const actionsFor = (state: string | undefined): Action[] => Object.values(ACTIONS).filter((each) => each.states.includes(state ?? ""));
 
 async function* steps({ action, target }: BulkOrder): AsyncGenerator<BulkResult> {
   if (Array.isArray(target)) {
@@ -42,8 +43,11 @@ async function* steps({ action, target }: BulkOrder): AsyncGenerator<BulkResult>
   }
 }
 
-function described(target: BulkOrder["target"]): string {
-  if (Array.isArray(target)) return "";
+function described({ action, target }: BulkOrder): string {
+  if (Array.isArray(target)) {
+    const workflows = action === ACTIONS.run ? 0 : target.filter((job) => job.workflowId === job.id).length;
+    return workflows ? `This includes all the jobs of ${several(workflows, "workflow")}. ` : "";
+  }
 
   const { state, task, queue, error, search } = target;
   const parts = [`These are all ${state} jobs`, task && `of ${task}`, queue && `in ${plain(queue)}`, error && `with the error “${error}”`, search && `that contain “${search}”`];
@@ -77,7 +81,7 @@ function Progress({ order, close }: { order: BulkOrder; close: () => void }) {
       {!ended && <progress aria-label="Progress" {...(total ? { value: handled, max: total } : {})} />}
       <div role="status">
         {!ended && <p>{total ? `${count(handled)} of ${count(total)}` : count(handled)} so far. Leaving this page stops it.</p>}
-        {sum.skipped > 0 && <p>Skipped {count(sum.skipped)}: no longer in that state, or of a task that the app does not declare{action === ACTIONS.retry && ", or without a dead letter, or with a unique key that another job holds"}.</p>}
+        {sum.skipped > 0 && <p>Skipped {count(sum.skipped)}: no longer in that state, or of a task that the app does not declare{action.skips}.</p>}
         {ended && sum.more && <p>{sum.cursor ? "The others were left as they are." : "This system has no index, so older jobs were not searched."}</p>}
       </div>
       <Failure text={failure} />
@@ -94,7 +98,7 @@ export function Bulk({ order, close }: { order: BulkOrder; close: (hasRun: boole
   const [confirmed, setConfirmed] = useState(false);
   if (confirmed) return <Progress order={order} close={() => close(true)} />;
 
-  const { action, target, total } = order;
+  const { action, total } = order;
   const jobs = total === undefined ? "all matching jobs" : several(total, "job");
-  return <Confirm title={`${action.verb} ${jobs}?`} text={described(target) + action.effect} verb={`${action.verb} ${jobs}`} keep="Leave them" yes={() => setConfirmed(true)} no={() => close(false)} />;
+  return <Confirm title={`${action.verb} ${jobs}${action.when}?`} text={described(order) + action.effect} verb={`${action.verb} ${jobs}${action.when}`} keep="Leave them" yes={() => setConfirmed(true)} no={() => close(false)} />;
 }

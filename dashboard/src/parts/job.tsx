@@ -1,11 +1,11 @@
 // What the pages of jobs share: the counts, a job's link, its state, and what can be done to it.
 import { useState } from "preact/hooks";
 import { change, path, query } from "../api";
-import { plain, sum } from "../format";
+import { plain, several, sum } from "../format";
 import { to } from "../router";
 import { server } from "../session";
-import type { JobBase, JobCount, JobFilter } from "../types";
-import { useAction, useData } from "../use";
+import type { BulkResult, JobBase, JobCount, JobFilter, Workflow } from "../types";
+import { say, useAction, useData } from "../use";
 import { Confirm } from "./confirm";
 
 const where = (job: JobBase): string => query({ queue: job.queue, group: job.group ?? undefined });
@@ -43,8 +43,24 @@ export function JobLink({ job }: { job: JobBase }) {
   );
 }
 
+/** The address of a job's workflow. It names no queue, since the last step may be in another. */
+export const workflowOf = (job: JobBase): string => to("jobs", job.workflowId ?? job.id) + query({ group: job.group ?? undefined });
+
+/** Marks a job of a chain or a group, and leads to that workflow. */
+export function WorkflowTag({ job }: { job: JobBase }) {
+  if (!job.workflowId) return null;
+  return (
+    <a class="tag" href={workflowOf(job)}>
+      {job.workflowId === job.id ? "workflow" : "in a workflow"}
+    </a>
+  );
+}
+
+/** The time before which a delayed, postponed or retrying job does not start, or 0. */
+export const nextStart = (job: JobBase): number => job.retryTimestamp ?? (job.state === "waiting" ? job.dueTimestamp : null) ?? 0;
+
 interface Props {
-  job: JobBase;
+  job: JobBase & { workflow?: Workflow | null };
   changed: () => void;
   /** Given on the job's own page, where the buttons are larger and it can be deleted. */
   deleted?: () => void;
@@ -55,20 +71,42 @@ export function JobButtons({ job, changed, deleted }: Props) {
   const [busy, run] = useAction();
   if (server.value.readOnly) return null;
 
-  const [name, size] = [titleOf(job), deleted ? "" : "small"];
+  const isWorkflow = job.workflowId === job.id;
+  const [name, size] = [isWorkflow ? `the workflow of ${titleOf(job)}` : titleOf(job), deleted ? "" : "small"];
+  const mayRetry = job.state === "failed" || Boolean(job.workflow?.failed);
+  const mayCancel = ["waiting", "running", "retrying"].includes(job.state) || Boolean(job.workflow?.unfinished);
+  const mayRun = ["waiting", "retrying"].includes(job.state) && (nextStart(job) > Date.now() || (job.state === "retrying" && !job.retryTimestamp));
+
   const act = (method: "POST" | "DELETE", step: string[], said: string, then?: () => void) => (): void => {
     ask(null);
     void run(async () => {
+      if (isWorkflow && step[0] === "cancel") say(`Cancelling ${name}…`);
       await change(method, path("jobs", job.id, ...step) + where(job));
       then?.();
       return said;
     });
   };
+  const retryWorkflow = (): void =>
+    void run(async () => {
+      say(`Retrying the failed jobs of ${name}…`);
+      const result = await change<BulkResult>("POST", "job-retries", { queue: job.queue, group: job.group, ids: [job.id] });
+      changed();
+      if (!result.changed) throw new Error("No job was retried: the failed ones have left no dead letter, or other jobs hold their unique keys");
+      return `${several(result.changed, "job")} will run again`;
+    });
+
+  const cancelled = isWorkflow ? `No unfinished job of the workflow ${job.id} will run.` : `The job ${job.id} and the steps after it will not run.`;
   return (
     <div class="buttons">
-      {job.state === "failed" && (
-        <button type="button" class={size} disabled={busy} aria-label={`Retry ${name}`} onClick={act("POST", ["retry"], `${name} will run again`, changed)}>
-          Retry
+      {busy && isWorkflow && <progress class="working" aria-label="Working" />}
+      {mayRun && (
+        <button type="button" class={size} disabled={busy} aria-label={`Run now: ${titleOf(job)}`} onClick={act("POST", ["run"], `${titleOf(job)} is due now`, changed)}>
+          Run now
+        </button>
+      )}
+      {mayRetry && (
+        <button type="button" class={size} disabled={busy} aria-label={`Retry ${name}`} onClick={isWorkflow ? retryWorkflow : act("POST", ["retry"], `${name} will run again`, changed)}>
+          {isWorkflow ? "Retry the workflow" : "Retry"}
         </button>
       )}
       {job.state === "failed" && deleted && (
@@ -76,15 +114,15 @@ export function JobButtons({ job, changed, deleted }: Props) {
           Delete…
         </button>
       )}
-      {["waiting", "running", "retrying"].includes(job.state) && (
+      {mayCancel && (
         <button type="button" class={`${size} danger`} disabled={busy} aria-label={`Cancel ${name}`} onClick={() => ask("cancel")}>
-          Cancel…
+          {isWorkflow ? "Cancel the workflow…" : "Cancel…"}
         </button>
       )}
       {asked === "cancel" && (
-        <Confirm title={`Cancel ${name}?`} text={`The job ${job.id} and the steps after it will not run. What it has done stays.`} verb="Cancel the job" keep="Keep it" yes={act("POST", ["cancel"], `Cancelled ${name}`, changed)} no={() => ask(null)} />
+        <Confirm title={`Cancel ${name}?`} text={`${cancelled} What it has done stays.`} verb={isWorkflow ? "Cancel all its jobs" : "Cancel the job"} keep="Keep it" yes={act("POST", ["cancel"], `Cancelled ${name}`, changed)} no={() => ask(null)} />
       )}
-      {asked === "delete" && <Confirm title={`Delete ${name}?`} text="It leaves the failed jobs and the dead letters, and cannot be retried." verb="Delete it" yes={act("DELETE", [], `Deleted ${name}`, deleted)} no={() => ask(null)} />}
+      {asked === "delete" && <Confirm title={`Delete ${titleOf(job)}?`} text="It leaves the failed jobs and the dead letters, and cannot be retried." verb="Delete it" yes={act("DELETE", [], `Deleted ${titleOf(job)}`, deleted)} no={() => ask(null)} />}
     </div>
   );
 }
