@@ -70,6 +70,7 @@ nav:
       - how-to/write-an-application.md
       - Migrate:
           - how-to/come-from-celery.md
+          - how-to/come-from-rq.md
           - how-to/come-from-faststream.md
   - Messaging:
       - how-to/send-messages.md
