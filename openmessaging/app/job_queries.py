@@ -126,7 +126,7 @@ class JobQueries(JobMethods):
         _require_texts(task=task, queue=queue)
         by_queue = await self._read_jobs(queue, lambda catalog: catalog.count(queue)) or {}
 
-        totals = {state: 0 for state in JobState if state is not JobState.UNKNOWN}
+        totals: dict[JobState, int] = {state: 0 for state in JobState if state is not JobState.UNKNOWN}
         for counts in by_queue.values():
             for each in counts:
                 if task in (None, each.task):

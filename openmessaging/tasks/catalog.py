@@ -197,22 +197,23 @@ class Catalog:
     async def cancel(self, job_id: str, queue: str | None, group: str | None) -> bool:
         """Cancel a job or a whole workflow, as `App.cancel_job` does.
 
-        Raises `ErrorKind.BAD_ARGUMENT` if its group is not known, and `Code.FORBIDDEN` if it reaches beyond the scope.
+        Raises `ErrorKind.BAD_ARGUMENT` if its group is not known, and as `require_whole_workflow`.
         """
         store = await self.store()
         for candidate in await self.queues(queue, group, job_id):
             if candidate.group is None and await store.get([candidate], job_id):
                 await self.with_group(candidate, group)
-            await self.require_in_scope(candidate, job_id)
 
-        return await self.client.cancel(await self.queues(queue, group, job_id), job_id)
+        queues = await self.queues(queue, group, job_id)
+        await self.require_whole_workflow(queues, job_id)
+        return await self.client.cancel(queues, job_id)
 
     async def retry(self, queue: JobQueue, job_id: str) -> int:
         """Retry a failed job, or all failed jobs of a workflow, and return their number.
 
-        Raises as `JobControl.retry`, and `Code.FORBIDDEN` if the workflow reaches beyond the scope.
+        Raises as `JobControl.retry` and `require_whole_workflow`.
         """
-        await self.require_in_scope(queue, job_id)
+        await self.require_whole_workflow([queue], job_id)
         control = await self.client.control(queue)
         return await control.retry(job_id)
 
@@ -235,22 +236,25 @@ class Catalog:
         """Return whether the catalog may show and change the jobs of a queue."""
         return self.scope is None or self.scope.has_group(queue.name, queue.group)
 
-    async def require_in_scope(self, queue: JobQueue, job_id: str) -> None:
-        """Raise `Code.FORBIDDEN` if an id stands for several jobs, and some of them may be outside the scope."""
-        if self.scope is None:
-            return
+    async def require_whole_workflow(self, queues: Sequence[JobQueue], job_id: str) -> None:
+        """Refuse to change a workflow or a group of which only a part can be reached.
 
-        access = (await self.client.control(queue)).access
-        job = await access.get(queue, job_id)
-        place = job.call.workflow
-        if place is None or not (place.is_last or job.record.task == GROUP):
-            return
+        Raises OMSSecurityException if one of its queues is outside the scope, or the account may not read it.
+        """
+        store = await self.store()
+        for queue, job in (await store.get(queues, job_id)).items():
+            place = read_call_or_empty(job.call).workflow
+            if place is None or not (place.is_last or job.task == GROUP):
+                continue
 
-        for other in access.queues_of(place):
-            if not self.is_in_scope(other):
-                text = f"the workflow has jobs in {other.name}, which does not belong to this app"
-                step = "Import the tasks of that queue, or give the system's URL instead of the app"
-                raise error(Code.FORBIDDEN, text, next_step=step)
+            control = await self.client.control(queue)
+            for other in control.access.queues_of(place):
+                if not self.is_in_scope(other):
+                    text = f"the workflow has jobs in {other.name}, which does not belong to this app"
+                    step = "Import the tasks of that queue, or give the system's URL instead of the app"
+                    raise error(Code.FORBIDDEN, text, next_step=step)
+
+            await control.progress(job)  # This reads from each of its queues.
 
     async def delete(self, queue: JobQueue, job_id: str) -> None:
         """See `JobStore.delete`."""

@@ -169,7 +169,7 @@ async def _change(
     """Change a job, and with `by_id` the workflow that it stands for. Returns 0 if it is skipped."""
     queue = await catalog.with_group(queue, group)
     if by_id and action is not Action.RUN_NOW:
-        await catalog.require_in_scope(queue, job_id)
+        await catalog.require_whole_workflow([queue], job_id)
 
     control = await catalog.client.control(queue)
     try:
