@@ -193,3 +193,49 @@ async def test_ordinary_retries_run_together(new_app, keep_results):
         for _ in range(4):
             await flaky.aenqueue()
         await asyncio.wait_for(together.wait(), PATIENCE)
+
+
+async def test_the_ordinary_retries_of_a_listener_run_together(tmp_path):
+    app = oms.App(tmp_path)
+    together = asyncio.Barrier(5)
+
+    @app.listener("numbers", concurrency=4, retry=oms.Backoff(0.01, 1, max_delivery=10))
+    async def flaky(message: oms.Message):
+        if message.delivery_count < 10:
+            raise oms.Retry
+        await together.wait()
+
+    async with app:
+        for n in range(4):
+            await app.send("numbers", n)
+        await asyncio.wait_for(together.wait(), 25)  # A wait at the gate would take 30 seconds.
+
+
+async def test_new_messages_pass_the_suspects_of_a_listener_and_a_shutdown_charges_none(tmp_path):
+    app = oms.App(tmp_path, group="g", grace=0)
+    retry = oms.Backoff(max_delivery=100)
+    calls = asyncio.Queue()
+    may_end = asyncio.Event()
+
+    @app.listener("numbers", concurrency=2, retry=retry)
+    async def listen(message: oms.Message):
+        calls.put_nowait(message.delivery_count)
+        if message.delivery_count > 1:
+            await may_end.wait()
+
+    async with oms.connect(tmp_path) as mq, mq.create_pull_consumer("numbers", group="g", retry=retry) as other:
+        for n in range(5):
+            await mq.send("numbers", n)
+        for _ in range(9):
+            for message in [await other.receive(PATIENCE) for _ in range(5)]:
+                await message.nack(0)
+
+    async with app:
+        assert await asyncio.wait_for(calls.get(), PATIENCE) == 10
+        await app.send("numbers", 5)
+        assert await asyncio.wait_for(calls.get(), PATIENCE) == 1
+    assert calls.empty()
+
+    may_end.set()
+    async with app:
+        assert [await asyncio.wait_for(calls.get(), PATIENCE) for _ in range(5)] == [10] * 5

@@ -9,7 +9,7 @@ import pytest
 
 import openmessaging as oms
 from openmessaging.app.run.pool.pool import FORKS
-from openmessaging.jobs import current_job
+from openmessaging.jobs import JobContext, current_job
 from openmessaging.model.errors import ErrorKind, OMSRuntimeException
 from openmessaging.testing import TestApp
 from tests.tasks.test_systems import ONCE, THRICE, WITH_RESULTS, WITHOUT_RESULTS, on
@@ -185,3 +185,17 @@ def test_the_delay_must_be_a_duration(wrong):
     with pytest.raises(OMSRuntimeException, match="seconds") as raised:
         current_job().postpone(wrong)
     assert raised.value.kind == ErrorKind.BAD_ARGUMENT
+
+
+async def test_a_listener_cannot_postpone(tmp_path):
+    app = oms.App(tmp_path)
+
+    @app.listener("exports", keep_results=60)
+    async def export(_: str, job: JobContext) -> None:
+        job.postpone(1)
+
+    async with app:
+        sent = await app.send("exports", "all")
+        job = await app.job(sent.message_id, wait=PATIENCE)
+    assert job.state == "failed"
+    assert "a listener cannot use postpone" in job.error
