@@ -35,14 +35,14 @@ async def backlog(url: str, jobs: int, keys: int, limit: Limit | None) -> AsyncI
         for first in range(0, jobs, AT_ONCE):
             await asyncio.gather(*(task.aenqueue(number % keys) for number in range(first, first + AT_ONCE)))
 
-        client = app._job_client()
+        client = app._jobs.client()
         store = await client.store()
-        queue = client.queue(app._task_registry(), "tasks")
+        queue = client.queue(app._jobs.registry(), "tasks")
         await store.prepare(queue, update=True)
 
         config = GroupConfig(order="none", start="earliest")
         subscription = await store.subscribe(queue, SubscriptionSpec(queue.name, queue.group_name, config))
-        await subscription.declare_limits(app._task_registry().limits_in(queue.name, client.full_name))
+        await subscription.declare_limits(app._jobs.registry().limits_in(queue.name, client.full_name))
 
         async def claim_one() -> float:
             began = time.perf_counter()

@@ -50,7 +50,7 @@ class Shop:
         self.greet = self.app.task(name="greet")(greet)
 
     def catalog(self) -> Catalog:
-        return Catalog(self.app._job_client())
+        return Catalog(self.app._jobs.client())
 
 
 QUESTIONS: dict[str, Callable[[Shop, str], Awaitable[object]]] = {

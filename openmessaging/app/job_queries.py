@@ -159,7 +159,7 @@ class JobQueries(JobMethods):
 
         _require_texts(queue=queue)
         app = self._declared()
-        full_name = self._job_client().full_name
+        full_name = self._jobs.client().full_name
         name = full_name(app.tasks.defaults.queue[0] if queue is None else queue)
 
         is_of_listener = any(name in map(full_name, listener.queues) for listener in app.listeners)
@@ -167,7 +167,7 @@ class JobQueries(JobMethods):
             return True
 
         served = JobQueue(name, app.tasks.group, has_tasks=not is_of_listener)
-        return await self._run_connected(lambda client: presence.has_worker(Catalog(client), served))
+        return await self._jobs.run_connected(lambda client: presence.has_worker(Catalog(client), served))
 
     async def _read_jobs(self, queue: str | None, read: Callable[[Catalog], Awaitable[T]]) -> T | None:
         """Call a function with the app's jobs. Returns None if `queue` is one of its tasks' but does not exist yet."""
@@ -189,7 +189,7 @@ class JobQueries(JobMethods):
                     raise
                 return None
 
-        return await self._run_connected(connected)
+        return await self._jobs.run_connected(connected)
 
 
 def _require_texts(**arguments: object) -> None:

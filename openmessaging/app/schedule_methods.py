@@ -17,7 +17,7 @@ from openmessaging.model.driver.schedule import ScheduleInfo
 from openmessaging.model.errors import OMSDestinationException, bad_argument
 from openmessaging.model.headers import FIELDS, NAMES
 from openmessaging.model.jobs.call import KEY, TASK
-from openmessaging.tasks.steps import Invocation, Step
+from openmessaging.tasks.steps import Step, single_call_of
 
 _APPLIED_BY_ENQUEUE = ("unique", "job_id", "delay", "deliver_at", "connection")
 """The options of a task that a schedule cannot apply."""
@@ -118,11 +118,11 @@ def check_settings(call: str, settings: Mapping[str, Any]) -> None:
 
 def task_schedule(name: str, step: Step[Any], settings: Mapping[str, Any]) -> ScheduleDefinition:
     """Define a schedule that enqueues a task. Raises `ErrorKind.BAD_ARGUMENT` for a step that it cannot send."""
-    first, *more = step._parts
-    if more or not isinstance(first, Invocation):
+    first = single_call_of(step)
+    if first is None:
         raise bad_argument("a schedule sends a single task", next_step="Schedule a task that enqueues these steps")
 
-    options = first.task._options
+    options = first.options
     for option in _APPLIED_BY_ENQUEUE:
         if getattr(options, option):
             text = f"the schedule {name} cannot apply {option}, since the broker sends its jobs"

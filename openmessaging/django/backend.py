@@ -26,6 +26,7 @@ from openmessaging.model.jobs.types import JobState
 from openmessaging.model.spi import Capability
 from openmessaging.system.loops import runs_here
 from openmessaging.tasks.job import Job
+from openmessaging.tasks.steps import submission_of
 
 
 class Backend(BaseTaskBackend):
@@ -76,7 +77,7 @@ class Backend(BaseTaskBackend):
     def _run_eagerly(self, adapter: Adapter, task: Task, args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskResult:
         with _as_invalid_task():
             step, job = adapter.prepare(task, args, kwargs)
-            submission = step._submission()
+            submission = submission_of(step)
 
         result = adapter.result(replace(job, id=submission.handle.id))
         self._announce(result, adapter.options.on_commit)  # This signal must come before `task_started`.
@@ -151,7 +152,7 @@ class Backend(BaseTaskBackend):
             return capability in connection.jobs.capabilities
 
         if (loop := self.app._own_loop()) is not None and runs_here(loop):  # an async task must not block
-            return capability in self.app.access_point.capabilities | self.app._job_client().capabilities
+            return capability in self.app.access_point.capabilities | self.app._jobs.client().capabilities
         return self.app._block(lambda: self.app._connection().run(ask))
 
 

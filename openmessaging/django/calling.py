@@ -31,6 +31,7 @@ from openmessaging.tasks.arguments.annotations import LAZILY
 from openmessaging.tasks.context import current_job, is_suspension
 from openmessaging.tasks.job import Attempt, Job, time_of
 from openmessaging.tasks.steps import Step
+from openmessaging.tasks.task import parameters_of
 
 
 def priority_of(given: int) -> int | None:
@@ -51,7 +52,7 @@ class Adapter:
         self._rules: dict[Any, Any] = {} if "retry" in options else {BaseException: Reject}
         function: Any = self._acall if inspect.iscoroutinefunction(task.func) else self._call
         self._own = app.task(function, name=task.module_path, on_error=self._rules, **options)
-        self._own._parameters.check_forwarded = lambda call: self._check_arguments(call.args, call.kwargs)
+        parameters_of(self._own).check_forwarded = lambda call: self._check_arguments(call.args, call.kwargs)
         self.options = app.tasks.by_name[task.module_path].options
 
     def prepare(self, task: Task, args: Sequence[Any], kwargs: Mapping[str, Any]) -> tuple[Step[Any], Job[Any]]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 from django.db import DatabaseError, transaction
 
@@ -13,11 +13,12 @@ from openmessaging.app import joined
 from openmessaging.app.application import App
 from openmessaging.app.declare.callee import unwatched
 from openmessaging.app.run.providing import allow_ordered_runs
+from openmessaging.app.task_owner import AppTaskOwner
 from openmessaging.model.errors import bad_argument
 from openmessaging.model.jobs.call import read_call
 from openmessaging.system.pausing import PausingLoop
 from openmessaging.system.user_threads import around_call, stand_in
-from openmessaging.tasks.task import Task
+from openmessaging.tasks.task import Task, owner_of, parameters_of
 
 __all__ = ["enqueued", "run_jobs"]
 
@@ -72,12 +73,12 @@ def run_jobs(app: App) -> None:
 
 
 def _calls_of(task: Task[..., Any]) -> list[tuple[tuple[Any, ...], dict[str, Any]]]:
-    app: Any = task._owner
+    app: Any = cast(AppTaskOwner, owner_of(task)).app
     connection = _connection_of(app)
     access_point = app._connection().access_point
 
     statements = access_point._joined_database.calls_of(task.name, access_point.namespace)
-    return [task._parameters.read(read_call(body or b"{}")) for body in joined.run_sync(app, connection, statements)]
+    return [parameters_of(task).read(read_call(body or b"{}")) for body in joined.run_sync(app, connection, statements)]
 
 
 def _connection_of(app: App) -> Any:

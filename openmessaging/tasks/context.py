@@ -283,6 +283,22 @@ def _read_checkpoint(data: bytes, kind: type) -> Any:
     return value if kind in values.PLAIN else converter(kind)(value)
 
 
+def link_of(job: JobContext) -> WorkerLink:
+    """Return the connection of a job to what runs it."""
+    return job._link
+
+
+def linked(job: JobContext, link: WorkerLink) -> JobContext:
+    """Connect a job to what runs it, and return the job."""
+    job._link = link
+    return job
+
+
+def forward_progress(job: JobContext, encoding: str, data: bytes) -> None:
+    """Report progress that a child process has already encoded."""
+    job._report(encoding, data)
+
+
 def job_context(context: ListenerContext) -> JobContext:
     """The dependency behind a parameter of type `JobContext`."""
     found: JobContext = context.attributes[ATTRIBUTE]

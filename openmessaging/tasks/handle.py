@@ -84,7 +84,7 @@ class JobHandle(Generic[R_co]):
                 return job
 
         time_left = max(deadline - time.monotonic(), 0.0)
-        return self._app._block(lambda: self.ajob(time_left))
+        return self._app.block(lambda: self.ajob(time_left))
 
     async def ajob(self, wait: Seconds = 0) -> Job[R_co]:
         """Return the job's current state from asyncio. See `job`."""
@@ -98,7 +98,7 @@ class JobHandle(Generic[R_co]):
         if timeout and await self._is_hidden():
             return Job(self.id, JobState.UNKNOWN)
 
-        job = await self._app._await_job(find, timeout)
+        job = await self._app.await_job(find, timeout)
         if self._may_show is not None and not await self._may_show(job):
             return Job(self.id, JobState.UNKNOWN)
         return self._typed(job)
@@ -111,11 +111,11 @@ class JobHandle(Generic[R_co]):
         if wait and current.get(None) is not None:  # A job has to tell its worker that it waits.
             return None
 
-        tasks = self._app._task_registry()
+        tasks = self._app.registry()
         if tasks.is_eager:
             return None
 
-        client = self._app._job_client()
+        client = self._app.client()
         queue = client.queue(tasks, self._queue)
         record = client.find_directly(queue, self.id, wait)
         if record is None:
@@ -130,7 +130,7 @@ class JobHandle(Generic[R_co]):
         convert_result = self._require_state()
         may_be_of_another_task = self._may_show is not None and job.task is not None
         if may_be_of_another_task:
-            task = self._app._task_registry().by_name.get(job.task or "")
+            task = self._app.registry().by_name.get(job.task or "")
             if task is None:  # It is a group, or a task that this process has not imported.
                 return job
             convert_result = task.parameters.result
@@ -152,12 +152,12 @@ class JobHandle(Generic[R_co]):
                 ago (`ErrorKind.NOT_FOUND`).
         """
         length = seconds(timeout, "timeout")
-        return cast(R_co, self._app._result_of(self.job(length), length))
+        return cast(R_co, self._app.result_of(self.job(length), length))
 
     async def aresult(self, timeout: Seconds = RESULT_TIMEOUT) -> R_co:
         """Wait for the job's result from asyncio. See `result`."""
         length = seconds(timeout, "timeout")
-        return cast(R_co, self._app._result_of(await self.ajob(length), length))
+        return cast(R_co, self._app.result_of(await self.ajob(length), length))
 
     def cancel(self) -> bool:
         """Cancel the job and the steps after it. The handle of a chain or a group cancels all of its steps.
@@ -172,7 +172,7 @@ class JobHandle(Generic[R_co]):
             OMSRuntimeException: The app has a `django://` URL, and the `atomic` block that enqueued the job has not
                 ended (`ErrorKind.BAD_ARGUMENT`).
         """
-        return self._app._block(self.acancel)
+        return self._app.block(self.acancel)
 
     async def acancel(self) -> bool:
         """Cancel the job from asyncio. See `cancel`."""
@@ -208,7 +208,7 @@ class JobHandle(Generic[R_co]):
         Raises:
             OMSDestinationException: The job is unique, and another job has its key now (`ErrorKind.ALREADY_EXISTS`).
         """
-        return self._app._block(self.aretry)
+        return self._app.block(self.aretry)
 
     async def aretry(self) -> int:
         """Retry the job or its workflow from asyncio. See `retry`."""
@@ -224,7 +224,7 @@ class JobHandle(Generic[R_co]):
             OMSRuntimeException: The job is debounced, and still waits for enqueues (`ErrorKind.BAD_ARGUMENT`).
             OMSUnsupportException: The system cannot move a job's time (`ErrorKind.UNSUPPORTED`).
         """
-        return self._app._block(self.arun_now)
+        return self._app.block(self.arun_now)
 
     async def arun_now(self) -> bool:
         """Let the job start now, from asyncio. See `run_now`."""
@@ -243,7 +243,7 @@ class JobHandle(Generic[R_co]):
         Returns:
             None if the job is unknown or is not part of a workflow, or if a release before 0.6.0 has enqueued it.
         """
-        return self._app._block(self.aworkflow)
+        return self._app.block(self.aworkflow)
 
     async def aworkflow(self) -> WorkflowProgress | None:
         """Return the workflow's progress from asyncio. See `workflow`."""
@@ -263,7 +263,7 @@ class JobHandle(Generic[R_co]):
         Raises:
             OMSRuntimeException: `state`, `limit` or `after` is invalid (`ErrorKind.BAD_ARGUMENT`).
         """
-        return self._app._block(lambda: self.amembers(state, limit=limit, after=after))
+        return self._app.block(lambda: self.amembers(state, limit=limit, after=after))
 
     async def amembers(
         self, state: JobState | str | None = None, *, limit: int = 100, after: str = ""
@@ -278,7 +278,7 @@ class JobHandle(Generic[R_co]):
 
     def _with_task_type(self, job: Job[Any]) -> Job[Any]:
         """Convert the result of a job of any task to that task's return type."""
-        task = self._app._task_registry().by_name.get(job.task or "")
+        task = self._app.registry().by_name.get(job.task or "")
         if task is None or job.state is not JobState.DONE:
             return job
 
@@ -291,7 +291,7 @@ class JobHandle(Generic[R_co]):
         if is_uncommitted or await self._is_hidden():
             return None
 
-        return await self._app._control_job(self.id, self._queue, self._group, action)
+        return await self._app.control(self.id, self._queue, self._group, action)
 
     async def _is_hidden(self) -> bool:
         """Return whether the job exists, and belongs to another task."""

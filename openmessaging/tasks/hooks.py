@@ -33,9 +33,9 @@ def with_properties(steps: Steps, owner: TaskOwner) -> Steps:
 
 
 def _properties_of(step: TaskStep, owner: TaskOwner) -> dict[str, str]:
-    tasks = owner._task_registry()
+    tasks = owner.registry()
     record = JobRecord(step.id, JobState.WAITING, task=step.task, call=msgspec.json.encode(step.call))
-    job = decode_job(record, owner._job_client().queue(tasks, step.queue), PROGRESS)
+    job = decode_job(record, owner.client().queue(tasks, step.queue), PROGRESS)
 
     properties: dict[str, str] = {}
     for hook in tasks.enqueue_hooks:

@@ -67,14 +67,14 @@ async def membership(app: TaskOwner, task: str, job: Job[Any]) -> Membership:
 
 async def _newest_calls(app: TaskOwner, task: str) -> list[TaskCall]:
     """Return the calls of a task's newest jobs, up to `LIST_STEP` from each of its queues."""
-    tasks = app._task_registry()
+    tasks = app.registry()
     if tasks.is_eager:
         return []
 
     calls = []
     for queue in tasks.by_name[task].queues:
         with suppress(*_CANNOT_LOOK):
-            newest = await app._run_connected(partial(_newest_jobs, app._job_client().queue(tasks, queue), task))
+            newest = await app.run_connected(partial(_newest_jobs, app.client().queue(tasks, queue), task))
             calls += [read_call_or_empty(job.call) for job in newest if job.task == task]
     return calls
 
@@ -84,7 +84,7 @@ async def _call_of(app: TaskOwner, job: Job[Any]) -> TaskCall | None:
     if job.queue is None:
         return None
 
-    record = await app._job_record(job.id, job.queue)
+    record = await app.record(job.id, job.queue)
     return read_call_or_empty(record.call) if record.call else None
 
 
@@ -104,7 +104,7 @@ def _is_a_step(app: TaskOwner, job: Job[Any], call: TaskCall | None) -> bool:
         return not call.due_ms and call.burst is None
 
     # A waiting step from 0.4.0 differs from a lone job only in that the previous result is missing from its arguments.
-    task = app._task_registry().by_name.get(job.task or "")
+    task = app.registry().by_name.get(job.task or "")
     return task is not None and job.attempt == 0 and bool(task.parameters.mismatch(call))
 
 

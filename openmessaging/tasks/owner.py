@@ -38,54 +38,57 @@ ControlAction = Callable[[JobActions, JobRecord], Awaitable[T]]
 
 
 class TaskOwner(Protocol):
-    """An app or a module. Most of these names are private, because all others would be public names of `App`."""
+    """All that tasks and handles may ask of their app or module. `app/task_owner.py` implements it."""
 
-    async def job(self, job_id: str, kind: Any = Any, *, wait: Seconds = 0, queue: str | None = None) -> Job[Any]:
+    async def job(
+        self, job_id: str, kind: Any = Any, *, wait: Seconds = 0, queue: str | None = None, group: str | None = None
+    ) -> Job[Any]:
         """See `App.job`."""
 
-    async def cancel_job(self, job_id: str, *, queue: str | None = None) -> bool:
+    async def cancel_job(self, job_id: str, *, queue: str | None = None, group: str | None = None) -> bool:
         """See `App.cancel_job`."""
 
-    def _task_registry(self) -> TaskRegistry:
+    async def cron_queue_of(self, job_id: str) -> str | None:
+        """Return the queue of the cron function that has a job, since `job` does not search those by itself."""
+
+    def registry(self) -> TaskRegistry:
         """Return the app's tasks."""
 
-    def _job_client(self) -> JobClient:
+    def client(self) -> JobClient:
         """Return the client of this process's connection."""
 
-    def _run_connected(self, call: Callable[[JobClient], Coroutine[Any, Any, T]]) -> Awaitable[T]:
+    def run_connected(self, call: Callable[[JobClient], Coroutine[Any, Any, T]]) -> Awaitable[T]:
         """Make a call in the event loop of that connection, which is opened if necessary."""
 
-    async def _job_record(self, job_id: str, queue: str) -> JobRecord:
+    async def record(self, job_id: str, queue: str) -> JobRecord:
         """Return what is stored about a job in one of the tasks' queues."""
 
-    async def _control_job(
-        self, job_id: str, queue: str | None, group: str | None, action: ControlAction[T]
-    ) -> T | None:
+    async def control(self, job_id: str, queue: str | None, group: str | None, action: ControlAction[T]) -> T | None:
         """Find a job as `job` does, and apply an action to it. Returns None if it is unknown."""
 
-    def _await_job(self, find: Callable[..., Awaitable[T]], wait: float) -> Awaitable[T]:
+    def await_job(self, find: Callable[..., Awaitable[T]], wait: float) -> Awaitable[T]:
         """Call `find(wait=wait)`. A test kit lets its clock run meanwhile."""
 
-    def _block(self, call: Callable[[], Awaitable[T]]) -> T:
+    def block(self, call: Callable[[], Awaitable[T]]) -> T:
         """Await a call from sync code."""
 
-    def _result_of(self, job: Job[T], waited: float) -> T | None:
+    def result_of(self, job: Job[T], waited: float) -> T | None:
         """Return as `result_of`. Under a test kit, its error is caused by that of the job or of an earlier step."""
 
-    def _run_eagerly(self, request: EnqueueRequest) -> str | None:
+    def run_eagerly(self, request: EnqueueRequest) -> str | None:
         """Run jobs here and now. Returns as `JobClient.enqueue`, and raises what has made the first one fail."""
 
-    async def _arun_eagerly(self, request: EnqueueRequest) -> str | None:
-        """Do as `_run_eagerly`, for asyncio."""
+    async def arun_eagerly(self, request: EnqueueRequest) -> str | None:
+        """Do as `run_eagerly`, for asyncio."""
 
-    def _joins_django(self) -> bool:
+    def joins_django(self) -> bool:
         """Return whether jobs from here are stored on a connection of Django, because the app's URL names one."""
 
-    def _django_connection(self) -> Any:
+    def django_connection(self) -> Any:
         """Return that connection, or None."""
 
-    async def _enqueue_joined(self, connection: object, request: EnqueueRequest) -> str | None:
+    async def enqueue_joined(self, connection: object, request: EnqueueRequest) -> str | None:
         """Store jobs in the transaction of a database connection for asyncio. Returns as `JobClient.enqueue`."""
 
-    def _enqueue_joined_sync(self, connection: object, request: EnqueueRequest) -> str | None:
+    def enqueue_joined_sync(self, connection: object, request: EnqueueRequest) -> str | None:
         """Store jobs in the transaction of a database connection that blocks."""

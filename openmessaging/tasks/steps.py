@@ -14,6 +14,7 @@ from openmessaging.model.errors import bad_argument
 from openmessaging.model.jobs.call import GroupStep, OutcomesStep, Steps, TaskCall, TaskStep
 from openmessaging.model.jobs.types import JobState
 from openmessaging.tasks.handle import JobHandle, new_handle
+from openmessaging.tasks.options import Options
 from openmessaging.tasks.request import EnqueueRequest, debounced_request, new_id, task_step, unique_digest, with_key
 from openmessaging.tasks.restriction import forbidden_step
 from openmessaging.tasks.submission import Submission
@@ -48,6 +49,11 @@ class Invocation(NamedTuple):
     arguments: TaskCall
     takes_result: bool = False
     on_failure: bool = False
+
+    @property
+    def options(self) -> Options:
+        """The options of its job."""
+        return self.task._options
 
     def to_step(self) -> TaskStep:
         """Return the step that enqueues a new job for it."""
@@ -146,10 +152,10 @@ class Step(Generic[R_co]):
         Raises:
             TypeError: `handler` is not a single task, or the arguments do not fit it.
         """
-        first, *more = _next_step(handler, args, kwargs, 2)._parts
-        if more or not isinstance(first, Invocation):
+        call = single_call_of(_next_step(handler, args, kwargs, 2))
+        if call is None:
             raise TypeError("on_failure() takes a single task. Let that task enqueue further steps")
-        return new_step(self, first._replace(on_failure=True))
+        return new_step(self, call._replace(on_failure=True))
 
     def enqueue(self) -> JobHandle[R_co]:
         """Enqueue all steps, and block until they are stored.
@@ -283,6 +289,25 @@ def new_step(*pieces: _Part | Step[Any]) -> Step[Any]:
     made: Step[Any] = Step()
     made._pieces = pieces
     return made
+
+
+def submission_of(step: Step[R_co]) -> Submission[R_co]:
+    """Check a step and give its jobs their ids, without sending them. Raises as `Step.enqueue`."""
+    return step._submission()
+
+
+def first_call_of(step: Step[Any]) -> Invocation:
+    """Return the first call of a task in a step that has one."""
+    return next(step._invocations())
+
+
+def single_call_of(step: Step[Any]) -> Invocation | None:
+    """Return the call that a step consists of, or None for a chain or a group."""
+    first, *more = step._parts
+    if more or not isinstance(first, Invocation):
+        return None
+
+    return first
 
 
 def _next_step(given: Any, args: tuple[Any, ...], kwargs: dict[str, Any], ahead: int) -> Step[Any]:

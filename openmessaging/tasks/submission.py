@@ -29,7 +29,7 @@ class Submission(Generic[R_co]):
         """The database connection whose transaction the jobs join, or None."""
         self._owner = owner
         self._options = options
-        self._tasks = owner._task_registry()
+        self._tasks = owner.registry()
 
         if self._tasks.enqueue_hooks:
             from openmessaging.tasks.hooks import with_properties
@@ -50,10 +50,10 @@ class Submission(Generic[R_co]):
         """Enqueue the jobs from asyncio."""
         is_eager = self._tasks.is_eager
         if is_eager and not _database_of(self._options):
-            self._point_handle_at(await self._owner._arun_eagerly(self.request))
+            self._point_handle_at(await self._owner.arun_eagerly(self.request))
         elif self.connection is not None and not is_eager:
-            self._point_handle_at(await self._owner._enqueue_joined(self.connection, self.request))
-        elif _database_of(self._options) or self._owner._joins_django():
+            self._point_handle_at(await self._owner.enqueue_joined(self.connection, self.request))
+        elif _database_of(self._options) or self._owner.joins_django():
             from asgiref.sync import sync_to_async
 
             await sync_to_async(self.send)()  # The transaction belongs to the thread of the sync code that awaits this.
@@ -63,30 +63,28 @@ class Submission(Generic[R_co]):
 
     def _store_blocking(self) -> None:
         if self._tasks.is_eager:
-            self._point_handle_at(self._owner._run_eagerly(self.request))
+            self._point_handle_at(self._owner.run_eagerly(self.request))
             return
 
-        if (connection := self._owner._django_connection()) is not None:
+        if (connection := self._owner.django_connection()) is not None:
             self._store_joined(connection)
             return
 
-        client = self._owner._job_client()
+        client = self._owner.client()
         if not client.enqueue_directly(self._tasks, self.request):
-            self._owner._block(self._store)
+            self._owner.block(self._store)
 
     def _store_joined(self, connection: object) -> None:
-        holder = self._owner._enqueue_joined_sync(connection, self.request)
+        holder = self._owner.enqueue_joined_sync(connection, self.request)
         self._point_handle_at(holder)
 
-        if holder is None and self._owner._joins_django() and hasattr(connection, "in_atomic_block"):
+        if holder is None and self._owner.joins_django() and hasattr(connection, "in_atomic_block"):
             from openmessaging.drivers.django.isolation import watch_transaction
 
             self.handle._is_uncommitted = watch_transaction(connection)
 
     async def _store(self) -> None:
-        self._point_handle_at(
-            await self._owner._run_connected(lambda client: client.enqueue(self._tasks, self.request))
-        )
+        self._point_handle_at(await self._owner.run_connected(lambda client: client.enqueue(self._tasks, self.request)))
 
     def _point_handle_at(self, holder: str | None) -> None:
         """Point the handle at the job that holds the unique key, if another does."""
@@ -95,12 +93,12 @@ class Submission(Generic[R_co]):
 
     def _check(self) -> None:
         owner = self._owner
-        if not owner._job_client().check_unconnected(self._tasks, self.request):
-            owner._block(lambda: owner._run_connected(lambda client: client.messages(self._tasks, self.request)))
+        if not owner.client().check_unconnected(self._tasks, self.request):
+            owner.block(lambda: owner.run_connected(lambda client: client.messages(self._tasks, self.request)))
 
     def _store_on_commit(self, database: str) -> None:
         connection = sys.modules["django.db"].connections[database]
-        if not self._tasks.is_eager and connection is self._owner._django_connection():
+        if not self._tasks.is_eager and connection is self._owner.django_connection():
             self._store_joined(connection)  # Joining is better: no crash can come in between.
             return
 

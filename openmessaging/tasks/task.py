@@ -220,11 +220,11 @@ class Task(Generic[P, R_co]):
 
         # Some stores know only the queue of a delayed job, and not its task.
         queues = (*self._tasks.by_name[self.name].queues, *self._options.queue)
-        return job.queue in map(self._owner._job_client().access_point.full, queues)
+        return job.queue in map(self._owner.client().access_point.full, queues)
 
     @property
     def _tasks(self) -> TaskRegistry:
-        return self._owner._task_registry()
+        return self._owner.registry()
 
     @property
     def _options(self) -> Options:
@@ -266,3 +266,13 @@ def new_task(owner: TaskOwner, function: Callable[P, R_co], name: str, parameter
     task._using = {}
     task._merged = None
     return task
+
+
+def parameters_of(task: Task[..., Any]) -> Parameters:
+    """Return what writes and reads the arguments of a task."""
+    return task._parameters
+
+
+def owner_of(task: Task[..., Any]) -> TaskOwner:
+    """Return the side of the app or module that has declared a task."""
+    return task._owner

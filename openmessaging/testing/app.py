@@ -38,7 +38,7 @@ from openmessaging.runtime.listener import ListenerContext
 from openmessaging.runtime.result import SendResult
 from openmessaging.system.threads import in_thread
 from openmessaging.tasks.definition import TaskDefinition
-from openmessaging.tasks.task import Task
+from openmessaging.tasks.task import Task, parameters_of
 from openmessaging.testing.chaos import Chaos
 from openmessaging.testing.failures import JobFailures
 from openmessaging.testing.time import Stopwatch, VirtualTime
@@ -127,7 +127,7 @@ class Recording:
         jobs = {
             job_id_of(each): each for each in (*self._kit._jobs.messages, *stored) if task_name_of(each) == task.name
         }
-        return [task._parameters.read(read_call(each.data or b"{}")) for each in jobs.values()]
+        return [parameters_of(task).read(read_call(each.data or b"{}")) for each in jobs.values()]
 
     def messages(self, queue: str) -> list[Message]:
         """Return all messages of a queue, including consumed ones. The list is empty if the queue does not exist."""

@@ -27,7 +27,7 @@ def url(request, tmp_path):
 
 
 async def jobs_of(app, state=None):
-    listing = await Catalog(app._job_client()).page(None, JobFilter(state))
+    listing = await Catalog(app._jobs.client()).page(None, JobFilter(state))
     return listing.jobs
 
 
@@ -58,7 +58,7 @@ async def test_a_failed_cron_run_is_listed_and_can_be_retried(url, skips):
         assert (failed.task, failed.error) == ("cron.backup", "OSError: the disk is full")
         await app.access_point.resource_manager().pause_schedule("cron.backup")
 
-        catalog = Catalog(app._job_client())
+        catalog = Catalog(app._jobs.client())
         queue, job = await catalog.find(failed.id, None, None)
         assert "in backup" in job.attempts[0].traceback
 

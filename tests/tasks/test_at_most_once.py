@@ -106,7 +106,7 @@ async def test_a_shutdown_fails_a_job_that_runs_at_most_once_until_it_is_retried
         assert job.state == "failed"
         assert job.error.startswith(f"{INTERRUPTED}, and its task has at_most_once=True")
 
-        client = app._job_client()
+        client = app._jobs.client()
         assert await Catalog(client).retry(client.queue(app.tasks, new_app.queue), job_id)
         assert await handle.aresult(PATIENCE) is True
 

@@ -102,7 +102,7 @@ async def test_a_checkpoint_outlasts_retries_a_failure_and_a_retry_by_hand(app, 
         handle = await count.aenqueue()
         assert (await handle.ajob(PATIENCE)).error == "ValueError: run 3"
 
-        await Catalog(app._job_client()).retry(app._job_client().queue(app.tasks, queue), handle.id)
+        await Catalog(app._jobs.client()).retry(app._jobs.client().queue(app.tasks, queue), handle.id)
         assert await handle.aresult(PATIENCE) == 4
 
 
@@ -201,7 +201,7 @@ async def test_any_thread_or_event_loop_of_a_job_may_save(app):
 
 async def intercept_saves(app, monkeypatch, answer):
     """Have `answer` called before each save. If it returns a status, that takes the place of the store's."""
-    store = await app._job_client().store()
+    store = await app._jobs.client().store()
     original = store.heartbeat
 
     async def heartbeat(queue, message, beat):

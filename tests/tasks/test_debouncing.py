@@ -105,8 +105,8 @@ async def test_retries_and_the_dead_letter_have_the_newest_arguments(new_app):
         letters = app.access_point.resource_manager().browse(f"{new_app.queue}.default.dead-letter")
         assert [each.json()["args"] async for each in letters] == [[1, "bad"]]
 
-        client = app._job_client()
-        assert await (await client.store()).retry(client.queue(app._task_registry(), new_app.queue), handle.id)
+        client = app._jobs.client()
+        assert await (await client.store()).retry(client.queue(app._jobs.registry(), new_app.queue), handle.id)
         assert (await handle.ajob(PATIENCE)).state == "failed"
         assert await (await index.aenqueue(1, "good")).aresult(PATIENCE) == "good"
 
@@ -205,7 +205,7 @@ async def test_an_interceptor_can_change_the_newest_call(new_app):
     app = new_app()
     index, _, _ = indexer(app)
     async with app.sending():
-        app._job_client()._producer.add_interceptor(Redactor())
+        app._jobs.client()._producer.add_interceptor(Redactor())
         await index.aenqueue(1, "card 1")
         assert (await (await index.aenqueue(1, "card 2")).ajob()).args == (1, "**** 2")
 

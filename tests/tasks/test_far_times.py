@@ -39,7 +39,7 @@ async def store_unchecked(app, task, due_ms):
     definition = app.tasks.by_name[task.name]
     options = replace(definition.options, deliver_at=due_ms)
     request = single_request(task.name, definition.parameters, task.step()._parts[0].to_step().call, options, ())
-    await app._run_connected(lambda client: client.enqueue(app.tasks, request))
+    await app._jobs.run_connected(lambda client: client.enqueue(app.tasks, request))
     return request.steps[0].id
 
 

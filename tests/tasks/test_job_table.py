@@ -29,7 +29,7 @@ pytestmark = on([("postgresql", {}), ("redis", {})])
 
 
 def catalog_of(app):
-    return Catalog(app._job_client())
+    return Catalog(app._jobs.client())
 
 
 async def counts_of(app, queue):
@@ -48,8 +48,8 @@ class ManualWorker:
     """Claims jobs and renews no lease, like a worker that is cut off."""
 
     def __init__(self, shop, lease):
-        self._client = shop.app._job_client()
-        self._queue = self._client.queue(shop.app._task_registry(), shop.queue)
+        self._client = shop.app._jobs.client()
+        self._queue = self._client.queue(shop.app._jobs.registry(), shop.queue)
         self._config = GroupConfig(order="none", start="earliest", invisible_time=lease)
 
     async def __aenter__(self):
@@ -214,8 +214,8 @@ async def test_a_worker_with_a_lower_keep_results_frees_earlier_results(url, que
     async with shop.app:
         assert await counts_of(shop.app, queue) == {"done": 1, "failed": 1, "waiting": 1}
 
-        client = shop.app._job_client()
-        shorter = replace(client.queue(shop.app._task_registry(), queue), retention=0.001)
+        client = shop.app._jobs.client()
+        shorter = replace(client.queue(shop.app._jobs.registry(), queue), retention=0.001)
         await (await client.store()).prepare(shorter, update=True)
         assert await counts_of(shop.app, queue) == {"failed": 1, "waiting": 1}
 
@@ -389,7 +389,7 @@ async def test_an_outbox_repeats_no_steps_even_after_their_results_have_expired(
         body, _, handle = orders.written(shop.double.step(1).then(shop.double))
         cleanups = []
         for _ in range(2):
-            await orders.messages_of(body, shop.app._task_registry(), shop.app._connection(), set(), cleanups)
+            await orders.messages_of(body, shop.app._jobs.registry(), shop.app._connection(), set(), cleanups)
             await reaches(handle, "unknown")
         await cleanups[-1]()
     assert shop.calls == [1, 2]

@@ -113,9 +113,9 @@ async def test_a_bucket_expires_one_period_after_its_last_start(new_app, exports
             await results([await export.aenqueue("a")])
             times.append(now_ms())
 
-        client = app._job_client()
+        client = app._jobs.client()
         store = await client.store()
-        usage = await store.limit_usage(client.queue(app._task_registry(), new_app.queue), "export", "")
+        usage = await store.limit_usage(client.queue(app._jobs.registry(), new_app.queue), "export", "")
 
     before, between, after = times
     is_one_bucket = before // (day_ms // 32) == after // (day_ms // 32)

@@ -72,8 +72,8 @@ async def wait_for_run(teams, *run):
 
 async def states_of(each, task):
     counts = Counter()
-    for found in (await Catalog(each.app._job_client()).count(each.queue)).items():
-        if found[0].group == each.app._task_registry().group:
+    for found in (await Catalog(each.app._jobs.client()).count(each.queue)).items():
+        if found[0].group == each.app._jobs.registry().group:
             counts.update({count.state: count.count for count in found[1] if count.task == task})
     return counts
 

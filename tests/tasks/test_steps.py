@@ -14,7 +14,7 @@ from openmessaging.testing import TestApp
 
 async def forget_failures(app, test):
     """Let all that has ended expire, with a worker's upkeep before and after."""
-    client, tasks = app._job_client(), app._task_registry()
+    client, tasks = app._jobs.client(), app._jobs.registry()
     with suppress(oms.OMSDestinationException):
         await app.access_point.resource_manager().purge_queue("tasks.default.dead-letter")
 

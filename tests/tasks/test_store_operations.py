@@ -62,8 +62,8 @@ class Jobs:
     @asynccontextmanager
     async def connect(self):
         async with self.app.sending():
-            client = self.app._job_client()
-            tasks = self.app._task_registry()
+            client = self.app._jobs.client()
+            tasks = self.app._jobs.registry()
             self.store = await client.store()
             self.queue = client.queue(tasks, *tasks.queues)
             await self.store.prepare(self.queue, update=True)

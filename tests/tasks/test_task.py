@@ -177,13 +177,13 @@ async def test_a_module_schedules_a_task_that_keeps_nothing(app, others_keep):
 
 async def test_a_call_of_a_later_format_waits_unchanged_and_is_a_dead_letter_after_a_day(app, monkeypatch):
     monkeypatch.setattr("openmessaging.tasks.worker.policy.UNKNOWN_SECONDS", 100)
-    task, body = app.task(name="one")(lambda: None), {"version": 3, "ttl": 5, "then": [{"step": "newer"}]}
+    task, body = app.task(name="one")(lambda: None), {"version": 4, "ttl": 5, "then": [{"step": "newer"}]}
     async with TestApp(app) as test:
         await test.send("tasks", body, properties={"task.name": "one"})
         await test.advance(200)
         [letter] = test.dead_letters("tasks")
         assert (letter.json(), test.calls(task)) == (body, [])
-        assert "no task one in format 3" in letter.properties["dead-letter.reason"]
+        assert "no task one in format 4" in letter.properties["dead-letter.reason"]
 
 
 def bound(job: JobContext): ...

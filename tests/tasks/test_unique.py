@@ -117,7 +117,7 @@ async def test_a_job_that_runs_keeps_its_key_beyond_its_ttl(app, is_retried_by_h
         if is_retried_by_hand:
             await until_state(handle, "failed")
             jobs = app.running.jobs
-            assert await Catalog(jobs).retry(jobs.queue(app._task_registry(), export._options.queue[0]), handle.id)
+            assert await Catalog(jobs).retry(jobs.queue(app._jobs.registry(), export._options.queue[0]), handle.id)
         await until_async(lambda: len(runs) == 1 + is_retried_by_hand)
 
         holder = await export.aenqueue()

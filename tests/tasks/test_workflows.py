@@ -66,10 +66,10 @@ class Press:
 
     async def on_control(self, queue, action):
         async def run(client):
-            tasks = self.app._task_registry()
+            tasks = self.app._jobs.registry()
             return await action(await client.control(client.queue(tasks, queue), tasks))
 
-        return await self.app._run_connected(run)
+        return await self.app._jobs.run_connected(run)
 
     async def upkeep(self):
         for queue in (self.queue, self.mails):
@@ -85,7 +85,7 @@ class Press:
         return found
 
     async def purge(self, queue):
-        await self.app._run_connected(lambda client: client.access_point.resource_manager().purge_queue(queue))
+        await self.app._jobs.run_connected(lambda client: client.access_point.resource_manager().purge_queue(queue))
 
 
 @pytest.fixture
@@ -360,7 +360,7 @@ async def test_a_redrive_repairs_a_chain_in_nested_groups(press):
         assert await state_of(handle) == "failed"
 
         press.broken.clear()
-        await press.app._run_connected(
+        await press.app._jobs.run_connected(
             lambda client: client.access_point.resource_manager().redrive(press.queue, "default")
         )
         await until_async(handle.ajob, lambda job: job.state == "done")
@@ -402,7 +402,7 @@ async def test_the_record_of_a_failed_workflow_lasts_as_long_as_its_dead_letter(
         assert await state_of(handle, 0) == "unknown"
         assert len(await press.notes(subject_of_tally(key, Tally.FAILED))) == 1
 
-        await app._run_connected(
+        await app._jobs.run_connected(
             lambda client: client.access_point.resource_manager().purge_queue("tasks.default.dead-letter")
         )
         await press.upkeep()

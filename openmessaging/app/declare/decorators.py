@@ -166,7 +166,7 @@ class Declarations(JobQueries, ScheduleMethods):
                 app.tasks.add(made)
 
             self._declare(add)
-            return new_task(self, function, title, parameters)
+            return new_task(self._jobs, function, title, parameters)
 
         return decorate if function is None else decorate(function)
 

@@ -22,7 +22,7 @@ from openmessaging.runtime.listener import ListenerContext, Reject, Retry
 from openmessaging.system.pausing import PausingLoop
 from openmessaging.system.user_threads import in_user_thread, stand_in
 from openmessaging.tasks.arguments.parameters import TaskResult
-from openmessaging.tasks.context import ATTRIBUTE, JobContext
+from openmessaging.tasks.context import ATTRIBUTE, JobContext, linked
 from openmessaging.tasks.direct import DirectCall, LocalLink
 from openmessaging.tasks.store.base import job_message
 from openmessaging.tasks.store.changes import NewJob
@@ -52,8 +52,7 @@ class EagerAttempt:
         self.context = ListenerContext([self._message], {})
 
         job_context = JobContext(self._message, self.context, self._note_progress)
-        job_context._link = link
-        self.context.attributes[ATTRIBUTE] = job_context
+        self.context.attributes[ATTRIBUTE] = linked(job_context, link)
 
     def call(self) -> None:
         """Run the task in this thread. A plain function sees no event loop, so it may use Django's ORM."""

@@ -19,7 +19,7 @@ from openmessaging.runtime.clock import now_ms
 from openmessaging.tasks.definition import TaskRegistry
 from openmessaging.tasks.handle import JobHandle
 from openmessaging.tasks.request import EnqueueRequest
-from openmessaging.tasks.steps import Step
+from openmessaging.tasks.steps import Step, first_call_of, submission_of
 
 R = TypeVar("R")
 ORDERS = "/tasks (needs a relay after 0.3.0)"
@@ -38,12 +38,12 @@ def written(step: Step[R]) -> tuple[bytes, dict[str, Any], JobHandle[R]]:
     if not isinstance(step, Step):
         raise TypeError(f"an outbox takes task.step(…), not {shown(step)}")
 
-    submission = step._submission()
+    submission = submission_of(step)
     if submission.connection is not None:
         text = "a step with connection= needs no outbox"
         raise bad_argument(text, next_step="Call its enqueue(), or leave the connection out", field="connection")
 
-    task = next(step._invocations()).task
+    task = first_call_of(step).task
     order = submission.request
     handle = submission.handle
     if order.is_debounced:

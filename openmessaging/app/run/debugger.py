@@ -11,7 +11,7 @@ from typing import Any
 
 from openmessaging.runtime.failures import is_debugger_quit
 from openmessaging.system.terminal import attach_input, detach_input
-from openmessaging.tasks.context import current_job
+from openmessaging.tasks.context import current_job, link_of
 
 logger = logging.getLogger("openmessaging.app")
 
@@ -45,7 +45,7 @@ class BreakpointHook:
         if self._terminal is None and not os.isatty(0):
             return
 
-        current_job()._link.lift_time_limit()
+        link_of(current_job()).lift_time_limit()
         if self._terminal is not None and not self.has_terminal:
             with suppress(OSError):  # The debugger then quits, which `explain` reports.
                 attach_input(self._terminal)

@@ -32,7 +32,7 @@ class Billing:
 
     @property
     def catalog(self):
-        return Catalog(self.app._job_client(), AppScope(self.app))
+        return Catalog(self.app._jobs.client(), AppScope(self.app))
 
     def selection(self, **filters):
         return Selection(queue=self.queue, **filters)

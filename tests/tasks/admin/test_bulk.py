@@ -78,6 +78,6 @@ async def test_the_delayed_jobs_of_a_listener_are_cancelled_beyond_the_first_pag
 
     async with app:
         await asyncio.gather(*(app.send("reminders", number, delay=ENDLESS - number) for number in range(20)))
-        reminders = SimpleNamespace(catalog=Catalog(app._job_client(), None), selection=Selection)
+        reminders = SimpleNamespace(catalog=Catalog(app._jobs.client(), None), selection=Selection)
         assert (await select(reminders.catalog, Selection(queue="reminders", scan=10), 100)).more
         assert sum([step.changed async for step in steps(reminders, Action.CANCEL, queue="reminders")]) == 20

@@ -187,7 +187,7 @@ async def test_one_job_is_run_now(press):
 async def test_a_job_that_was_run_now_waits_only_for_a_worker(press):
     async with press.app.sending():
         delayed = await press.page.using(delay=HOUR).aenqueue(1)
-        catalog = Catalog(press.app._job_client())
+        catalog = Catalog(press.app._jobs.client())
         queue, _ = await catalog.record(delayed.id, press.queue, None)
 
         assert await catalog.run_now(queue, delayed.id, "default")

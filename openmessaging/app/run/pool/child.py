@@ -33,7 +33,7 @@ from openmessaging.runtime.calls import Call
 from openmessaging.runtime.failures import raised_in_child, text_of
 from openmessaging.system.fork import keep_private
 from openmessaging.system.loops import settle
-from openmessaging.tasks.context import job_context
+from openmessaging.tasks.context import forward_progress, job_context, link_of
 from openmessaging.tasks.worker.execution import Execution
 from openmessaging.tasks.worker.link import ExecutionLink
 
@@ -208,7 +208,7 @@ class Child(asyncio.Protocol):
                 _apply(frame, self._call)
 
     def _forward(self, question: Question, call: Call) -> None:
-        link = job_context(call)._link
+        link = link_of(job_context(call))
         assert isinstance(link, ExecutionLink)
         link.submit(question.operation, *question.arguments).add_done_callback(self._reply)
 
@@ -228,7 +228,7 @@ class Child(asyncio.Protocol):
 
 def _apply(frame: Progress | Settle | AtBreakpoint, call: Call) -> None:
     if isinstance(frame, Progress):
-        job_context(call)._report(frame.encoding, frame.body)
+        forward_progress(job_context(call), frame.encoding, frame.body)
     elif isinstance(frame, AtBreakpoint):
         call.enter_debugger()
     elif frame.method == "cancel":

@@ -64,7 +64,7 @@ from openmessaging.system.machine import used_memory
 from openmessaging.system.pipes import write_utf8
 from openmessaging.system.signals import SIGNALS, Signals
 from openmessaging.system.threads import Job
-from openmessaging.tasks.context import ATTRIBUTE, JobContext, current, is_suspension, postponement_in
+from openmessaging.tasks.context import ATTRIBUTE, JobContext, current, is_suspension, linked, postponement_in
 from openmessaging.tasks.definition import TaskDefinition
 
 logger = logging.getLogger("openmessaging.app")
@@ -303,9 +303,7 @@ class _Server:
 def _job_of(callee: TaskDefinition | Listener, context: ChildContext, reports: Reports) -> JobContext | None:
     """Return the job of a call, or None for a listener that has no jobs."""
     if isinstance(callee, TaskDefinition) or callee.is_cron:
-        job = JobContext(context.message, context, reports.progress)
-        job._link = reports
-        return job
+        return linked(JobContext(context.message, context, reports.progress), reports)
 
     if callee.keep_results is None:
         return None
