@@ -149,6 +149,10 @@ def decode_job(record: JobRecord, queue: JobQueue | None, codec: Codec, kind: An
         job = _with_arguments(job, record.call)
     if record.due_ms is not None:
         job = replace(job, due_at=time_of(record.due_ms))
+
+    started_at = job.attempts[0].started_at if job.attempts else None
+    if job.due_at and started_at and started_at < job.due_at:  # It was run ahead of the time that its call names.
+        job = replace(job, due_at=started_at)
     return job
 
 

@@ -223,6 +223,52 @@ async def test_a_cancelled_step_ends_the_later_steps_but_not_the_earlier(press):
         await counted(handle, 1, 0, 2, 0)
 
 
+async def test_a_cancelled_step_counts_as_cancelled_whatever_happens_to_the_step_before_it(press):
+    press.broken.add(1)
+    async with press.app.sending():
+        handle = await press.page.step(1).then(press.wrap).then(press.report).aenqueue()
+        _, second, _ = await handle.amembers()
+
+        assert await press.app.handle(second.id).acancel()
+        assert counts(await handle.aworkflow()) == (0, 0, 2, 1)
+
+    async with press.app:
+        await counted(handle, 0, 1, 2, 0)
+        press.broken.clear()
+        press.held[1] = asyncio.Event()
+        assert await handle.aretry() == 1
+        assert counts(await handle.aworkflow()) == (0, 0, 2, 1)
+
+        press.held[1].set()
+        await counted(handle, 1, 0, 2, 0)
+        await (await press.page.step(2).then(press.wrap).then(press.report).aenqueue()).aresult(PATIENCE)
+        assert press.reports == [{"number": 2}]
+
+
+async def test_a_group_does_not_wait_for_the_delay_of_a_cancelled_step(press):
+    async with press.app.sending():
+        handle = await group([press.page.step(1).then(press.wrap.using(delay=3600).step(2))]).aenqueue()
+        _, second = await handle.amembers()
+        assert await press.app.handle(second.id).acancel()
+
+    async with press.app:
+        assert await state_of(handle) == "cancelled"
+        assert (await press.app.handle(second.id).ajob()).args == (2,)
+
+
+async def test_a_cancelled_job_keeps_the_error_of_its_last_attempt(press):
+    @press.app.task(name="flaky", retry=oms.Backoff(3600, maximum=3600))
+    async def flaky():
+        raise ValueError("no")
+
+    async with press.app:
+        handle = await flaky.aenqueue()
+        await until_async(handle.ajob, lambda job: job.state == "retrying")
+
+        assert await handle.acancel()
+        assert [attempt.error for attempt in (await handle.ajob()).attempts] == ["ValueError: no"]
+
+
 async def test_a_cancelled_member_cancels_the_group_once_the_others_have_ended(press):
     async with press.app.sending():
         handle = await press.pages(3).then(press.report).aenqueue()
@@ -277,6 +323,20 @@ async def test_a_purge_spares_a_workflow_whose_jobs_there_are_done(press, monkey
         handle = await press.page.step(1).then(press.report.using(delay=3600)).then(press.report).aenqueue()
         await counted(handle, 1, 0, 0, 2)
         await press.purge(press.queue)
+        await press.upkeep()
+
+        assert await state_of(handle, 0) == "waiting"
+
+
+async def test_a_step_that_starts_after_a_purge_of_its_queue_keeps_its_workflow_alive(press, monkeypatch):
+    monkeypatch.setattr("openmessaging.tasks.workflows.review._YOUNG_MS", 0)
+    press.held[1] = asyncio.Event()
+    async with press.app:
+        steps = press.page.step(1).then(press.report.using(delay=3600)).then(press.page.step(2))
+        handle = await steps.aenqueue()
+        await press.purge(press.mails)
+        press.held[1].set()
+        await counted(handle, 1, 0, 0, 2)
         await press.upkeep()
 
         assert await state_of(handle, 0) == "waiting"

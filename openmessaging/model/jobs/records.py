@@ -141,7 +141,10 @@ def heartbeat_report(heartbeat: JobHeartbeat, lasts: float) -> tuple[Report, byt
 
 def outcome_record(claim: JobClaim, outcome: JobOutcome) -> Record:
     """Return the record that ends an attempt."""
-    return new_record(claim.job_id, *outcome_report(claim, outcome))
+    report, body = outcome_report(claim, outcome)
+    if report.skipped and outcome.call and not body:  # No record of a start has the call.
+        return new_record(claim.job_id, replace(report, has_call=True), outcome.call)
+    return new_record(claim.job_id, report, body)
 
 
 def outcome_report(claim: JobClaim, outcome: JobOutcome) -> tuple[Report, bytes]:
@@ -347,7 +350,7 @@ def add_history(job: JobRecord, records: Sequence[Message]) -> None:
             given_back = attempts.pop(key, None)
             if given_back is not None and report.interrupted:
                 interrupted.append((key, replace(given_back, ended_ms=stored_ms(record), error=INTERRUPTED)))
-        elif report.state is not JobState.RUNNING and key in attempts:
+        elif report.state is not JobState.RUNNING and key in attempts and not report.skipped:
             attempts[key] = _ended(attempts[key], report, record)
 
     # An interrupted run comes before the one that has the same number.

@@ -249,7 +249,7 @@ class JobOutcome(msgspec.Struct, frozen=True, omit_defaults=True):
     skipped: bool = False
     """Whether the task was never called, so that the claim does not count against its rate."""
     call: bytes = b""
-    """The body of its dead letter, if that is not the body of its message."""
+    """The body of its dead letter, if that is not the body of its message. A skipped job goes on showing it."""
     interrupted: bool = False
     """With `waiting`, whether a shutdown has cut the run short. It stays in the job's history, but does not count."""
 

@@ -169,7 +169,7 @@ class QueueJobStore(ABC):
             messages.append(message)
         for ended in changes.ended:
             messages += [self._state_message(queue.sibling(ended.queue), each) for each in _records_of_end(ended)]
-            if ended.outcome.state is JobState.CANCELLED:
+            if ended.outcome.state is JobState.CANCELLED and not ended.may_get_turn:
                 messages += self._forget_cancellation(queue.sibling(ended.queue), ended.id)
 
         for name, key in changes.freed:

@@ -73,6 +73,8 @@ class EndedJob(msgspec.Struct, frozen=True):
     """Seconds for which it is kept."""
     call: TaskCall | None = None
     """Its call without the later steps, which lookups go on showing."""
+    may_get_turn: bool = False
+    """Whether it is cancelled, and follows a failed job. It must still be refused if that job is repaired."""
 
 
 class GroupEntry(msgspec.Struct, frozen=True):

@@ -25,6 +25,7 @@ from openmessaging.tasks.worker.claimed import ClaimedJob
 from openmessaging.tasks.worker.report import AttemptReport
 from openmessaging.tasks.worker.services import WorkerServices
 from openmessaging.tasks.worker.steps import changes_after
+from openmessaging.tasks.workflows.sparing import spare_cancelled
 
 logger = logging.getLogger("openmessaging.app")
 
@@ -107,9 +108,11 @@ class Finisher:
 
         if changes is None:
             changes = changes_after(self._services, job, outcome, has_called_task=self.has_called_task)
+        if changes.ended or changes.pending:
+            changes = await self._services.outages.retry(spare_cancelled, self._services.control.access, changes)
         changes = await self._services.control.peers.address(changes)
         if not self.has_called_task:
-            outcome = replace(outcome, skipped=True)
+            outcome = _skipped(job, outcome)
 
         status = await self._store_outcome(job, outcome, changes)
         if status is ClaimStatus.LOST:
@@ -129,3 +132,12 @@ class Finisher:
             return await self._services.outages.retry(finish)
         finally:
             timer.cancel()
+
+
+def _skipped(job: ClaimedJob, outcome: JobOutcome) -> JobOutcome:
+    """Mark the outcome of a job whose task was not called. If it leaves no dead letter, it brings the job's call."""
+    leaves_only_a_record = outcome.state in ENDED and outcome.exception is None and not outcome.moved_to
+    if leaves_only_a_record and job.definition is not None and not outcome.call:
+        outcome = replace(outcome, call=job.definition.parameters.mark_secrets(job.body))
+
+    return replace(outcome, skipped=True)

@@ -76,7 +76,7 @@ class Joining:
             group = await self._repaired_group(log, self._repair_keys[0])
         elif group.plan is not None and (can_be_repaired(group) or log.completed_by is not None):
             log = await self._mark_as_complete(log)
-            group = await self._failed_group(log, group)
+            group = await self._failed_group(log)
 
         if group is None:
             return None
@@ -92,13 +92,16 @@ class Joining:
         await self._access.store_changes(self._queue, Changes(marks=[(self._queue.name, mark)]))
         return await self._access.repair_logs.read_with(self._queue, self._group_id, mark)
 
-    async def _failed_group(self, log: RepairLog, group: CompletedGroup) -> CompletedGroup | None:
+    async def _failed_group(self, log: RepairLog) -> CompletedGroup | None:
         """Return a group that has just become complete with failures, unless some of them are being repaired."""
         if log.settled_by != completion_key(self._group_id, self._entry_key):
             return None
 
-        if not log.has_failures:  # They may have been repaired since the group was read.
-            return await self._access.store.completed_group(self._queue, self._entry_key)
+        # A member may have ended again since the group was read, with a result or with another error.
+        has_failures = log.has_failures
+        group = await self._access.store.completed_group(self._queue, self._entry_key)
+        if group is None or not has_failures:
+            return group
 
         # If the group is done although the log is not, a later note has repaired it, and ends it too.
         return group if can_be_repaired(group) or group.is_cancelled else None

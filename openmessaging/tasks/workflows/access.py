@@ -14,7 +14,7 @@ from openmessaging.runtime.clock import now_ms
 from openmessaging.tasks.definition import TaskRegistry
 from openmessaging.tasks.store.changes import Changes
 from openmessaging.tasks.store.interface import JobQueue, JobStore
-from openmessaging.tasks.workflows.record import Entry, Tally, numbered_id, parse_entry, subject_of_tally
+from openmessaging.tasks.workflows.record import OPEN_LISTS, Entry, Tally, numbered_id, parse_entry, subject_of_tally
 from openmessaging.tasks.workflows.repairs import RepairLogs, log_subject
 from openmessaging.tasks.workflows.rules import Workflow
 
@@ -166,9 +166,15 @@ class JobAccess:
             async for entries in self.entries(queue, workflow, tally, groups=groups):
                 yield entries
 
+    async def open_entries(self, queue: JobQueue, workflow: str) -> AsyncIterator[list[Entry]]:
+        """Yield the jobs whose end is still to be stored in pages, the groups last."""
+        for tally, groups in OPEN_LISTS:
+            async for entries in self.entries(queue, workflow, tally, groups=groups):
+                yield entries
+
     async def count_open(self, queues: Sequence[JobQueue], workflow: str) -> int:
         """Count the open jobs of a workflow in some queues, including its groups."""
-        subjects = [subject_of_tally(workflow, Tally.OPEN, groups=groups) for groups in (False, True)]
+        subjects = [subject_of_tally(workflow, tally, groups=groups) for tally, groups in OPEN_LISTS]
         return sum(await asyncio.gather(*(self.total(queue, subject) for queue in queues for subject in subjects)))
 
     async def delete_group(self, queue: JobQueue, group_id: str) -> None:

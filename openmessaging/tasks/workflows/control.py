@@ -102,7 +102,7 @@ class JobControl:
         try:
             if job.is_pending:
                 await self._settle_step(job)
-            elif is_too_late(record, 0, now_ms()):
+            elif _may_have_expired(job):
                 await self.ending.end_expired(self._queue, _MOST_ENDED)
         except OMSRuntimeException as failure:
             logger.debug("the job %s is left to a worker: %s", record.id, failure)
@@ -118,6 +118,14 @@ class JobControl:
 
         if len(place.queues) > 1 and now_ms() - job.record.enqueued_ms >= _YOUNG_MS:
             await self.review.cancel_if_stranded(job.call.part_of, place)
+
+
+def _may_have_expired(job: FoundJob) -> bool:
+    call = job.call
+    if call.burst is not None and call.ttl is not None:
+        return now_ms() >= call.due_ms + call.ttl * 1000
+
+    return is_too_late(job.record, 0, now_ms())
 
 
 def new_control(

@@ -19,6 +19,7 @@ from openmessaging.tasks.store.interface import LIST_STEP, JobQueue
 from openmessaging.tasks.store.peers import Peers
 from openmessaging.tasks.workflows.access import FoundJob, JobAccess
 from openmessaging.tasks.workflows.record import Concern, Entry, Tally, Watch, stop_key
+from openmessaging.tasks.workflows.sparing import spare_cancelled
 
 
 class Ending:
@@ -60,10 +61,10 @@ class Ending:
 
     async def _after_cancelling(self, job: FoundJob, *, with_workflow: bool) -> None:
         place = job.call.workflow
-        if not job.is_pending:
-            await self.withdraw([job], JobState.CANCELLED)
-        elif place is not None and place.is_last and with_workflow:
+        if place is not None and place.is_last and with_workflow:
             await self.stop_workflow(job.record.id, place)
+        elif not job.is_pending:
+            await self.withdraw([job], JobState.CANCELLED)
         elif place is not None:
             first = place.first if with_workflow else place.number
             await self._cancel_numbers(job, place, first)
@@ -73,11 +74,12 @@ class Ending:
     async def _cancel_numbers(self, job: FoundJob, place: WorkflowPlace, first: int) -> None:
         """Cancel the jobs from the number `first` to the end of a pending job's chain."""
         if first == place.last:
+            await self._doom([job])
             return
 
         batch = []
         async for other in self._access.numbered_jobs(place, first, place.last, job.call.part_of):
-            if other.record.state not in ENDED:
+            if other.record.state not in ENDED or other.record.id == job.record.id:
                 batch.append(other)
             if len(batch) == LIST_STEP:
                 await self._cancel_batch(batch)
@@ -91,7 +93,15 @@ class Ending:
             if job.is_pending or not self._access.is_indexed:
                 await self._store.cancel(job.queue, job.record.id)
 
+        await self._doom([job for job in jobs if job.is_pending])
         await self.withdraw([job for job in jobs if not job.is_pending], JobState.CANCELLED)
+
+    async def _doom(self, steps: Sequence[FoundJob]) -> None:
+        workflow = self._access.workflow()
+        for step in steps:
+            workflow.doom(step.queue.name, step.call)
+
+        await self._access.store_changes(self._access.home, workflow.changes)
 
     async def _cancel_predecessors(self, job: FoundJob) -> None:
         """Cancel the earlier jobs of a workflow from before 0.6.0, as far as they are named. It has no record."""
@@ -155,7 +165,8 @@ class Ending:
         workflow.end_job(job.queue.name, job_id, job.call, outcome, repairs=int(state is JobState.CANCELLED))
 
         keep = self._access.tasks.options_of(job.record.task or "").keep_results or 0.0
-        return Withdrawal(job_id, state, keep, await self._peers.address(workflow.changes))
+        changes = await spare_cancelled(self._access, workflow.changes)
+        return Withdrawal(job_id, state, keep, await self._peers.address(changes))
 
     # ---- whole workflows ---------------------------------------------------------------------------------------------
 
@@ -180,13 +191,13 @@ class Ending:
             return False  # Workers end each of its jobs when they get its message.
 
         for queue in queues:
-            async for entries in self._access.all_entries(queue, watch.workflow, Tally.OPEN):
+            async for entries in self._access.open_entries(queue, watch.workflow):
                 statuses = await self._cancel_entries(queue, entries)
                 if WithdrawalStatus.DELIVERABLE in statuses:
                     return False
 
         for queue in queues:
-            async for entries in self._access.all_entries(queue, watch.workflow, Tally.OPEN):
+            async for entries in self._access.open_entries(queue, watch.workflow):
                 await self._end_pending(queue, entries)
 
         for queue in queues:
@@ -231,7 +242,7 @@ class Ending:
 
 def _moved(queue: JobQueue, entry: Entry, state: JobState) -> Changes:
     """Return the changes that take a job from the open ones to those in a state. An unknown job counts as cancelled."""
-    freed = [(queue.name, entry.key(Tally.OPEN)), (queue.name, waiting_key(entry.job_id))]
+    freed = [(queue.name, key) for key in (*entry.open_keys, waiting_key(entry.job_id))]
     if state is JobState.DONE:
         return Changes(freed=freed)
 

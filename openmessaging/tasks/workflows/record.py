@@ -42,8 +42,14 @@ class Tally(StrEnum):
     OPEN = "open"
     FAILED = "failed"
     CANCELLED = "cancelled"
+    DOOMED = "doomed"
+    """The cancelled steps whose turn has not come yet. They are open in all but the count of progress."""
     NAMED = "named"
     """The jobs whose ids the user has chosen, in any state."""
+
+
+OPEN_LISTS = ((Tally.OPEN, False), (Tally.DOOMED, False), (Tally.OPEN, True))
+"""The tallies of all jobs whose end is still to be stored, each with whether it is that of groups."""
 
 
 class Entry(NamedTuple):
@@ -58,6 +64,12 @@ class Entry(NamedTuple):
     def key(self, tally: Tally) -> str:
         """Return the key of the note that lists the job in a tally."""
         return f"{subject_of_tally(self.workflow, tally, groups=self.is_group)}/{self.number}.{self.job_id}"
+
+    @property
+    def open_keys(self) -> list[str]:
+        """The keys of the notes that may list the job until its end is stored."""
+        tallies = [tally for tally, groups in OPEN_LISTS if groups == self.is_group]
+        return [self.key(tally) for tally in tallies]
 
 
 class Concern(StrEnum):

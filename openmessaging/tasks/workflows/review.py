@@ -36,7 +36,8 @@ class Review:
             await self._ending.finish_stopping(queues, watch)
             return True
 
-        has_ended = last is not None and last.record.state in ENDED
+        # A cancelled step that still names the job before it is kept until that job has ended.
+        has_ended = last is not None and last.record.state in ENDED and not last.call.after
         if watch.concern is Concern.NOTES and has_ended:
             return False
 
@@ -115,7 +116,7 @@ class Review:
             yield min(oldest, key=lambda each: each[0].number)
 
         for queue in queues:
-            async for entries in self._access.all_entries(queue, workflow, Tally.OPEN):
+            async for entries in self._access.open_entries(queue, workflow):
                 for entry in entries:
                     yield entry, queue
 

@@ -72,10 +72,12 @@ class Workflow:
         self._tasks = tasks
         self._full_name = full_name
         self._now_ms = now_ms
+        self._is_new = False
         self._watches: set[tuple[str, str]] = set()
 
     def begin(self, steps: Steps) -> None:
         """Start the first of some new steps. The later ones become pending jobs, so they can be seen and cancelled."""
+        self._is_new = True
         for job in jobs_in(steps):
             self._add_to_record(job)
 
@@ -157,6 +159,19 @@ class Workflow:
         self.changes.pending.append(PendingJob(queue, group_id, GROUP, plan.call))
         self.revive(queue, group_id, replace(plan.call, then=plan.later_steps))
 
+    def doom(self, queue: str, call: TaskCall) -> None:
+        """Count a step as cancelled although its turn has not come. It ends when the step before it does."""
+        entry = entry_of(call)
+        if entry is None:
+            return
+
+        if not entry.is_group:  # Progress does not count groups, so they can stay open.
+            self.free(queue, [entry.key(Tally.OPEN)])
+            self.changes.marks.append((queue, entry.key(Tally.DOOMED)))
+
+        self.changes.marks.append((queue, entry.key(Tally.CANCELLED)))
+        self._watch(queue, Watch(entry.workflow, Concern.NOTES, call.part_of))
+
     def free(self, queue: str, keys: Iterable[str]) -> None:
         """Delete notes by their keys."""
         self.changes.freed += [(queue, key) for key in keys]
@@ -171,7 +186,7 @@ class Workflow:
         if entry is None or place is None:
             return
 
-        self.changes.marks += [(queue, key) for key in job.call.notes if key.startswith(PREFIX)]
+        self._list_as_open(queue, job.call)
 
         if not place.is_last and job.id != numbered_id(place.key, place.number, job.queue):
             self.changes.marks.append((queue, entry.key(Tally.NAMED)))
@@ -185,14 +200,18 @@ class Workflow:
         if entry is None or state is JobState.DONE:
             return
 
+        self.free(queue, [key for key in entry.open_keys if key not in call.notes])
         self.changes.marks.append((queue, entry.key(Tally(state))))
         self._watch(queue, Watch(entry.workflow, Concern.NOTES, call.part_of))
 
     def _reopen(self, queue: str, call: TaskCall) -> None:
         """List a job as open again."""
         if (entry := entry_of(call)) is not None:
-            self.changes.marks += [(queue, key) for key in call.notes if key.startswith(PREFIX)]
+            self._list_as_open(queue, call)
             self.free(queue, [entry.key(Tally.FAILED)])
+
+    def _list_as_open(self, queue: str, call: TaskCall) -> None:
+        self.changes.marks += [(queue, key) for key in call.notes if key.startswith(PREFIX)]
 
     def _watch(self, queue: str, watch: Watch) -> None:
         mark = (queue, watch.key)
@@ -211,8 +230,7 @@ class Workflow:
                 after = self._address_of(previous)
 
             if isinstance(step, GroupStep):
-                call = replace(step.call, after=self._last_jobs_of(step))
-                self.changes.pending.append(PendingJob(self._full_name(step.queue), step.id, GROUP, call))
+                self._add_pending_group(step)
                 step = replace(step, members=[self._add_pending(member, after=after) for member in step.members])
             elif isinstance(step, TaskStep) and after is not None and not step.on_failure:
                 call = replace(step.call, due_ms=0, after=[after])
@@ -222,6 +240,10 @@ class Workflow:
 
             marked.append(step)
         return marked
+
+    def _add_pending_group(self, group: GroupStep) -> None:
+        call = replace(group.call, after=self._last_jobs_of(group))
+        self.changes.pending.append(PendingJob(self._full_name(group.queue), group.id, GROUP, call))
 
     def _last_jobs_of(self, group: GroupStep) -> list[JobAddress]:
         """Return the jobs that a group waits for, which is the last job of each of up to `MAX_AFTER` members."""
@@ -243,6 +265,9 @@ class Workflow:
             call = replace(call, due_ms=self._now_ms + round(step.delay * 1000))
 
         has_waited_for_a_step = waiting_key(step.id) in call.notes
+        if has_waited_for_a_step and _spans_queues(call):
+            self._list_as_open(queue, call)
+
         is_last_step = all(map(is_failure_handler, then))
         if has_waited_for_a_step and is_last_step and not call.part_of:
             # Releases before 0.6.0 did not mark the last step of a chain. Once delayed, it would look like a lone job.
@@ -266,7 +291,7 @@ class Workflow:
     def end_without_running(self, queue: str, job_id: str, task: str, call: TaskCall, outcome: StepOutcome) -> None:
         """Record the outcome of a job that no worker runs: a group, or a skipped step."""
         keep = self._tasks.keep_results or 0.0
-        self.changes.ended.append(EndedJob(queue, job_id, task, outcome, keep, replace(call, then=[])))
+        self.changes.ended.append(EndedJob(queue, job_id, task, outcome, keep, replace(call, then=[], due_ms=0)))
 
         notes = list(dict.fromkeys([waiting_key(job_id), *call.notes]))
         self._close(queue, replace(call, notes=notes), outcome.state)
@@ -279,6 +304,10 @@ class Workflow:
             self.end_without_running(queue, group.id, GROUP, group.call, outcome)
             self.follow(then, outcome)
             return
+
+        if not self._is_new and _spans_queues(group.call):
+            self._add_pending_group(group)
+            self._list_as_open(queue, group.call)
 
         plan = GroupPlan(len(group.members), then, call=group.call)
         if isinstance(group, OutcomesStep):
@@ -314,6 +343,11 @@ def can_be_repaired(group: CompletedGroup) -> bool:
         return False
 
     return any(outcome.state is JobState.FAILED for outcome in group.outcomes)
+
+
+def _spans_queues(call: TaskCall) -> bool:
+    """Return whether a purge may have taken a step's notes but not the job before it. Its start restores them."""
+    return call.workflow is not None and len(call.workflow.queues) > 1
 
 
 def join_of(steps: Steps) -> JoinStep | None:

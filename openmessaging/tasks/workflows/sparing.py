@@ -1,0 +1,50 @@
+"""Keeps a cancelled step cancelled, whatever happens to the job before it.
+
+That job carries its later steps, and does not know which of them were cancelled. So before the changes that follow from
+its end or its retry are stored, they are compared with the workflow's record.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from openmessaging.model.jobs.types import JobState
+from openmessaging.tasks.store.changes import Changes, EndedJob, PendingJob, StepOutcome
+from openmessaging.tasks.workflows.access import JobAccess
+from openmessaging.tasks.workflows.record import Tally, entry_of, parse_entry, subject_of_tally
+
+
+async def spare_cancelled(access: JobAccess, changes: Changes) -> Changes:
+    """Return changes that neither fail a cancelled step nor have it wait. Most changes need no lookup for that."""
+    steps: list[EndedJob | PendingJob] = [job for job in changes.ended if job.outcome.state is JobState.FAILED]
+    steps += changes.pending
+
+    tallies = set()
+    for step in steps:
+        if step.call is not None and (entry := entry_of(step.call)):
+            tallies.add((step.queue, subject_of_tally(entry.workflow, Tally.CANCELLED, groups=entry.is_group)))
+
+    totals = [await access.total(access.home.sibling(queue), subject) for queue, subject in tallies]
+    if not any(totals):
+        return changes
+
+    jobs = await access.get_many([(access.home.sibling(step.queue), step.id) for step in steps])
+    return _with_cancelled(changes, {job.record.id for job in jobs if job.record.state is JobState.CANCELLED})
+
+
+def _with_cancelled(changes: Changes, ids: set[str]) -> Changes:
+    marks = []
+    for queue, key in changes.marks:
+        entry = parse_entry(key)
+        if entry is not None and entry.job_id in ids:
+            marks.append((queue, entry.key(Tally.CANCELLED)))
+        else:
+            marks.append((queue, key))
+
+    cancelled = StepOutcome(JobState.CANCELLED)
+    ended = [replace(job, outcome=cancelled, may_get_turn=True) if job.id in ids else job for job in changes.ended]
+    pending = [job for job in changes.pending if job.id not in ids]
+
+    # A worker ends such a step when it gets its message. With a delay, the step's group would wait for that long.
+    jobs = [replace(job, delay_ms=None) if job.id in ids else job for job in changes.jobs]
+    return replace(changes, jobs=jobs, pending=pending, ended=ended, marks=marks)
