@@ -118,6 +118,12 @@ CI = (
         workers=0,
     ),
     Suite(
+        "job-model",
+        "three seeds that compare jobs and workflows with a model, on a directory, PostgreSQL and Redis",
+        tests=[_tests("tasks/model/", tiers=["slow"], on=[NO_SYSTEM, "redis", "postgresql"])],
+        workers=0,
+    ),
+    Suite(
         "captured",
         "two seeds that compare a captured table with PostgreSQL's",
         tests=[_tests("captured/", tiers=["slow"], on=["postgres"])],
