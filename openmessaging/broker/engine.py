@@ -485,7 +485,7 @@ class Engine(State):
         """Make unhandled messages visible at once, without counting the attempt. Raises as `decide_ack`."""
         lease = self.held(group_id, lease_id)
         spans = None if offsets is None else held_ranges(lease, offsets)
-        refunds = (*self._refund_rate(lease, spans), *claims.refund_released(lease, spans))
+        refunds: list[AnyOperation] = [*self._refund_rate(lease, spans), *claims.refund_released(lease, spans)]
         return Entry(now_ms, (Retry(lease_id, spans, 0, counted=False), *refunds))
 
     def _refund_rate(self, lease: HeldLease, released: list[tuple[int, int]] | None) -> list[ops.Throttle]:

@@ -22,7 +22,7 @@ from openmessaging.tasks.definition import TaskDefinition, TaskRegistry, check_l
 from openmessaging.tasks.handle import JobHandle, new_handle
 from openmessaging.tasks.job import Job, JobState
 from openmessaging.tasks.membership import Membership, membership
-from openmessaging.tasks.options import Options, SendOptions, checked
+from openmessaging.tasks.options import Options, SendOptions, checked, never_retried
 from openmessaging.tasks.owner import TaskOwner
 from openmessaging.tasks.request import single_request
 from openmessaging.tasks.steps import Invocation, Step, new_step
@@ -232,6 +232,9 @@ class Task(Generic[P, R_co]):
         definition = self._tasks.by_name[self.name]
         if self._merged is None or self._merged[0] is not definition:
             options = replace(definition.options, **self._using)
+            if options.at_most_once and "retry" in self._using:
+                raise never_retried(self.name)
+
             _check_options(self._tasks, definition, options)
             self._merged = definition, options
         return self._merged[1]

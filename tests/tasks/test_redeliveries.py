@@ -122,7 +122,9 @@ class Fleet:
     def notes(self):
         name = "tasks.default.job-notes" + (".external" if self.has_state_url else "")
         newest = {record.message_key: record.data for record in self.records.queue(name).log}
-        return [key for key, body in newest.items() if body]
+        # The record of a failed workflow stays for as long as that can be repaired.
+        kept = ("workflow:watched/", ".failed-jobs/", ".named-jobs/")
+        return [key for key, body in newest.items() if body and not any(part in key for part in kept)]
 
 
 @asynccontextmanager

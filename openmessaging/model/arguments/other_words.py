@@ -38,7 +38,8 @@ KEYWORDS: tuple[tuple[str, str, str], ...] = (
     (
         "acks_late reject_on_worker_lost acks_on_failure_or_timeout",
         "unique",
-        "Leave it out: a job is acknowledged when it has ended, and runs again if its worker is lost",
+        "Leave it out: a job is acknowledged when it has ended, and runs again if its worker is lost. "
+        "To prevent that, give the task at_most_once=True",
     ),
     (
         "ignore_result store_results result_ttl result_expires keep_result track_started",

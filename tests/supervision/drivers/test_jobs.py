@@ -52,3 +52,16 @@ async def test_a_purged_job_is_still_forgotten(faults, server, queue, tmp_path, 
     async with app:
         await at_start.struck_async()
         await until_async(purged.ajob, lambda job: job.state == "unknown")
+
+
+async def test_a_paused_worker_still_ends_expired_jobs(faults, tmp_path, monkeypatch):
+    monkeypatch.setattr(AccessPoint, "intervals", Intervals(upkeep=0.1))
+    app = oms.App(tmp_path)
+    late = app.task(name="late", run_in="thread", ttl=0.1)(lambda: None)
+
+    at_start = faults.inject("job-upkeep")
+    async with app:
+        await at_start.struck_async()
+        await app.access_point.resource_manager().pause_group("tasks", "default")
+        await late.aenqueue()
+        await until_async(app.acount_jobs, lambda counts: counts["failed"] == 1)

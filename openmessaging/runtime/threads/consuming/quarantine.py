@@ -70,7 +70,7 @@ class Quarantine:
 
     def _suspicion_of(self, unit: Unit, attempt: int) -> Suspicion | None:
         max_delivery = self._failure_handler.max_delivery
-        if attempt > 1 and not all(self._returns.explains(message.message_id, attempt) for message in unit):
+        if attempt > 1 and not all(self._returns.explains(message.message_id or "", attempt) for message in unit):
             return self._returns.presume(attempt, max_delivery, self._alarm.now())
         if attempt == max_delivery:
             return Suspicion(0, attempt, is_last_attempt=True)
@@ -119,7 +119,7 @@ class Quarantine:
         """Remember which messages a call has returned for a retry, so that they are no suspects when they come back."""
         for message in unit:
             if has_failed or message.lease.was_returned(message.leased_offset):
-                self._returns.note(message.message_id, message.arrival.delivery.attempt, self._alarm.now())
+                self._returns.note(message.message_id or "", message.arrival.delivery.attempt, self._alarm.now())
 
     def messages(self) -> Unit:
         """Return the held messages."""

@@ -113,7 +113,7 @@ class Flushed(Jobs, TransactionTestCase):
     def test_a_job_is_cancelled_only_after_the_commit(self):
         with transaction.atomic():
             handle = welcome.using(on_commit=True).enqueue("ann")
-            with patch.object(app, "_run_connected", side_effect=AssertionError("a pooler may be full")):
+            with patch.object(app._jobs, "run_connected", side_effect=AssertionError("a pooler may be full")):
                 assert handle.job().state == "unknown"
                 with self.assertRaisesMessage(oms.OMSRuntimeException, "before its commit"):
                     handle.cancel()
