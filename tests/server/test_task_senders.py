@@ -17,7 +17,7 @@ from tests.endpoint.security.helpers import add_user
 from tests.server.http.clients import CLIENT
 from tests.servers import memory, serving
 
-GRANTS = {"boss": "* *", "clerk": "send default://texts", "web": "send default://tasks"}
+GRANTS = {"boss": "* *", "worker": "* default://tasks*", "clerk": "send default://texts", "web": "send default://tasks"}
 CUSTOMER = UUID(int=7)
 
 
@@ -289,3 +289,47 @@ def test_a_wrong_field_is_refused(site, fields):
     with pytest.raises(oms.OMSRuntimeException) as refusal:
         site.call("enqueue_task", new_job("t", group="default") | fields)
     assert refusal.value.code == 1418
+
+
+def texting_app(url, runs, **options):
+    app = oms.App(url, **options)
+    app.task(name="other")(nothing)
+
+    @app.task(name="t", queue="texts")
+    async def text(label):
+        runs.append(label)
+
+    return app, text
+
+
+def send_as_released_client(site, label, **more):
+    with blocking.connect(site.store) as connection:
+        return connection.send("tasks", json.dumps({"args": [label], **more}), properties={"task.name": "t"}).message_id
+
+
+def test_a_job_of_a_released_client_waits_in_its_tasks_queue_and_is_still_found(site):
+    runs = []
+    app, text = texting_app(site.store, runs)
+    site.apps.append(app)
+
+    text.using(queue="tasks").enqueue("from Python")
+    send_as_released_client(site, "chosen", routing="chosen")
+    stray, cancelled = (send_as_released_client(site, label) for label in ("stray", "cancelled"))
+    app.run_sync(once=True, only="tasks")
+    assert sorted(runs) == ["chosen", "from Python"]
+
+    assert site.call("cancel_job", cancelled, "default://tasks", "default")
+    app.run_sync(once=True)
+    assert runs[2:] == ["stray"]
+    assert site.call("find_job", stray, "default://tasks", "default")["state"] == "done"
+
+
+def test_a_worker_that_may_not_move_such_a_job_runs_it(site, caplog):
+    runs = []
+    app, _ = texting_app(site.node.url, runs, attributes={"ACCOUNT_KEY": site.tokens["worker"]})
+    job_id = send_as_released_client(site, "stray")
+    app.run_sync(once=True, only="tasks")
+
+    assert runs == ["stray"]
+    assert site.call("find_job", job_id, "default://tasks", "default")["state"] == "done"
+    assert "cannot be moved" in caplog.text

@@ -10,6 +10,8 @@ from openmessaging.model.dead_letter import REDRIVES
 from openmessaging.model.driver.schedule import TIME_PROPERTY
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.jobs.call import (
+    DEFAULT_QUEUE,
+    JOB_ID,
     JOIN,
     KEY,
     NEWEST_VERSION,
@@ -58,6 +60,8 @@ class ClaimedJob(msgspec.Struct):
     """None if this worker does not know its task."""
     is_misplaced: bool = False
     """Whether its task must not run in this queue."""
+    is_stray: bool = False
+    """Whether it is in the default queue only because its sender did not know the task's own. It may run here too."""
     evades_limit: bool = False
     """Whether its task has a limit, which is kept in another queue."""
     lacks_key: bool = False
@@ -141,7 +145,12 @@ class _Versioned(msgspec.Struct):
     version: int = 1
 
 
+class _Routed(msgspec.Struct):
+    routing: Routing | None = None
+
+
 _read_version = msgspec.json.Decoder(_Versioned).decode
+_read_routing = msgspec.json.Decoder(_Routed).decode
 
 
 def read_job(message: ReceivedMessage, tasks: TaskRegistry, full_name: Callable[[str], str]) -> ClaimedJob:
@@ -175,7 +184,10 @@ def read_job(message: ReceivedMessage, tasks: TaskRegistry, full_name: Callable[
     job.retry = call.retry or task.options.retry
 
     may_run_anywhere = not tasks.restricted and call.routing in (Routing.CHOSEN, Routing.MOVED)
-    job.is_misplaced = not may_run_anywhere and message.destination not in map(full_name, task.queues)
+    if may_run_anywhere:
+        job.is_stray = _is_stray(job, task, full_name)
+    else:
+        job.is_misplaced = message.destination not in map(full_name, task.queues)
 
     if (limit := task.options.limit) is not None:
         job.lacks_key = limit.key is not None and not is_key(message.properties.get(KEY))
@@ -194,6 +206,21 @@ def _cron_run(message: ReceivedMessage, task: TaskDefinition) -> ClaimedJob:
     if isinstance(due_ms, int):
         job.call = TaskCall(due_ms=due_ms, ttl=task.options.ttl)
     return job
+
+
+def _is_stray(job: ClaimedJob, task: TaskDefinition, full_name: Callable[[str], str]) -> bool:
+    """Return whether a job went to the default queue instead of its task's, as from SQL, or Go and C++ before 0.6.0.
+
+    A Python sender knows the task's queue. It gives each job an id, except for those that a schedule sends.
+    """
+    properties = job.message.record.properties or {}
+    if JOB_ID in properties or TIME_PROPERTY in properties:
+        return False
+
+    queue = job.message.destination
+    if queue != full_name(DEFAULT_QUEUE) or queue in map(full_name, task.queues):
+        return False
+    return _read_routing(job.body or b"{}").routing is None
 
 
 def _read_call(task: str, body: bytes) -> TaskCall:

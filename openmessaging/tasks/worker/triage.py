@@ -6,9 +6,11 @@ another queue.
 
 from __future__ import annotations
 
+import logging
+
 from msgspec.structs import replace
 
-from openmessaging.model.errors import OMSUnsupportException
+from openmessaging.model.errors import ErrorKind, OMSRuntimeException, OMSUnsupportException
 from openmessaging.model.jobs.call import (
     JOIN,
     NEWEST_VERSION,
@@ -32,6 +34,8 @@ from openmessaging.tasks.worker.claimed import ClaimedJob
 from openmessaging.tasks.worker.finisher import Finisher
 from openmessaging.tasks.worker.joining import Joining
 from openmessaging.tasks.worker.services import WorkerServices
+
+logger = logging.getLogger("openmessaging.app")
 
 
 class Triage:
@@ -79,6 +83,8 @@ class Triage:
         # The job belongs in another queue: one that its task declares, or the one that keeps its task's limit.
         if job.is_misplaced or (job.evades_limit and not await self._has_state_here(job)):
             await self._move(job, task)
+            return None
+        if job.is_stray and await self._move_if_possible(job, task):
             return None
 
         # The arguments may be meant for another version of the task.
@@ -172,6 +178,21 @@ class Triage:
         self._services.log.found_celery()
         delay = Backoff(maximum=policy.MAX_POSTPONEMENT).delay(job.attempt, 0.5)
         await job.message.nack(delay, "it is a Celery job")
+
+    async def _move_if_possible(self, job: ClaimedJob, task: TaskDefinition) -> bool:
+        """Move a job that may also run here, so that its own queue's pause and rate apply. Returns whether it left."""
+        if await self._has_state_here(job):
+            return False
+
+        try:
+            await self._move(job, task)
+        except OMSRuntimeException as failure:
+            if not policy.is_refusal(failure) and failure.kind != ErrorKind.NOT_FOUND:
+                raise
+            text = "the job %s of %s runs in %s, since it cannot be moved to the queue %s: %s"
+            logger.warning(text, job.id, task.name, self._queue.name, task.queues[0], failure.reason)
+            return False
+        return True
 
     async def _move(self, job: ClaimedJob, task: TaskDefinition) -> None:
         """Move a job to its task's own queue. Raises `Refusal` unless its sender could have sent it there."""

@@ -39,6 +39,19 @@ async def test_a_trigger_enqueues_a_job_with_its_transaction(shop, sql, schema):
     assert sql("SELECT enqueued_at <= started_at AND started_at <= ended_at FROM jobs") == [(True,)]
 
 
+@pytest.mark.parametrize("arguments", ["", ", unique_key => 'key', priority => 9"])
+async def test_a_job_without_a_queue_runs_in_its_tasks_own(shop, sql, arguments):
+    @shop.app.task(name="text", queue="texts")
+    async def text():
+        return "sent"
+
+    async with shop.app:
+        [(job_id,)] = sql(f"SELECT enqueue('text'{arguments})")
+        assert await text.handle(job_id).aresult(PATIENCE) == "sent"
+
+    assert sql("SELECT queue FROM jobs") == [("texts",)]
+
+
 async def test_sql_and_python_share_unique_keys_and_ids(shop, sql):
     key = 'a "key"\n\x01 \\ / é😀'
     async with shop.app.sending():
