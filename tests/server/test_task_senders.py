@@ -11,9 +11,12 @@ from pydantic import SecretStr
 
 import openmessaging as oms
 from openmessaging import blocking
+from openmessaging.endpoint.security.quotas import Quota
 from openmessaging.jobs import Debounce, Limit
+from openmessaging.server.standalone import dashboard
 from openmessaging.tasks.directory import TABLE
 from tests.endpoint.security.helpers import add_user
+from tests.released import FIFTH, released, run
 from tests.server.http.clients import CLIENT
 from tests.servers import memory, serving
 
@@ -65,6 +68,7 @@ class Site:
 def site(tmp_path):
     users = tmp_path / "users.json"
     tokens = {name: add_user(users, name, grant) for name, grant in GRANTS.items()}
+    tokens["slow"] = add_user(users, "slow", "send default://texts", quota=Quota(messages_per_s=1))
     store = memory()
     with serving(store, http={"listen": "127.0.0.1:0"}, security={"users": str(users)}) as node:
         site = Site(store, node, tokens)
@@ -236,6 +240,32 @@ def test_the_right_to_send_to_the_tasks_queue_is_needed_and_enough(site, options
         site.call(*call, user="clerk")
         with pytest.raises(oms.OMSSecurityException, match="send default://texts"):
             site.call(*call, user="web")
+
+
+def test_a_unique_job_counts_against_its_senders_quota(site):
+    declare(site.app(), nothing, queue="texts", unique=True)
+    answers = [site.post("t", number, user="slow") for number in range(10)]
+
+    assert answers[0].status_code == 201
+    assert any(each.json().get("kind") == "quota_exceeded" for each in answers)
+
+
+def test_version_0_5_reads_the_queues_from_a_row(site):
+    declare(site.app(), nothing, queue="texts", unique=True)
+    [row] = site.messages(TABLE)
+
+    program = "from openmessaging.tasks.directory import *; print(msgspec.json.decode(%r, type=AppQueues).queues)"
+    assert run(released(FIFTH), "-P", "-c", program % row.text) == "{'t': 'default://texts'}\n"
+
+
+async def test_the_dashboard_applies_declarations_in_a_directory_that_the_app_owns(tmp_path):
+    app = oms.App(str(tmp_path))
+    task = app.task(name="t", queue="texts", unique=True, delay=3600)(nothing)
+
+    async with app, oms.connect(str(tmp_path)) as access_point, dashboard(access_point, "127.0.0.1", 0) as http:
+        first = await task.aenqueue(1)
+        answer = await asyncio.to_thread(CLIENT.post, f"{http}/v1/jobs", json={"task": "t", "args": [1]})
+    assert answer.json() == {"id": first.id, "queue": "default://texts"}
 
 
 def test_a_sender_without_the_right_to_the_first_queue_uses_the_declared_default_queue(site):
