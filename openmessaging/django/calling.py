@@ -28,7 +28,7 @@ from openmessaging.runtime.failures import class_and_traceback
 from openmessaging.runtime.last_attempt import is_last_attempt
 from openmessaging.runtime.listener import Reject, Retry
 from openmessaging.tasks.arguments.annotations import LAZILY
-from openmessaging.tasks.context import current_job, is_suspension
+from openmessaging.tasks.context import current_job, is_suspension, max_attempts_of
 from openmessaging.tasks.job import Attempt, Job, time_of
 from openmessaging.tasks.steps import Step
 from openmessaging.tasks.task import parameters_of
@@ -120,8 +120,11 @@ class Adapter:
         """Send `task_finished` unless another attempt follows."""
         if is_suspension(failure):
             return
-        if not is_last_attempt(self._after_rules(failure), job.attempt, self.options.retry.max_delivery):
+
+        max_attempts = max_attempts_of(current_job()) or self.options.retry.max_delivery
+        if not is_last_attempt(self._after_rules(failure), job.attempt, max_attempts):
             return
+
         exception, traceback = class_and_traceback(failure)
         last = replace(job.attempts[-1], exception=exception, traceback=traceback)
         self._finish(replace(job, state=JobState.FAILED, attempts=(*job.attempts[:-1], last)))

@@ -86,13 +86,15 @@ def needs_kept_state(task: str | None, feature: str = "checkpoints") -> Refusal:
 class JobContext:
     """The running job, as its own code sees it: its id, progress reports, cancellation and checkpoints.
 
-    A task gets it from `current_job`. A listener with `keep_results` gets it in a parameter of this type. Any thread
-    may use it.
+    A task gets it from `current_job`. So do a cron function and a listener with `keep_results`, which may also take it
+    in a parameter of this type. Any thread may use it.
     """
 
     _link = WorkerLink()
     _checkpoint_class: type | None = None
     """The class of the default with which the checkpoint was last loaded."""
+    _max_attempts: int | None = None
+    """How many attempts its worker gives it, which its sender or its broker may have lowered. None without a worker."""
 
     def __init__(self, message: Message, context: ListenerContext, report: Callable[[str, bytes], object]) -> None:
         self.id: str = job_id_of(message)
@@ -297,6 +299,17 @@ def linked(job: JobContext, link: WorkerLink) -> JobContext:
 def forward_progress(job: JobContext, encoding: str, data: bytes) -> None:
     """Report progress that a child process has already encoded."""
     job._report(encoding, data)
+
+
+def set_attempts(job: JobContext, attempt: int, max_attempts: int) -> None:
+    """Give a job its worker's count of attempts, which may differ from the broker's count of deliveries."""
+    job.attempt = attempt
+    job._max_attempts = max_attempts
+
+
+def max_attempts_of(job: JobContext) -> int | None:
+    """Return how many attempts a job gets, or None if no worker runs it."""
+    return job._max_attempts
 
 
 def job_context(context: ListenerContext) -> JobContext:

@@ -246,6 +246,17 @@ def test_at_most_once_replaces_the_default_retry(shop, start, heard):
     assert heard.count("FAILED") == 1
 
 
+@pytest.mark.parametrize("name", ["flaky", "aflaky"])
+def test_the_end_is_signalled_after_the_attempt_that_the_worker_takes_for_the_last(shop, start, heard, name):
+    test = start(tasks=THRICE)
+    call = {"args": [5], "retry": {"initial": 1, "max_delivery": 2}}
+    sent = test.send("default", call, properties={"task.name": getattr(shop, name).module_path})
+    test.advance(10)
+
+    assert getattr(shop, name).get_result(sent.message_id).attempts == 2
+    assert heard == ["RUNNING", "RUNNING", "FAILED"]
+
+
 def test_a_key_must_be_a_parameter(shop, start):
     with pytest.raises(InvalidTask, match=r"'user' is not a parameter of .*echo\(value, more\)"):
         start(overrides={shop.echo.module_path: {"limit": Limit(key="user")}})

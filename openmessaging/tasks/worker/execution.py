@@ -21,7 +21,7 @@ from typing import Any, NamedTuple
 from openmessaging.model.jobs.types import ClaimStatus, EncodedValue
 from openmessaging.runtime.aio.consuming.message import ReceivedMessage, begin
 from openmessaging.runtime.aio.primitives import Alarm
-from openmessaging.runtime.calls import CLEANUP, MAX_COPIES, Abandoned, Call
+from openmessaging.runtime.calls import CLEANUP, MAX_COPIES, STOPPING_FROM, Abandoned, Call
 from openmessaging.runtime.failures import is_debugger_quit, is_interrupt
 from openmessaging.runtime.listener import Refusal
 from openmessaging.system.fork import exit_if_forked
@@ -35,9 +35,6 @@ logger = logging.getLogger("openmessaging.app")
 
 TaskHandler = Callable[[ReceivedMessage, "Execution"], Awaitable[TaskResult]]
 """Calls a task, in this process or in a child, inside the app's middleware and rules."""
-
-_STOPPING_FROM = 0.8
-"""The fraction of its time limit after which `JobContext.stopping` tells a job to save a checkpoint."""
 
 _current: ContextVar[Execution | None] = ContextVar("execution", default=None)
 
@@ -74,13 +71,10 @@ class Execution(Call):
         self.is_lost = False
         self.is_given_back = False
         """Whether it was stopped so that another worker can run the job."""
-        self.is_shutting_down = False
         self.is_resumed = False
         """Whether it has found the checkpoint of an earlier run."""
         self.has_new_checkpoint = False
         self.awaited_jobs: dict[str, AwaitedJob] = {}
-        self.on_stopping: Callable[[], object] | None = None
-        """Called once `is_stopping` is true, to tell a child process."""
 
         self.progress = EncodedValue()
         self.has_new_progress = False
@@ -150,10 +144,6 @@ class Execution(Call):
         """Return whether a shutdown has stopped the task after it began, and before it suspended its job."""
         return self.is_given_back and self.has_started and self.postponement is None
 
-    def is_stopping(self) -> bool:
-        """Return whether the worker is shutting down, or the time limit is near. Any thread may call this."""
-        return self.is_shutting_down or (self.is_timed and self.now() >= self.since + self.limit * _STOPPING_FROM)
-
     def is_stopped(self) -> bool:
         """Return whether the call was told to end, so that its outcome no longer counts."""
         return self._cancelled or self.is_given_back
@@ -190,7 +180,7 @@ class Execution(Call):
         if self.ended.done():
             return math.inf
         if self._task is None or self.awaited is None:  # It has not begun, and will not if it is stopped.
-            return now + self.limit * _STOPPING_FROM
+            return now + self.limit * STOPPING_FROM
         if now >= self.give_up_at:  # It has ignored its cancellation, so stop waiting for it.
             self.ended.set_result(None)
             return math.inf
@@ -201,7 +191,7 @@ class Execution(Call):
             self.time_out(self.limit, threading.get_ident(), f"the task {self.job.task}")
 
         if not self.is_stopped():
-            return self._announce_stop()
+            return self.announce_stop()
 
         if not self.was_interrupted:
             self.give_up_at = now + self._cleanup_time()
@@ -214,15 +204,6 @@ class Execution(Call):
         if self.is_given_back:
             return shortest
         return min(max(self.limit, shortest), longest)
-
-    def _announce_stop(self) -> float:
-        """Call `on_stopping` if that is due. Returns the time of the next check."""
-        if not self.is_stopping():
-            return self.since + self.limit * _STOPPING_FROM
-
-        if self.on_stopping is not None:
-            self.on_stopping()
-        return self.since + self.limit
 
     def still_runs(self) -> bool:
         """Return whether the task's code is still running although it was interrupted."""
@@ -280,7 +261,7 @@ class Executions:
         execution.is_shutting_down = self._is_shutting_down
 
         self._running[key] = execution
-        self._alarm.ring_by(execution.since + execution.limit * _STOPPING_FROM)
+        self._alarm.ring_by(execution.since + execution.limit * STOPPING_FROM)
 
     def remove(self, execution: Execution) -> None:
         """Forget an execution that has ended, or keep it on record if its code still runs."""

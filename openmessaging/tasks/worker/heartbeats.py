@@ -12,7 +12,7 @@ from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.jobs.types import ClaimStatus, EncodedValue, JobHeartbeat
 from openmessaging.runtime.aio.consuming.reception import is_outage
 from openmessaging.system.supervisor import detach, supervise
-from openmessaging.tasks.context import ATTRIBUTE, PROGRESS_INTERVAL, JobContext, WorkerLink
+from openmessaging.tasks.context import ATTRIBUTE, PROGRESS_INTERVAL, JobContext, WorkerLink, set_attempts
 from openmessaging.tasks.store.interface import LEASE_SECONDS, JobQueue, JobStore, JobSubscription
 from openmessaging.tasks.worker.execution import Execution, Executions
 
@@ -40,7 +40,7 @@ class Heartbeats:
         execution.last_heartbeat = self._loop.time()
         report = partial(self._on_progress, execution)
         context = JobContext(execution.job.message, execution, report)
-        context.attempt = execution.job.attempt
+        set_attempts(context, execution.job.attempt, execution.job.max_attempts)
         context._link = link
         execution.attributes[ATTRIBUTE] = context
 

@@ -39,21 +39,26 @@ from openmessaging.system.threads import in_thread
 from openmessaging.tasks.context import JobContext, Operation, WorkerLink
 from openmessaging.tasks.job import encode_value
 from openmessaging.tasks.worker.claimed import ClaimedJob
+from openmessaging.tasks.worker.execution import Execution
 
 PROGRESS_INTERVAL = 0.1
 """Seconds between two reports of progress to the worker."""
 
 
-def request_of(function: str, message: ReceivedMessage) -> Request:
+def request_of(function: str, message: ReceivedMessage, call: ListenerContext) -> Request:
     """In the worker, describe a call that needs its message."""
     headers = {name: message.arrival.header(name, message.position) for name in FIELDS}
     headers["receipt"] = str(message.receipt)
-    return Request(function, message.destination, message.record, headers, _current_trace())
+
+    attempts = None
+    if isinstance(call, Execution):
+        attempts = call.job.attempt, call.job.max_attempts
+    return Request(function, message.destination, message.record, headers, _current_trace(), attempts)
 
 
 def job_request_of(function: str, job: ClaimedJob) -> JobRequest:
     """In the worker, describe a job that needs only its arguments."""
-    return JobRequest(function, job.body, job.id, job.attempt, _current_trace())
+    return JobRequest(function, job.body, job.id, job.attempt, job.max_attempts, _current_trace())
 
 
 def _current_trace() -> dict[str, str] | None:
@@ -166,6 +171,7 @@ class ChildJob(JobContext):
     def __init__(self, request: JobRequest, reports: Reports, status: Status) -> None:
         self.id = request.job_id
         self.attempt = request.attempt
+        self._max_attempts = request.max_attempts
         self._report = reports.progress
         self._link = reports
         self._status = status

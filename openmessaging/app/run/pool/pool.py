@@ -183,7 +183,7 @@ class Pool:
         needs_message = self._needs_message(callee)
 
         async def handle(message: ReceivedMessage, call: Any) -> Any:
-            request = request_of(key, message) if needs_message else job_request_of(key, call.job)
+            request = request_of(key, message, call) if needs_message else job_request_of(key, call.job)
             data = request.framed()
 
             # Without an answer, the child has ended before it began the call, so another child is tried.

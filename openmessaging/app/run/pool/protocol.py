@@ -59,6 +59,8 @@ class Request(Frame):
     record: Record
     headers: dict[str, Any]
     trace: dict[str, str] | None
+    attempts: tuple[int, int] | None = None
+    """For the job of a task, the number of this attempt and of its last one."""
 
 
 class JobRequest(Frame):
@@ -72,6 +74,7 @@ class JobRequest(Frame):
     call: bytes
     job_id: str
     attempt: int
+    max_attempts: int
     trace: dict[str, str] | None
 
 

@@ -64,7 +64,15 @@ from openmessaging.system.machine import used_memory
 from openmessaging.system.pipes import write_utf8
 from openmessaging.system.signals import SIGNALS, Signals
 from openmessaging.system.threads import Job
-from openmessaging.tasks.context import ATTRIBUTE, JobContext, current, is_suspension, linked, postponement_in
+from openmessaging.tasks.context import (
+    ATTRIBUTE,
+    JobContext,
+    current,
+    is_suspension,
+    linked,
+    postponement_in,
+    set_attempts,
+)
 from openmessaging.tasks.definition import TaskDefinition
 
 logger = logging.getLogger("openmessaging.app")
@@ -267,7 +275,7 @@ class _Server:
         """Call a function inside its middleware and rules."""
         callee = self._functions[request.function]
         context = ChildContext(request, reports, self._status)
-        job = _job_of(callee, context, reports)
+        job = _job_of(callee, request, context, reports)
         if job is not None:
             context.attributes[ATTRIBUTE] = job
             current.set(job)
@@ -300,12 +308,16 @@ class _Server:
         return with_rules(handler(callee, app, app.dependency_overrides, unwatched), callee, app)
 
 
-def _job_of(callee: TaskDefinition | Listener, context: ChildContext, reports: Reports) -> JobContext | None:
+def _job_of(
+    callee: TaskDefinition | Listener, request: Request, context: ChildContext, reports: Reports
+) -> JobContext | None:
     """Return the job of a call, or None for a listener that has no jobs."""
-    if isinstance(callee, TaskDefinition) or callee.is_cron:
-        return linked(JobContext(context.message, context, reports.progress), reports)
+    if request.attempts is not None:
+        job = JobContext(context.message, context, reports.progress)
+        set_attempts(job, *request.attempts)
+        return linked(job, reports)
 
-    if callee.keep_results is None:
+    if isinstance(callee, TaskDefinition) or callee.keep_results is None:
         return None
     return ListenerJob(context.message, context, reports.progress, reports.is_stopping)
 
