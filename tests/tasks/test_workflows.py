@@ -412,6 +412,24 @@ async def test_a_member_that_is_being_retried_keeps_its_group_from_failing(press
         assert press.alerts == []
 
 
+async def test_a_job_that_is_retried_after_its_workflow_was_cancelled_runs(press):
+    press.broken = {0}
+    async with press.app:
+        handle = await group([press.page.step(0), press.page.using(delay=3600).step(1)]).then(press.report).aenqueue()
+        await counted(handle, 0, 1, 0, 2)
+        assert await handle.acancel()
+
+        press.broken.clear()
+        press.held[0] = asyncio.Event()
+        assert await handle.aretry() == 1
+        assert counts(await handle.aworkflow()) == (0, 0, 2, 1)
+
+        await press.upkeep()
+        press.held[0].set()
+        await counted(handle, 1, 0, 2, 0)
+        assert press.reports == []
+
+
 async def test_a_redrive_repairs_a_chain_in_nested_groups(press):
     press.broken = {1}
     async with press.app:

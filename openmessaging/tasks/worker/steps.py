@@ -34,4 +34,5 @@ def changes_after(services: WorkerServices, job: ClaimedJob, outcome: JobOutcome
 
 async def revive(services: WorkerServices, job: ClaimedJob) -> None:
     """Restore the unique lock and the later steps of a failed job. A redrive of its dead letter has not done that."""
+    await services.control.ending.prepare_retry(job.call)
     await retrying.revive(services.control.access, services.queue, job.id, job.call)

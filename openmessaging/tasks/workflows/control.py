@@ -51,6 +51,8 @@ class JobControl:
         Raises `ErrorKind.ALREADY_EXISTS` while another job holds the job's unique key.
         """
         job = await self.access.get(self._queue, job_id)
+        await self.ending.prepare_retry(job.call)
+
         place = job.call.workflow
         if with_workflow and place is not None and place.is_last:
             return await retry_workflow(self.access, place)

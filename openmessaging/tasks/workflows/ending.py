@@ -10,7 +10,7 @@ from contextlib import suppress
 from msgspec.structs import replace
 
 from openmessaging.model.errors import ErrorKind, OMSRuntimeException, OMSSecurityException
-from openmessaging.model.jobs.call import GROUP, WorkflowPlace
+from openmessaging.model.jobs.call import GROUP, TaskCall, WorkflowPlace
 from openmessaging.model.jobs.records import subject_of, waiting_key
 from openmessaging.model.jobs.types import ENDED, EXPIRED, JobState, WithdrawalStatus
 from openmessaging.tasks.restriction import forbidden_step, leaves_queue
@@ -184,6 +184,18 @@ class Ending:
             for queue in queues:
                 async for entries in self._access.entries(queue, place.key, Tally.OPEN, groups=groups):
                     await self._cancel_entries(queue, entries)
+
+    async def prepare_retry(self, call: TaskCall) -> None:
+        """Complete the cancellation of a failed job's workflow, which would otherwise take the retried job too."""
+        place = call.workflow
+        if place is None:
+            return
+
+        queues = self._access.queues_of(place)
+        subject = subject_of(stop_key(place.key))
+        with suppress(OMSSecurityException):
+            if any([await self._access.total(queue, subject) for queue in queues]):
+                await self.finish_stopping(queues, Watch(place.key, Concern.STOPPED, call.part_of))
 
     async def finish_stopping(self, queues: Sequence[JobQueue], watch: Watch) -> bool:
         """End the pending jobs of a stopped workflow, if nothing can start them any more. Returns whether it has."""
