@@ -115,10 +115,10 @@ class Product:
         await self._admin().purge_queue(self._prefix + queue)
 
     def _admin(self):
-        return self.app._job_client().access_point.resource_manager()
+        return self.app._jobs.client().access_point.resource_manager()
 
     async def _access(self, queue):
-        client, tasks = self.app._job_client(), self.app._task_registry()
+        client, tasks = self.app._jobs.client(), self.app._jobs.registry()
         return (await client.control(client.queue(tasks, self._prefix + queue), tasks)).access
 
     # ---- workers -----------------------------------------------------------------------------------------------------
@@ -208,7 +208,7 @@ class Product:
     async def _differences_of_counts(self, model):
         kept = {name for name, task in self._tasks.items() if task._options.keep_results} | {"oms.group"}
         real = Counter()
-        for queue, counts in (await Catalog(self.app._job_client()).count(None)).items():
+        for queue, counts in (await Catalog(self.app._jobs.client()).count(None)).items():
             name = queue.name.removeprefix(f"default://{self._prefix}")
             for each in counts:
                 if name in QUEUES and each.task in kept:
