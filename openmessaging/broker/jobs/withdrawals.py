@@ -229,8 +229,9 @@ class _Step:
 
 
 def _notes_of(job_id: str, body: bytes) -> list[str]:
-    """Return the keys of the notes that end with a job."""
+    """Return the keys of the notes that end with a job. The record of its workflow is left to the caller."""
     call = read_call_or_empty(body)
+    notes = [key for key in call.notes if not key.startswith("workflow:")]
     if call.burst is None:
-        return call.notes
-    return [*call.notes, unique_lock_key(call.burst.key, job_id)]
+        return notes
+    return [*notes, unique_lock_key(call.burst.key, job_id)]

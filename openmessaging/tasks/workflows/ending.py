@@ -223,11 +223,14 @@ class Ending:
         statuses: list[WithdrawalStatus] = []
         for start in range(0, len(entries), LIST_STEP):
             batch = entries[start : start + LIST_STEP]
-            withdrawals = [
-                Withdrawal(entry.job_id, JobState.CANCELLED, keep, _moved(queue, entry, JobState.CANCELLED))
-                for entry in batch
-            ]
-            statuses += await self._store.withdraw(queue, withdrawals)
+            withdrawals = [Withdrawal(entry.job_id, JobState.CANCELLED, keep, Changes()) for entry in batch]
+            answers = await self._store.withdraw(queue, withdrawals)
+            statuses += answers
+
+            # One write for all is much cheaper. If it is lost, the next pass finds these jobs over, and repeats it.
+            pairs = zip(batch, answers, strict=True)
+            withdrawn = [entry for entry, answer in pairs if answer is WithdrawalStatus.WITHDRAWN]
+            await self._access.store_changes(queue, _moved(queue, withdrawn, JobState.CANCELLED))
 
         over = [entry for entry, status in zip(entries, statuses, strict=True) if status is WithdrawalStatus.OVER]
         for entry, job in zip(over, await self._access.get_many([(queue, each.job_id) for each in over]), strict=True):
@@ -249,17 +252,17 @@ class Ending:
 
     async def close_entry(self, entry: Entry, job: FoundJob) -> None:
         """Correct the record for a job that is listed as open, but was lost or has ended under an earlier release."""
-        await self._access.store_changes(job.queue, _moved(job.queue, entry, job.record.state))
+        await self._access.store_changes(job.queue, _moved(job.queue, [entry], job.record.state))
 
 
-def _moved(queue: JobQueue, entry: Entry, state: JobState) -> Changes:
-    """Return the changes that take a job from the open ones to those in a state. An unknown job counts as cancelled."""
-    freed = [(queue.name, key) for key in (*entry.open_keys, waiting_key(entry.job_id))]
+def _moved(queue: JobQueue, entries: Sequence[Entry], state: JobState) -> Changes:
+    """Return the changes that take jobs from the open ones to those in a state. An unknown job counts as cancelled."""
+    freed = [(queue.name, key) for entry in entries for key in (*entry.open_keys, waiting_key(entry.job_id))]
     if state is JobState.DONE:
         return Changes(freed=freed)
 
     tally = Tally.FAILED if state is JobState.FAILED else Tally.CANCELLED
-    return Changes(marks=[(queue.name, entry.key(tally))], freed=freed)
+    return Changes(marks=[(queue.name, entry.key(tally)) for entry in entries], freed=freed)
 
 
 def _end_of_stopping(queue: JobQueue, watch: Watch) -> Changes:
