@@ -18,7 +18,7 @@ from openmessaging.model.jobs.types import JobState
 from openmessaging.tasks.admin.bulk import Action
 from openmessaging.tasks.admin.selection import Selection, select
 from openmessaging.tasks.admin.statistics import ErrorGroups
-from openmessaging.tasks.admin.workflows import workflow_progress
+from openmessaging.tasks.admin.workflows import progress_by_id
 from openmessaging.tasks.catalog import Catalog, Rows, stands_for_workflow
 
 _QUIET_SECONDS = 1.0
@@ -130,10 +130,10 @@ def cancel(job_id: str | None, selection: Selection, yes: bool, source: Source, 
         return change_all(source, Action.CANCEL, selection, yes=yes, as_json=as_json)
 
     async def end(catalog: Catalog) -> _Change:
-        unfinished = await _unfinished_jobs(catalog, job_id, selection)
+        before = await progress_by_id(catalog, job_id, selection.queue, selection.group)
         with _saying_if_slow("still cancelling; a large workflow takes a while"):
             if await catalog.cancel(job_id, selection.queue, selection.group):
-                return _Change(jobs=unfinished)
+                return _Change(jobs=None if before is None else before.unfinished)
 
         return _Change("is done, failed or unknown; `oms job show` says which")
 
@@ -189,17 +189,6 @@ def run_now(job_id: str | None, selection: Selection, yes: bool, source: Source,
         return _Change("waits for an earlier step, or has just started; `oms job show` says which")
 
     return _report(job_id, Action.RUN_NOW, source.run(make_due), as_json)
-
-
-async def _unfinished_jobs(catalog: Catalog, job_id: str, selection: Selection) -> int | None:
-    """Count the unfinished jobs of the workflow with an id. Returns None if it is not the id of a workflow."""
-    store = await catalog.store()
-    queues = await catalog.queues(selection.queue, selection.group, job_id)
-    for queue, job in (await store.get(queues, job_id)).items():
-        if progress := await workflow_progress(catalog, queue, job):
-            return progress.unfinished
-
-    return None
 
 
 @contextmanager

@@ -15,6 +15,7 @@ from openmessaging.runtime.aio.producing.producer import Producer
 from openmessaging.server.http.clients import RequestAccessPoint
 from openmessaging.server.task_senders import TaskSenders
 from openmessaging.system.supervisor import supervise
+from openmessaging.tasks.admin.workflows import cancel_promptly
 from openmessaging.tasks.arguments import values
 from openmessaging.tasks.catalog import Catalog
 from openmessaging.tasks.client import JobClient
@@ -80,7 +81,7 @@ class Jobs:
     async def cancel_job(self, driver: Driver, job_id: str, queue: str, group: str | None) -> bool:
         """See `JobCalls.cancel_job`."""
         catalog = await self.catalog(driver)
-        return await catalog.cancel(job_id, await self._queue_with(catalog, job_id, queue, group), group)
+        return await cancel_promptly(catalog, job_id, await self._queue_with(catalog, job_id, queue, group), group)
 
     async def _queue_with(self, catalog: Catalog, job_id: str, queue: str, group: str | None) -> str:
         """Return the queue in which to look for a job. A client that does not know it names the default queue."""

@@ -19,6 +19,7 @@ from openmessaging.model.jobs.types import JobRow, JobState
 from openmessaging.runtime.clock import now_ms
 from openmessaging.tasks.admin.selection import PAGE, Selection, select
 from openmessaging.tasks.admin.waiting import task_of_a_member
+from openmessaging.tasks.admin.workflows import cancel_promptly
 from openmessaging.tasks.catalog import Catalog, QueuedRow, stands_for_workflow
 from openmessaging.tasks.store.interface import JobQueue
 
@@ -147,7 +148,10 @@ async def change_by_id(
 
     # Workflows come last, so that a member whose id was given too is not changed twice at once.
     for found_in, job_id in workflows:
-        await _tally(result, [_change(catalog, action, job_id, found_in, group, by_id=True)])
+        if action is Action.CANCEL:
+            await _tally(result, [cancel_promptly(catalog, job_id, found_in.name, group)])
+        else:
+            await _tally(result, [_change(catalog, action, job_id, found_in, group, by_id=True)])
     return result
 
 

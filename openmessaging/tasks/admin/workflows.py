@@ -1,13 +1,22 @@
-"""Shows a workflow as one thing: how far it has got, and its jobs."""
+"""Treats a workflow as one thing: shows how far it has got, lists its jobs, and cancels it for a server's client."""
 
 from __future__ import annotations
 
-from openmessaging.model.errors import OMSSecurityException, OMSUnsupportException
+import asyncio
+import logging
+
+from openmessaging.model.errors import OMSRuntimeException, OMSSecurityException, OMSUnsupportException
 from openmessaging.model.jobs.call import read_call_or_empty
 from openmessaging.model.jobs.types import LISTED_PROGRESS_BYTES, EncodedValue, JobRecord, JobRow, JobState
+from openmessaging.system.supervisor import detach
 from openmessaging.tasks.catalog import Catalog, Listing, QueuedRow, Rows, stands_for_workflow
 from openmessaging.tasks.store.interface import JobQueue
 from openmessaging.tasks.workflows.outcome import WorkflowProgress
+
+logger = logging.getLogger("openmessaging.app")
+
+_PATIENCE = 2.0
+"""Seconds after which a client is answered although its workflow's jobs are still being ended."""
 
 
 async def workflow_progress(catalog: Catalog, queue: JobQueue, job: JobRecord) -> WorkflowProgress | None:
@@ -23,6 +32,52 @@ async def workflow_progress(catalog: Catalog, queue: JobQueue, job: JobRecord) -
         return await control.progress(job)
     except (OMSSecurityException, OMSUnsupportException):  # The job itself can still be shown.
         return None
+
+
+async def progress_by_id(
+    catalog: Catalog, job_id: str, queue: str | None, group: str | None
+) -> WorkflowProgress | None:
+    """Return as `workflow_progress`, for a job that several groups may have. Raises as `Catalog.queues`."""
+    store = await catalog.store()
+    queues = await catalog.queues(queue, group, job_id)
+    for found_in, job in (await store.get(queues, job_id)).items():
+        if progress := await workflow_progress(catalog, found_in, job):
+            return progress
+
+    return None
+
+
+async def cancel_promptly(catalog: Catalog, job_id: str, queue: str | None, group: str | None) -> bool:
+    """Cancel as `Catalog.cancel` does, but return before a client or a proxy times out.
+
+    Once a large workflow's record says that it is cancelled, its jobs are ended in the background.
+    """
+    has_caller = True
+
+    async def cancel() -> bool | OMSRuntimeException:
+        try:
+            return await catalog.cancel(job_id, queue, group)
+        except OMSRuntimeException as failure:
+            if not has_caller:
+                logger.warning("the cancellation of %r is left to a worker: %s", job_id, failure)
+            return failure
+
+    cancelling = detach("job-cancellation", cancel())
+    try:
+        await asyncio.wait([cancelling], timeout=_PATIENCE)
+        while not cancelling.done():
+            progress = await progress_by_id(catalog, job_id, queue, group)
+            is_recorded = progress is not None and progress.cancelled > 0 and progress.unfinished == 0
+            if is_recorded and not cancelling.done():
+                return True
+            await asyncio.wait([cancelling], timeout=_PATIENCE)
+    finally:
+        has_caller = False
+
+    outcome = cancelling.result()
+    if isinstance(outcome, OMSRuntimeException):
+        raise outcome
+    return outcome
 
 
 async def workflow_members(

@@ -3,6 +3,7 @@
 import asyncio
 import json
 import sys
+import threading
 from types import SimpleNamespace
 
 import pytest
@@ -13,6 +14,7 @@ import openmessaging as oms
 from openmessaging.cli import job as job_commands
 from openmessaging.jobs import Debounce, current_job, group
 from openmessaging.tasks.catalog import Catalog
+from openmessaging.tasks.workflows.ending import Ending
 from tests.tasks.admin.test_app_scope import browser_of, invoke, oms_job
 from tests.waiting import PATIENCE, until_async
 
@@ -102,6 +104,25 @@ async def test_a_slow_cancellation_says_that_it_is_at_work(press, monkeypatch):
 
     assert "still cancelling" in result.stderr
     assert result.stdout == f"cancelled {handle.id} (301 jobs of the workflow)\n"
+
+
+async def test_http_answers_a_slow_cancellation_and_goes_on_with_it(press, monkeypatch):
+    monkeypatch.setattr("openmessaging.tasks.admin.workflows._PATIENCE", 0.01)
+    answered = threading.Event()
+    cancel_entries = Ending._cancel_entries
+
+    async def after_the_answer(*arguments):
+        await asyncio.to_thread(answered.wait, PATIENCE)
+        return await cancel_entries(*arguments)
+
+    monkeypatch.setattr(Ending, "_cancel_entries", after_the_answer)
+    async with press.app.sending(), browser_of(press.app) as browser:
+        handle = await press.book(3).aenqueue()
+        assert (await browser.post(f"jobs/{handle.id}/cancel")).status_code == 204
+        assert (await handle.amembers())[0].state == "waiting"
+
+        answered.set()
+        await until_async(handle.amembers, lambda jobs: {job.state for job in jobs} == {"cancelled"})
 
 
 async def test_a_filter_changes_only_the_jobs_that_match(press):

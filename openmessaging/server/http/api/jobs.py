@@ -23,7 +23,7 @@ from openmessaging.server.http.protocol.request import Request, Response, respon
 from openmessaging.server.http.protocol.router import Route, tagged
 from openmessaging.tasks import presence
 from openmessaging.tasks.admin.waiting import wait_reasons
-from openmessaging.tasks.admin.workflows import workflow_members, workflow_progress
+from openmessaging.tasks.admin.workflows import cancel_promptly, workflow_members, workflow_progress
 from openmessaging.tasks.catalog import Catalog, decode_any_job, stands_for_workflow
 from openmessaging.tasks.job import masked
 from openmessaging.tasks.store.interface import JobQueue
@@ -102,7 +102,8 @@ async def list_members(request: Request) -> JobMemberList:
 
 async def cancel(request: Request) -> None:
     """POST /v1/jobs/{jobId}/cancel"""
-    if not await (await catalog_of(request)).cancel(request.params["jobId"], request.query.queue, request.query.group):
+    catalog = await catalog_of(request)
+    if not await cancel_promptly(catalog, request.params["jobId"], request.query.queue, request.query.group):
         _, job = await _find(request)
         raise HttpError(
             409, Code.BAD_REQUEST, f"the job {job.id} is {job.state}", next_step="Cancel a job before it ends"
@@ -187,7 +188,8 @@ ROUTES: list[Route] = tagged(
         name="cancelJob", method="POST", path=f"{JOB}/cancel", handler=cancel, query=JobPlace, status=204,
         errors=(1404, 1405, 409),
         summary="Cancel a job that waits or runs",
-        description="The id of a chain or a group cancels all of its jobs.",
+        description="The id of a chain or a group cancels all of its jobs. If that takes more than a few seconds, the "
+        "answer comes first, and the remaining jobs follow.",
     ),
     Route(
         name="retryJob", method="POST", path=f"{JOB}/retry", handler=retry, query=JobPlace, status=204,
