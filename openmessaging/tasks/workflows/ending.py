@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
 from contextlib import suppress
 
 from msgspec.structs import replace
@@ -192,9 +192,8 @@ class Ending:
             return
 
         queues = self._access.queues_of(place)
-        subject = subject_of(stop_key(place.key))
         with suppress(OMSSecurityException):
-            if any([await self._access.total(queue, subject) for queue in queues]):
+            if await self._is_stopping(queues, place.key):
                 await self.finish_stopping(queues, Watch(place.key, Concern.STOPPED, call.part_of))
 
     async def finish_stopping(self, queues: Sequence[JobQueue], watch: Watch) -> bool:
@@ -202,20 +201,32 @@ class Ending:
         if not self._access.is_indexed and await self._access.count_open(queues, watch.workflow):
             return False  # Workers end each of its jobs when they get its message.
 
-        for queue in queues:
-            async for entries in self._access.open_entries(queue, watch.workflow):
-                statuses = await self._cancel_entries(queue, entries)
-                if WithdrawalStatus.DELIVERABLE in statuses:
-                    return False
+        async for queue, entries in self._entries_to_stop(queues, watch.workflow):
+            statuses = await self._cancel_entries(queue, entries)
+            if WithdrawalStatus.DELIVERABLE in statuses:
+                return False
 
-        for queue in queues:
-            async for entries in self._access.open_entries(queue, watch.workflow):
-                await self._end_pending(queue, entries)
+        async for queue, entries in self._entries_to_stop(queues, watch.workflow):
+            await self._end_pending(queue, entries)
 
         for queue in queues:
             if await self._access.total(queue, subject_of(stop_key(watch.workflow))):
                 await self._access.store_changes(queue, _end_of_stopping(queue, watch))
         return True
+
+    async def _entries_to_stop(
+        self, queues: Sequence[JobQueue], workflow: str
+    ) -> AsyncIterator[tuple[JobQueue, list[Entry]]]:
+        """Yield a stopped workflow's open jobs. Once another process has finished that, they are retried ones."""
+        for queue in queues:
+            async for entries in self._access.open_entries(queue, workflow):
+                if not await self._is_stopping(queues, workflow):
+                    return
+                yield queue, entries
+
+    async def _is_stopping(self, queues: Sequence[JobQueue], workflow: str) -> bool:
+        subject = subject_of(stop_key(workflow))
+        return any([await self._access.total(queue, subject) for queue in queues])
 
     async def _cancel_entries(self, queue: JobQueue, entries: Sequence[Entry]) -> list[WithdrawalStatus]:
         """Cancel open jobs without taking their next steps, since those are cancelled too."""

@@ -45,9 +45,11 @@ def uncertain_fields(job):
     if is_cancelled_early or is_stored_again:
         fields.append("due_at")
 
+    if is_cancelled_early and job.takes_result:  # It may show the result that it would have got.
+        fields.append("args")
     if job.workflow.is_damaged and not job.history:  # A purge takes the call of a step that waits for its turn.
         fields += ["enqueued_at", "args", "kwargs"] if job.state == "cancelled" else ["enqueued_at"]
-    return fields
+    return set(fields)
 
 
 def _expected_attempt(run):

@@ -73,7 +73,8 @@ function Message.job(queue, message, at)
 
   local was_noted_with_its_delay = row.held == 'step' and row.due
   if not was_noted_with_its_delay then row.due = message.due end
-  if is_new or (row.held == 'step' and not was_noted_with_its_delay) then row.enqueued = message.born end
+  local has_got_its_turn = row.held == 'step' and row.state ~= 'cancelled' and not was_noted_with_its_delay
+  if is_new or has_got_its_turn then row.enqueued = message.born end
 
   row.task, row.redrives, row.attempt = message.task, message.redrives, 0
   row.started, row.error, row.letter = nil, nil, nil
