@@ -256,6 +256,18 @@ async def test_a_group_does_not_wait_for_the_delay_of_a_cancelled_step(press):
         assert (await press.app.handle(second.id).ajob()).args == (2,)
 
 
+async def test_a_cancelled_step_whose_ttl_has_passed_does_not_fail(press):
+    async with press.app.sending():
+        stale = press.wrap.using(deliver_at=1.0, ttl=60).step(2)
+        handle = await group([press.page.step(1).then(stale)]).on_failure(press.alert).aenqueue()
+        _, second = await handle.amembers()
+        assert await press.app.handle(second.id).acancel()
+
+    async with press.app:
+        assert await state_of(handle) == "cancelled"
+        assert counts(await handle.aworkflow()) == (1, 0, 1, 0)
+
+
 async def test_a_cancelled_job_keeps_the_error_of_its_last_attempt(press):
     @press.app.task(name="flaky", retry=oms.Backoff(3600, maximum=3600))
     async def flaky():

@@ -91,12 +91,12 @@ def revoke(runner: Runner, job_id: str, index: GroupIndex) -> bool:
 def request_to_cancel(index: GroupIndex, job: IndexedJob, status: Status) -> Record:
     """Return the record that goes with a job's row in the cancellations."""
     # Without an attempt, the record is only a request to the worker of a running job. This one has lost its worker.
-    attempt = 0
+    attempt = redrives = 0
     if job.recorded and job.recorded.state is JobState.RUNNING and status.state is not JobState.RUNNING:
-        attempt = job.recorded.attempt
+        attempt, redrives = job.recorded.attempt, job.recorded.redrives
 
     keep = index.queues.require_states().config.get("retention_age") or 0.0
-    return new_record(job.id, Report(JobState.CANCELLED, keep, attempt, task=job.task))
+    return new_record(job.id, Report(JobState.CANCELLED, keep, attempt, redrives, task=job.task))
 
 
 def retry(runner: Runner, job_id: str, index: GroupIndex) -> bool:

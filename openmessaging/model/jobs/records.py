@@ -350,7 +350,7 @@ def add_history(job: JobRecord, records: Sequence[Message]) -> None:
             given_back = attempts.pop(key, None)
             if given_back is not None and report.interrupted:
                 interrupted.append((key, replace(given_back, ended_ms=stored_ms(record), error=INTERRUPTED)))
-        elif report.state is not JobState.RUNNING and key in attempts and not report.skipped:
+        elif key in attempts and _ends_a_run(report):
             attempts[key] = _ended(attempts[key], report, record)
 
     # An interrupted run comes before the one that has the same number.
@@ -360,6 +360,12 @@ def add_history(job: JobRecord, records: Sequence[Message]) -> None:
     for index, attempt in enumerate(over):
         if not attempt.ended_ms:
             job.attempts[index] = replace(attempt, error=LOST)
+
+
+def _ends_a_run(report: Report) -> bool:
+    """Return whether a record tells how an attempt has ended. A client's cancellation of a lost run does not."""
+    is_from_a_client = report.state is JobState.CANCELLED and report.offset is None and not report.enqueued_ms
+    return report.state is not JobState.RUNNING and not report.skipped and not is_from_a_client
 
 
 def _ended(attempt: AttemptRecord, report: Report, record: Message) -> AttemptRecord:

@@ -68,7 +68,8 @@ class Triage:
 
         # The job is too old to run.
         if policy.has_expired(job, now_ms()):
-            await self._finisher.finish(job, JobOutcome(JobState.FAILED, error=EXPIRED))
+            if not await self._finish_if_cancelled(job):
+                await self._finisher.finish(job, JobOutcome(JobState.FAILED, error=EXPIRED))
             return None
 
         # This worker does not know the task, but the workers of the next deploy may.

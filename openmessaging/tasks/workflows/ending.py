@@ -123,7 +123,10 @@ class Ending:
         ended = 0
         while ended < limit and (ids := await self._store.expired(queue, LIST_STEP)):
             jobs = await self._access.get_many([(queue, job_id) for job_id in ids])
-            statuses = await self.withdraw(jobs, JobState.FAILED)
+            cancelled = [job for job in jobs if job.record.state is JobState.CANCELLED]
+            expired = [job for job in jobs if job.record.state is not JobState.CANCELLED]
+            statuses = await self.withdraw(cancelled, JobState.CANCELLED)
+            statuses += await self.withdraw(expired, JobState.FAILED)
             if len(ids) < LIST_STEP or WithdrawalStatus.WITHDRAWN not in statuses:
                 return
 

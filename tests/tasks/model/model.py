@@ -79,6 +79,7 @@ class Job:
     is_held: bool = False
     """Whether it waits for a future time."""
     has_dead_letter: bool = False
+    has_had_turn: bool = False
     was_retried: bool = False
     is_purged: bool = False
 
@@ -359,6 +360,7 @@ class Model:
 
     def _begin(self, job, previous):
         job.is_active, job.is_purged = True, False  # A purge deletes messages, and the step had none yet.
+        job.has_had_turn = True
         for member in job.members or ():
             self._follow(member, None, End("done"))
         if job.is_group:

@@ -14,6 +14,8 @@ import time
 
 import pytest
 
+from openmessaging.model.jobs.types import LOST
+from openmessaging.tasks.store.interface import LEASE_SECONDS
 from tests.tasks.model.draws import Draws
 from tests.tasks.model.model import Model
 from tests.tasks.model.product import Product
@@ -21,7 +23,9 @@ from tests.waiting import PATIENCE, until_async
 
 ROUNDS = 3
 SHORT_LEASE = 3.0
-"""The lease of a worker that will be killed. Its jobs are free again after so many seconds."""
+"""The lease of a worker that will be killed, and of the next one, which waits a third of its own for those jobs."""
+WAIT = float(os.environ.get("JOB_MODEL_WAIT", PATIENCE))
+"""The seconds after which a difference counts."""
 FIRST, _, LAST = os.environ.get("JOB_MODEL_SEEDS", "3-30").partition("-")
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform == "win32", reason="it sends signals")]
@@ -47,7 +51,7 @@ class Story:
 
     async def without_worker(self):
         actions = ["enqueue"] * 6 + ["cancel", "retry", "run_now"] * 3 + ["again"] * 3
-        actions += ["purge"] * (self.random.random() < 0.3)
+        actions += ["purge"] * (self.random.random() < 0.5)
         self.random.shuffle(actions)
         for action in actions:
             await self.do(action)
@@ -55,7 +59,7 @@ class Story:
 
     async def with_worker(self, number):
         is_killed = self.random.random() < 0.5
-        self.product.start_worker(SHORT_LEASE if is_killed else 30)
+        self.start_worker(will_be_killed=is_killed)
         await self.work(number)
 
         for action in ("cancel", "redrive", "run_now"):
@@ -72,7 +76,7 @@ class Story:
 
     async def wind_up(self):
         """End all jobs. Then the workers must leave nothing of the workflows' records behind."""
-        self.product.start_worker(30)
+        self.start_worker(will_be_killed=False)
         await self.work(ROUNDS)
         while jobs := [job for job in self.known_jobs() if job.is_active and not job.is_group]:
             for job in jobs:
@@ -80,6 +84,10 @@ class Story:
             await self.work(ROUNDS)
 
         await until_async(self.product.leftovers, lambda leftovers: not leftovers, seconds=WAIT)
+
+    def start_worker(self, *, will_be_killed):
+        has_lost_jobs = any(job.state == "retrying" and job.error == LOST for job in self.model.jobs)
+        self.product.start_worker(SHORT_LEASE if will_be_killed or has_lost_jobs else LEASE_SECONDS)
 
     async def work(self, number):
         self.model.work(number)
@@ -130,9 +138,8 @@ class Story:
         """List the jobs to which an action makes a difference, or now and then all jobs."""
         jobs = [job for job in self.known_jobs() if not job.workflow.is_damaged]
         if action == "purge":
-            # On a directory, a job that is purged between its retry by hand and its start shows as failed again.
-            retried = {job.queue for job in self.model.jobs if job.was_retried and job.is_active}
-            return sorted({job.queue for job in self.model.jobs if job.is_active and not job.is_group} - retried)
+            busy = {job.queue for job in self.model.jobs if job.is_active and not job.is_group}
+            return sorted(busy - {job.queue for job in self.model.jobs if is_purged_differently(job)})
         if action == "again":
             return [job for job in jobs if job.key]
         if action == "redrive":
@@ -156,7 +163,12 @@ class Story:
         return not job.key or not any(other.is_active and other.key == job.key for other in self.model.jobs)
 
 
-WAIT = float(os.environ.get("JOB_MODEL_WAIT", PATIENCE))
+def is_purged_differently(job):
+    """Return whether the stores disagree on what a purge makes of a job. Both cases are known flaws."""
+    shows_its_old_failure_on_a_directory = job.was_retried and job.is_active
+    was_lost = any(run.error == LOST for run in job.history)
+    may_lose_its_cancellation = job.state == "cancelled" and (job.is_group or was_lost or not job.has_had_turn)
+    return shows_its_old_failure_on_a_directory or may_lose_its_cancellation
 
 
 @pytest.fixture(

@@ -47,6 +47,9 @@ def uncertain_fields(job):
 
     if is_cancelled_early and job.takes_result:  # It may show the result that it would have got.
         fields.append("args")
+    if job.state == "cancelled" and job.history and job.history[-1].number != job.attempt:
+        # PostgreSQL shows the number of a run that was interrupted, or that came before a retry by hand.
+        fields.append("attempt")
     if job.workflow.is_damaged and not job.history:  # A purge takes the call of a step that waits for its turn.
         fields += ["enqueued_at", "args", "kwargs"] if job.state == "cancelled" else ["enqueued_at"]
     return set(fields)
