@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
+from openmessaging.model.batch import size_of
 from openmessaging.model.message import Message
 from openmessaging.model.spi import Capability
 
@@ -33,6 +34,22 @@ async def send_each(producer: Producer, unsent: list[Message]) -> None:
     unsent[:] = [each for each, _ in failed]
     if failed:
         raise failed[0][1]
+
+
+def split_by_size(messages: list[Message], max_bytes: int) -> list[list[Message]]:
+    """Split messages into as few lists of up to `max_bytes` as their order allows. There is always one."""
+    parts: list[list[Message]] = [[]]
+    used = 0
+    for message in messages:
+        size = size_of(message.record)
+        if parts[-1] and used + size > max_bytes:
+            parts.append([])
+            used = 0
+
+        parts[-1].append(message)
+        used += size
+
+    return parts
 
 
 async def send_in_order(producer: Producer, capabilities: frozenset[Capability], messages: list[Message]) -> None:

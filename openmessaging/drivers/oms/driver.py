@@ -55,6 +55,7 @@ class OmsDriver(DriverDefaults):
         self._loop = asyncio.get_running_loop()
         self.capabilities = frozenset(Capability(each) for each in welcome.capabilities if each in set(Capability))
         self.max_body_bytes = welcome.max_body_bytes
+        self.max_send_bytes = channel.link.max_send_bytes
         self.submit = channel.submit
         self.soon = channel.soon
         self.begin_direct = partial(DirectSession.begin, channel, self._loop)

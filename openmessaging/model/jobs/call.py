@@ -30,10 +30,10 @@ DEFAULT_QUEUE = "tasks"
 DEBOUNCED_VERSION = 2
 """The format of a debounced call, which earlier workers would run with its oldest arguments. Most have format 1."""
 
-OUTCOMES_VERSION = 3
-"""The format of the calls in a workflow with an `OutcomesStep`, which earlier workers cannot read."""
+WORKFLOWS_VERSION = 3
+"""The format of a call with packed steps, or in a workflow with an `OutcomesStep`. Earlier workers cannot read it."""
 
-NEWEST_VERSION = OUTCOMES_VERSION
+NEWEST_VERSION = WORKFLOWS_VERSION
 
 MAX_AFTER = 20
 """A pending group names only this many of its members, so that its note stays small."""
@@ -138,6 +138,8 @@ class TaskCall(msgspec.Struct, frozen=True, omit_defaults=True):
     """None for a lone job, and in a workflow that a release before 0.6.0 has begun."""
     is_handler: bool = False
     """Whether the job is a failure handler. Like any step, it is sent again after a crash, so its start is checked."""
+    packed_then: bytes = b""
+    """In place of a long `then`, its compressed JSON. Whoever needs the steps calls `packing.with_steps`."""
 
 
 class TaskStep(msgspec.Struct, frozen=True, omit_defaults=True, tag="run", tag_field="step"):

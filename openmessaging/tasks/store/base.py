@@ -20,6 +20,7 @@ from openmessaging.model.jobs.call import (
     read_debounced_call,
 )
 from openmessaging.model.jobs.operations import JobConditions
+from openmessaging.model.jobs.packing import write_call
 from openmessaging.model.jobs.records import CANCELLATIONS, NOTES, STATES, Report, new_record, subject_of, waiting_key
 from openmessaging.model.jobs.types import (
     ENDED,
@@ -38,6 +39,7 @@ from openmessaging.model.spi import Capability, Driver, SubscriptionSpec
 from openmessaging.runtime.listener import Reject
 from openmessaging.tasks.store.changes import Changes, EndedJob, NewJob, Withdrawal
 from openmessaging.tasks.store.copies import requeued_copy
+from openmessaging.tasks.store.groups import write_entry
 from openmessaging.tasks.store.interface import LEASE_SECONDS, JobQueue, JobSubscription
 from openmessaging.tasks.store.queues import (
     create_queues,
@@ -160,7 +162,7 @@ class QueueJobStore(ABC):
             key = waiting_key(pending.id)
             messages.append(self._note(queue.sibling(pending.queue), key, _encode(pending.call), pending.task))
         for entry in changes.group_entries:
-            body = _encode(entry.value)
+            body = write_entry(entry.value)
             messages.append(self._note(queue.sibling(entry.queue), entry.key, body))
 
         for job in changes.jobs:
@@ -271,7 +273,7 @@ def job_message(job: NewJob) -> Message:
     if job.only_for is not None:
         properties |= only_for(job.queue, job.only_for)
 
-    message = Message(Record(_encode(job.call), None, properties), job.queue)
+    message = Message(Record(write_call(job.call), None, properties), job.queue)
     if job.delay_ms is not None:
         message.set_header("delayTime", job.delay_ms)
     if job.priority is not None:

@@ -44,11 +44,12 @@ from openmessaging.model.jobs.types import (
     LimitUsage,
     WithdrawalStatus,
 )
+from openmessaging.model.limits import MAX_ENTRY_BYTES
 from openmessaging.model.message import Message, partition_of_key
 from openmessaging.model.spi import Driver
 from openmessaging.runtime.direct import call_direct, send_direct
 from openmessaging.runtime.positions import messages_of
-from openmessaging.runtime.sending import send_in_order
+from openmessaging.runtime.sending import send_in_order, split_by_size
 from openmessaging.system.batching import Batcher
 from openmessaging.tasks.store.base import (
     QueueJobStore,
@@ -76,6 +77,8 @@ _PAUSE = 1.0
 _REMEMBERED_GROUPS = 256
 _WITHDRAWAL_BYTES = 1 << 20
 """A call takes no further withdrawal once the batches of the others are this large, so that it fits a frame."""
+_FILL = 0.9
+"""The share of the largest send that an enqueue fills. The rest is left for headers, and for what interceptors add."""
 
 
 def open_store(access_point: AccessPoint, driver: Driver, producer: Producer) -> JobStore:
@@ -126,6 +129,7 @@ class BrokerJobStore(QueueJobStore):
         super().__init__(access_point, driver, producer)
         self._broker = cast(JobOperations, driver)
         self._emulate_until = 0.0
+        self._max_part_bytes = int(_FILL * min(getattr(driver, "max_send_bytes", MAX_ENTRY_BYTES), MAX_ENTRY_BYTES))
 
         self._heartbeats = cache(partial(self._batcher, self._broker.heartbeat_jobs))
         self._checkpoints = cache(partial(self._batcher, self._broker.heartbeat_jobs))
@@ -144,7 +148,7 @@ class BrokerJobStore(QueueJobStore):
     async def enqueue(self, queue: JobQueue, changes: Changes, conditions: JobConditions) -> str | None:
         """See `JobStore.enqueue`. Without conditions this is a send, since the broker indexes whatever is sent."""
         if not conditions.unique_key and not conditions.ids:
-            await send_in_order(self._producer, self._driver.capabilities, await self._checked_messages(queue, changes))
+            await self._send_parts(self._parts_of(changes, await self._checked_messages(queue, changes)))
             return None
 
         for name in conditions.queues:
@@ -153,7 +157,7 @@ class BrokerJobStore(QueueJobStore):
             lock = unique_lock_key(conditions.unique_key, changes.jobs[0].id or "")
             changes = replace(changes, locks=[(queue.name, lock)])
 
-        messages = await self._checked_messages(queue, changes)
+        messages, *later_parts = self._parts_of(changes, await self._checked_messages(queue, changes))
         # Interceptors would see a duplicate as a failed send, so they are spared it where possible.
         may_be_duplicate = drops_duplicate(changes, conditions) and self._producer._interceptors
         if may_be_duplicate and (
@@ -166,13 +170,28 @@ class BrokerJobStore(QueueJobStore):
             holder = await self._broker.enqueue_jobs(queue.name, queue.group_name, packed.batches, conditions)
             if holder is not None and may_be_duplicate:
                 packed.refuse(error(Code.DESTINATION_ALREADY_EXISTS, f"the job {holder} has the same unique key"))
+
+        if holder is None:
+            await self._send_parts(later_parts)
         return holder
+
+    def _parts_of(self, changes: Changes, messages: list[Message]) -> list[list[Message]]:
+        """Return the lists in which to send changes. Only a workflow that is too large for one send has several."""
+        if not changes.marks:
+            return [messages]
+        return split_by_size(messages, self._max_part_bytes)
+
+    async def _send_parts(self, parts: list[list[Message]]) -> None:
+        for part in parts:
+            await send_in_order(self._producer, self._driver.capabilities, part)
 
     def enqueue_directly(self, queue: JobQueue, changes: Changes) -> bool:
         """See `JobStore.enqueue_directly`."""
         if self._unchecked_queues(queue, changes):
             return False
-        return send_direct(self._producer, self._messages(queue, changes))
+
+        messages, *later_parts = self._parts_of(changes, self._messages(queue, changes))
+        return not later_parts and send_direct(self._producer, messages)
 
     # ---- working -----------------------------------------------------------------------------------------------------
 

@@ -7,16 +7,39 @@ message's acknowledgement, so no kill can lose or repeat it.
 
 from __future__ import annotations
 
+import zlib
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 
 import msgspec
 
+from openmessaging.model.jobs.packing import is_worth_packing, unpack
 from openmessaging.model.jobs.records import subject_of
 from openmessaging.model.jobs.types import JobState
 from openmessaging.tasks.store.changes import CompletedGroup, GroupPlan, StepOutcome
 
 _REMEMBERED = 256
 """Groups whose size and completing entry stay in memory, so that a member costs the same in a group of any size."""
+
+
+class _PackedPlan(msgspec.Struct, frozen=True):
+    """The compressed JSON of a long plan. Workers before 0.6.0 cannot read it, and so leave it to newer ones."""
+
+    packed: bytes = b""
+
+
+def write_entry(value: GroupPlan | StepOutcome) -> bytes:
+    """Encode the plan of a group, or the outcome of a member."""
+    body = msgspec.json.encode(value)
+    has_record = isinstance(value, GroupPlan) and value.call.workflow is not None
+    if has_record and is_worth_packing(body):
+        return msgspec.json.encode(_PackedPlan(zlib.compress(body)))
+
+    return body
+
+
+def _read_plan(body: bytes) -> GroupPlan:
+    packed = msgspec.json.decode(body, type=_PackedPlan).packed
+    return msgspec.json.decode(unpack(packed) if packed else body, type=GroupPlan)
 
 
 class GroupReader:
@@ -57,7 +80,7 @@ class GroupReader:
         body = await self._read(key, entries[key]) if key in entries else None
         if body is None:
             return None
-        return msgspec.json.decode(body, type=GroupPlan)
+        return _read_plan(body)
 
     async def _outcomes(self, entries: Mapping[str, int]) -> list[StepOutcome]:
         """Return how each member has ended, in their order. One that was retried after its failure counts as done."""

@@ -25,6 +25,7 @@ from openmessaging.model.jobs.call import (
     redrives_of,
     task_name_of,
 )
+from openmessaging.model.jobs.packing import with_steps, write_call
 from openmessaging.model.jobs.types import JobClaim, JobHeartbeat
 from openmessaging.model.spi import Backoff
 from openmessaging.runtime.aio.consuming.message import ReceivedMessage
@@ -114,8 +115,8 @@ class ClaimedJob(msgspec.Struct):
             self.message.properties.pop(name, None)
         self.message.properties.update(call.properties)
 
-        self.call = call
-        self.body = msgspec.json.encode(call)
+        self.call = with_steps(call)
+        self.body = write_call(call)
         self.message.data = self.body
         if self.definition is not None:
             self.retry = call.retry or self.definition.options.retry
@@ -228,7 +229,7 @@ def _read_call(task: str, body: bytes) -> TaskCall:
     if b'"version"' in body and (version := _read_version(body).version) > NEWEST_VERSION and task != JOIN:
         return TaskCall(version=version)
 
-    call = read_call(body or b"{}")
+    call = with_steps(read_call(body or b"{}"))
     if call.retry is not None:
         retry_of(call.retry, "retry")
     if task == JOIN and not call.notes:

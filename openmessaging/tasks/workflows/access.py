@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import suppress
 from typing import NamedTuple
 
 from openmessaging.model.errors import OMSDestinationException
 from openmessaging.model.jobs.call import GROUP, TaskCall, WorkflowPlace, read_call_or_empty
 from openmessaging.model.jobs.operations import LARGEST_PAGE, JobConditions
+from openmessaging.model.jobs.packing import with_steps
 from openmessaging.model.jobs.types import JobRecord, JobState
 from openmessaging.runtime.clock import now_ms
 from openmessaging.tasks.definition import TaskRegistry
@@ -34,7 +36,10 @@ class FoundJob(NamedTuple):
     @classmethod
     def of(cls, queue: JobQueue, record: JobRecord) -> FoundJob:
         """Decode the call of a record."""
-        return cls(queue, record, read_call_or_empty(record.call))
+        call = read_call_or_empty(record.call)
+        with suppress(ValueError, RecursionError):  # The worker that gets such a job says what is wrong with it.
+            call = with_steps(call)
+        return cls(queue, record, call)
 
     @property
     def is_pending(self) -> bool:

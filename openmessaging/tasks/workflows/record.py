@@ -17,7 +17,7 @@ from typing import NamedTuple, TypeGuard, TypeVar
 from msgspec.structs import replace
 
 from openmessaging.model.jobs.call import (
-    OUTCOMES_VERSION,
+    WORKFLOWS_VERSION,
     GroupStep,
     OutcomesStep,
     Steps,
@@ -223,7 +223,7 @@ class _Numbering:
 
         call = replace(step.call, notes=notes, part_of=self._last_id, workflow=place)
         if self._has_outcomes:
-            call = replace(call, version=OUTCOMES_VERSION)
+            call = replace(call, version=WORKFLOWS_VERSION)
         return replace(step, id=job_id, call=call)
 
 

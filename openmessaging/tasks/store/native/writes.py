@@ -17,6 +17,7 @@ from openmessaging.runtime.packer import checked_record, process_name
 from openmessaging.runtime.result import SentOrigin
 from openmessaging.tasks.store.base import job_message, report_of_end
 from openmessaging.tasks.store.changes import Changes
+from openmessaging.tasks.store.groups import write_entry
 from openmessaging.tasks.store.interface import JobQueue
 
 _OVERHEAD = 1024
@@ -55,7 +56,7 @@ def writes_of(queue: JobQueue, changes: Changes, conditions: JobConditions) -> D
     for pending in changes.pending:
         writes.notes.append(NoteWrite(pending.queue, waiting_key(pending.id), _encode(pending.call), pending.task))
     for entry in changes.group_entries:
-        writes.notes.append(NoteWrite(entry.queue, entry.key, _encode(entry.value)))
+        writes.notes.append(NoteWrite(entry.queue, entry.key, write_entry(entry.value)))
 
     for ended in changes.ended:
         writes.records.append(RecordWrite(ended.queue, ended.id, *report_of_end(ended)))

@@ -1,0 +1,88 @@
+"""A workflow's record makes each of its jobs larger, which must not lower the number of members that it can have."""
+
+import asyncio
+import zlib
+
+import msgspec
+import pytest
+
+import openmessaging as oms
+from openmessaging.endpoint.native.settings import Limits
+from openmessaging.jobs import group
+from openmessaging.model.jobs.call import TaskCall
+from openmessaging.model.jobs.packing import MAX_UNPACKED_BYTES, with_steps
+from tests.servers import memory, serving
+from tests.tasks.test_workflows import Press, counted, counts, state_of
+from tests.waiting import PATIENCE
+
+MORE_THAN_FIT_A_MESSAGE = 12_000
+ENOUGH_TO_BE_PACKED = 10
+
+
+@pytest.fixture
+def press(new_app, monkeypatch):
+    monkeypatch.setattr("openmessaging.model.jobs.packing.PACK_FROM_BYTES", 1_000)
+    return Press(new_app(grace=1), new_app.queue)
+
+
+def first_step(press, kind):
+    return press.pages(2) if kind == "group" else press.page.step(0)
+
+
+@pytest.mark.parametrize("after", ["job", "group"])
+async def test_a_later_group_may_be_larger_than_a_message(tmp_path, after):
+    press = Press(oms.App(str(tmp_path)))
+    async with press.app.sending():
+        handle = await first_step(press, after).then(press.pages(MORE_THAN_FIT_A_MESSAGE)).aenqueue()
+
+        assert (await handle.aworkflow()).unfinished > MORE_THAN_FIT_A_MESSAGE
+
+
+@pytest.mark.parametrize("after", ["job", "group"])
+async def test_packed_steps_run_after_a_repair(press, after):
+    press.broken.add(0)
+    async with press.app:
+        handle = await first_step(press, after).then(press.pages(ENOUGH_TO_BE_PACKED)).aenqueue()
+        assert await state_of(handle) == "failed"
+        await counted(handle, after == "group", ENOUGH_TO_BE_PACKED + 1, 0, 0)
+
+        press.broken.clear()
+        await handle.aretry()
+
+        assert await handle.aresult(PATIENCE) == list(range(ENOUGH_TO_BE_PACKED))
+
+
+async def test_cancelling_a_job_ends_its_packed_steps(press):
+    async with press.app.sending():
+        handle = await press.page.step(0).then(press.pages(ENOUGH_TO_BE_PACKED)).aenqueue()
+        (first,) = await handle.amembers(limit=1)
+
+        assert await press.app.handle(first.id).acancel()
+
+        assert counts(await handle.aworkflow()) == (0, 0, ENOUGH_TO_BE_PACKED + 1, 0)
+
+
+@pytest.mark.parametrize("job_id", [None, "first-page"])
+async def test_a_group_may_be_larger_than_one_send(job_id):
+    with serving(memory(), {}, Limits(max_frame_bytes=100_000)) as server:
+        press = Press(oms.App(server.url))
+        first = press.page.using(job_id=job_id).step(0)
+        handle = await asyncio.to_thread(group([first, *map(press.page.step, range(1, 250))]).enqueue)
+
+        async with press.app:
+            assert await handle.aresult(PATIENCE) == list(range(250))
+
+
+@pytest.mark.parametrize(
+    ("packed", "reason"),
+    [
+        (b"no zlib", "damaged"),
+        (zlib.compress(b"[]")[:-3], "cut short"),
+        (zlib.compress(b"[" + b" " * MAX_UNPACKED_BYTES + b"]"), "longer than"),
+        (zlib.compress(msgspec.json.encode([1])), "Expected `object`"),
+    ],
+    ids=["damaged", "cut", "bomb", "no steps"],
+)
+def test_unreadable_packed_steps_are_refused(packed, reason):
+    with pytest.raises(ValueError, match=reason):
+        with_steps(TaskCall(packed_then=packed))
