@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from itertools import islice
 from typing import Any
 
@@ -13,6 +14,7 @@ from openmessaging.broker import holes
 from openmessaging.broker.engine import Engine
 from openmessaging.broker.entry import DeleteGroup, DeleteQueue, Entry, Retry, Seek, Throttle, Trim
 from openmessaging.broker.group import Cursor, Group
+from openmessaging.broker.jobs import purging
 from openmessaging.broker.jobs.queues import purge_tables
 from openmessaging.broker.maintenance.gil_yield import GilYield
 from openmessaging.broker.maintenance.statistics import QueueTotals, totals
@@ -32,6 +34,8 @@ _READ_POSITION = re.compile(r"read:([0-9]{1,9}):([0-9]{1,18}):(.+)")
 """The partition, offset and history of a reader of pages."""
 _PAGE = 250
 """Delayed messages and schedules are listed in pages of this size, so that other clients can run in between."""
+
+_Decide = Callable[[Engine, int], Entry]
 
 
 class Admin(RouteAdmin):
@@ -108,15 +112,17 @@ class Admin(RouteAdmin):
             trims.extend(purge_tables(engine, name))
             return Entry(now_ms, trims)
 
-        self._change_ending_leases(decide)
+        self._change_ending_leases(decide, partial(purging.purge, self.runner, name))
         self._after_purge(trims)
         return sum(trim.start - starts[trim.partition_id] for trim in trims if trim.partition_id in starts)
 
-    def _change_ending_leases(self, decide: Callable[[Engine, int], Entry]) -> None:
+    def _change_ending_leases(self, decide: _Decide, change: Callable[[_Decide], None] | None = None) -> None:
         """Apply a purge, a seek or a deletion. If it would end many leases, they are first ended in batches.
 
         Their messages stay invisible until the deadline, so a crash in between loses none and counts no attempt.
+        Each step is applied with `change`, by default the runner's.
         """
+        change = change or self.runner.change
         is_done = False
 
         def decide_step(engine: Engine, now_ms: int) -> Entry:
@@ -131,7 +137,7 @@ class Admin(RouteAdmin):
             return Entry(now_ms, [Retry(lease.id, None, lease.deadline_ms, counted=False) for lease in batch])
 
         while not is_done:
-            self.runner.change(decide_step)
+            change(decide_step)
 
     def _after_purge(self, trims: list[Trim]) -> None:
         for trim in trims:

@@ -340,6 +340,82 @@ async def test_a_purge_spares_a_workflow_whose_jobs_there_are_done(press, monkey
         assert await state_of(handle, 0) == "waiting"
 
 
+async def test_a_workflow_that_has_failed_before_a_purge_is_counted_and_repaired(press):
+    press.broken = {1}
+    async with press.app:
+        handle = await group([press.pages(3), press.page.step(3)]).then(press.report).aenqueue()
+        assert await state_of(handle) == "failed"
+        for queue in (press.queue, press.mails, press.queue):
+            await press.purge(queue)
+        assert counts(await handle.aworkflow()) == (3, 2, 0, 0)
+
+        press.broken.clear()
+        assert await handle.aretry() == 1
+        assert await handle.aresult(PATIENCE) == "sent"
+        assert press.reports == [[[0, 1, 2], 3]]
+
+
+async def test_a_purge_succeeds_if_the_records_are_too_large_to_keep(tmp_path, monkeypatch, caplog):
+    monkeypatch.setattr("openmessaging.broker.jobs.purging._MAX_BYTES", 100)
+    press = Press(oms.App(tmp_path))
+    async with press.app.sending():
+        await (await press.pages(3).aenqueue()).acancel()
+        waiting = await press.page.aenqueue(1)
+        await press.purge(press.queue)
+
+        assert await state_of(waiting, 0) == "unknown"
+        assert "too large to keep" in caplog.text
+
+
+async def test_a_purge_takes_the_entries_of_a_group_that_is_being_repaired(press):
+    press.broken = {1}
+    async with press.app:
+        handle = await press.pages(2).aenqueue()
+        assert await state_of(handle) == "failed"
+
+    async with press.app.sending():
+        assert await handle.aretry() == 1
+        await press.purge(press.queue)
+
+        assert await press.notes(f"group:{handle.id}") == []
+        assert await press.notes(f"workflow:{handle.id}.repairs") == []
+
+
+async def test_a_purge_leaves_the_record_of_a_cancelled_workflow_but_a_deletion_does_not(press):
+    async with press.app.sending():
+        handle = await press.pages(3).aenqueue()
+        await handle.acancel()
+        await press.upkeep()
+        await press.purge(press.queue)
+        assert counts(await handle.aworkflow()) == (0, 0, 3, 0)
+
+        await press.app._jobs.run_connected(lambda at: at.access_point.resource_manager().delete_queue(press.queue))
+        await press.page.aenqueue(1)
+        assert await press.notes(WATCHED) == []
+
+
+async def test_purged_jobs_count_as_cancelled_once_their_workflow_is(press):
+    async with press.app.sending():
+        members = [press.report.step([]), press.report.step([]), press.page.step(1)]
+        handle = await group(members).then(press.summarize).aenqueue()
+        await press.purge(press.mails)
+        await handle.acancel()
+        await press.upkeep()
+        await press.upkeep()
+
+        assert counts(await handle.aworkflow()) == (0, 0, 4, 0)
+
+
+async def test_a_member_shows_no_progress_once_its_workflow_is_purged(press):
+    async with press.app:
+        handle = await group([press.page.step(1), press.page.using(delay=3600).step(2)]).aenqueue()
+        await counted(handle, 1, 0, 0, 1)
+        (done,) = await handle.amembers("done")
+        await press.purge(press.queue)
+
+        assert await press.app.handle(done.id).aworkflow() is None
+
+
 async def test_a_step_that_starts_after_a_purge_of_its_queue_keeps_its_workflow_alive(press, monkeypatch):
     monkeypatch.setattr("openmessaging.tasks.workflows.review._YOUNG_MS", 0)
     press.held[1] = asyncio.Event()

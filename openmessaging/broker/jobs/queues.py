@@ -173,14 +173,18 @@ class JobQueues:
             note = Record(body, key, {TASK: task} if task else None)
             _add(draft, partition_for(self.notes, subject_of(key)), [note])
 
+    def put_notes(self, draft: Draft, notes: list[Record]) -> None:
+        """Add notes to an entry, in their order."""
+        if self.notes:
+            _add_in_batches(draft, self.notes, notes, subject_of)
+
     def delete_note(self, draft: Draft, key: str) -> None:
         """Add the deletion of a note to an entry."""
         self.delete_notes(draft, [key])
 
     def delete_notes(self, draft: Draft, keys: Iterable[str]) -> None:
         """Add the deletions of notes to an entry."""
-        if self.notes:
-            _add_in_batches(draft, self.notes, [Record(b"", key) for key in keys], subject_of)
+        self.put_notes(draft, [Record(b"", key) for key in keys])
 
 
 def partition_for(queue: Queue, key: str) -> Partition:

@@ -71,9 +71,13 @@ class JobControl:
         return await self.access.store.run_now(self._queue, job_id)
 
     async def progress(self, record: JobRecord) -> WorkflowProgress | None:
-        """Return the progress of a job's workflow, or None if the job is not part of one that has a record."""
+        """Return the progress of a job's workflow, or None if it is not part of one that has a record and is known."""
         call = FoundJob.of(self._queue, record).call
         if call.workflow is None:
+            return None
+
+        # If a purge has taken the workflow's last job, the record would count that job and others as done.
+        if not call.workflow.is_last and not await self.access.find(self.access.queues_of(call.workflow), call.part_of):
             return None
 
         return await progress_of(self.access, call.part_of, call.workflow)

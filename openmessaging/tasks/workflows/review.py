@@ -44,6 +44,9 @@ class Review:
         if await self._access.count_open(queues, watch.workflow):
             await self._review_open(queues, watch)
         elif watch.concern is Concern.STEPS:
+            # The queue's last job would have deleted this note, unless a purge has taken that job.
+            if last is not None and last.call.workflow is not None and last.record.state is JobState.CANCELLED:
+                await self._list_purged_jobs(queue, watch.last_id, last.call.workflow)
             await self._access.store_changes(queue, Changes(freed=[(queue.name, watch.key)]))
         elif last is None and not await self._has_failed_job(queues, watch):
             await self._forget(queue, watch)
@@ -137,15 +140,15 @@ class Review:
 
     async def _cancel_stranded(self, workflow_id: str, place: WorkflowPlace) -> None:
         await self._ending.stop_workflow(workflow_id, place)
-        await self._list_purged_jobs(workflow_id, place)
 
-    async def _list_purged_jobs(self, workflow_id: str, place: WorkflowPlace) -> None:
+        for queue in self._access.queues_of(place):
+            if await self._access.count_open([queue], place.key):
+                await self._list_purged_jobs(queue, workflow_id, place)
+                return
+
+    async def _list_purged_jobs(self, home: JobQueue, workflow_id: str, place: WorkflowPlace) -> None:
         """List the jobs that are gone as cancelled. A purge has taken their notes too, so they would count as done."""
         queues = self._access.queues_of(place)
-        survivor = next(iter([queue for queue in queues if await self._access.count_open([queue], place.key)]), None)
-        if survivor is None:
-            return
-
         numbers = set(range(place.size))
         calls = 0
         async for job in self._access.numbered_jobs(place, 0, place.size - 1, workflow_id):
@@ -163,8 +166,8 @@ class Review:
         missing = sorted(numbers)[: max(place.calls - calls - listed, 0)]
         for start in range(0, len(missing), LARGEST_PAGE):
             entries = [Entry(place.key, number, "", is_group=False) for number in missing[start : start + LARGEST_PAGE]]
-            marks = [(survivor.name, entry.key(Tally.CANCELLED)) for entry in entries]
-            await self._access.store_changes(survivor, Changes(marks=marks))
+            keys = [Watch(place.key, Concern.NOTES, workflow_id).key, *(each.key(Tally.CANCELLED) for each in entries)]
+            await self._access.store_changes(home, Changes(marks=[(home.name, key) for key in keys]))
 
     # ---- forgetting --------------------------------------------------------------------------------------------------
 

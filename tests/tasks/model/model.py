@@ -229,11 +229,8 @@ class Model:
 
     def purge(self, queue):
         for job in self.jobs:
-            if job.queue != queue or job.state == "done":
-                continue
-
-            job.workflow.is_damaged = True
-            if job.is_unfinished:
+            if job.queue == queue and job.is_unfinished:
+                job.workflow.is_damaged = True
                 job.is_purged, job.is_active = True, False
 
     # ---- what happens then -------------------------------------------------------------------------------------------

@@ -183,7 +183,7 @@ class Product:
         return await asyncio.gather(*(self.app.handle(job.id).ajob() for job in jobs))
 
     async def _differences_of_workflows(self, model):
-        # A purge deletes the queue's part of a record, so that the counts of such a workflow are not reliable.
+        # A purged job counts as done until its workflow is cancelled.
         workflows = [chain for chain in self._keys if not chain.is_damaged]
         found = await asyncio.gather(*map(self._differences_of_workflow, workflows))
         return [difference for each in found for difference in each]

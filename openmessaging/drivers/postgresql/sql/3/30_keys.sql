@@ -121,6 +121,11 @@ BEGIN
     PERFORM drop_queue(_name);
     PERFORM forget_limits(id) FROM unnest(_group_ids) id;
     DELETE FROM key_cursors WHERE queue_id = _queue.id;
+
+    -- A purge keeps these for workflows that have ended.
+    DELETE FROM job_group_entries WHERE queue = _name;
+    DELETE FROM job_marks WHERE queue = _name AND number >= 0;
+    DELETE FROM job_mark_counts WHERE queue = _name;
 END $$;
 
 -- ---- the rows that version 2 made of notes --------------------------------------------------------------------------

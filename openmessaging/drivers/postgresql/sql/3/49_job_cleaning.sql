@@ -1,5 +1,10 @@
 -- Deletes what purged queues and ended jobs have left in the tables of this version.
 
+-- Returns whether the marks of a subject are about jobs that have ended. Workers delete them with their workflow.
+CREATE FUNCTION outlasts_purges(_subject text) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
+    SELECT _subject NOT LIKE ALL ('{%.open-jobs,%.open-groups,%.doomed-jobs,%.repairs}')
+$$;
+
 CREATE OR REPLACE FUNCTION purge_queue(_name text) RETURNS bigint LANGUAGE plpgsql AS $$
 DECLARE
     _queue queues = lock_queue(_name);
@@ -18,12 +23,21 @@ BEGIN
     ), purged_locks AS (
         DELETE FROM job_locks
         WHERE ctid = ANY (ARRAY(SELECT ctid FROM job_locks WHERE queue = _name FOR UPDATE SKIP LOCKED))
+    ), failed_groups AS (
+        SELECT substring(key FROM '/\d+\.(.*)$') AS id FROM job_marks
+        WHERE queue = _name AND number >= 0 AND subject LIKE '%.failed-groups'
+    ), lasting_subjects AS (
+        SELECT 'group:' || id AS subject FROM failed_groups
+        UNION ALL SELECT 'workflow:' || id || '.repairs' FROM failed_groups
     ), purged_groups AS (
-        DELETE FROM job_group_entries WHERE queue = _name
+        DELETE FROM job_group_entries entries
+        WHERE queue = _name AND NOT EXISTS (SELECT FROM lasting_subjects WHERE subject = entries.subject)
     ), purged_marks AS (
-        DELETE FROM job_marks WHERE queue = _name AND number >= 0
+        DELETE FROM job_marks marks WHERE queue = _name AND number >= 0 AND NOT outlasts_purges(subject)
+        AND NOT EXISTS (SELECT FROM lasting_subjects WHERE subject = marks.subject)
     ), purged_counts AS (
-        DELETE FROM job_mark_counts WHERE queue = _name
+        DELETE FROM job_mark_counts counts WHERE queue = _name AND NOT outlasts_purges(subject)
+        AND NOT EXISTS (SELECT FROM lasting_subjects WHERE subject = counts.subject)
     ), purged_deadlines AS (
         DELETE FROM job_deadlines WHERE queue = _name
     )

@@ -2,10 +2,11 @@
 --
 -- Returns the position at which to go on, or nil at the end. With `rewinds`, the stream is indexed again.
 
--- The marks of workflows are listed among the groups.
+-- The marks of workflows are listed among the groups. Some outlast a purge, but none their queue.
 local function delete_purged_groups(queue)
   local groups = Queue.key(queue, 'groups')
-  local purged = call('ZRANGE', groups, '-inf', queue.state.purges - 1, 'BYSCORE', 'LIMIT', 0, STEP)
+  local is_deleted = #queue.streams == 0
+  local purged = call('ZRANGE', groups, '-inf', is_deleted and '+inf' or queue.state.purges - 1, 'BYSCORE', 'LIMIT', 0, STEP)
   for _, key in ipairs(purged) do
     unlink(key)
     call('ZREM', groups, key)

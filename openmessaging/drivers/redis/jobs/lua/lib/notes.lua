@@ -2,6 +2,7 @@
 -- An empty body deletes a note.
 
 local LOCK_MS = 10000 -- how long a lock holds without its job
+local LASTING = 1e12 -- in place of a number of purges, the score of a key that outlasts them all
 
 local Note = {}
 
@@ -140,20 +141,47 @@ function Note.was_purged(queue, key)
   return purges ~= nil and purges < queue.state.purges
 end
 
+-- Returns whether the marks of a subject are about jobs that have ended. Workers delete them with their workflow.
+local function outlasts_purges(subject)
+  local list = string.match(subject, '[^.]*$')
+  return list ~= 'open-jobs' and list ~= 'open-groups' and list ~= 'doomed-jobs' and list ~= 'repairs'
+end
+
+-- A group's entries and repair log outlast purges while a mark lists the group as failed.
+local function protect_group(queue, subject, name, score)
+  local group_id = string.find(subject, '%.failed%-groups$') and string.match(name, '^%d+%.(.*)')
+  if not group_id then return end
+
+  local entries, log = Queue.item_key(queue, 'group', group_id), Queue.item_key(queue, 'marks', group_id .. '.repairs')
+  call('ZADD', Queue.key(queue, 'groups'), 'XX', score, entries, score, log)
+end
+
 -- The marks of a subject are a sorted set. Their offsets are counted for the whole queue, so they never go back.
-local function add_mark(queue, key, name)
+local function add_mark(queue, subject, name)
+  local key = Queue.item_key(queue, 'marks', subject)
   if queue.last_marked ~= key then
-    if Note.was_purged(queue, key) then unlink(key) end
-    call('ZADD', Queue.key(queue, 'groups'), queue.state.purges, key)
+    local groups = Queue.key(queue, 'groups')
+    if Note.was_purged(queue, key) then
+      unlink(key)
+      call('ZREM', groups, key)
+    end
+
+    call('ZADD', groups, 'NX', outlasts_purges(subject) and LASTING or queue.state.purges, key)
     queue.last_marked = key
   end
+
+  protect_group(queue, subject, name, LASTING)
 
   Queue.set(queue, 'marks', (queue.state.marks or 0) + 1)
   call('ZADD', key, 'NX', queue.state.marks, name)
 end
 
-local function delete_mark(queue, key, name)
-  if call('ZREM', key, name) == 0 or call('EXISTS', key) == 1 then return end
+local function delete_mark(queue, subject, name)
+  local key = Queue.item_key(queue, 'marks', subject)
+  if call('ZREM', key, name) == 0 then return end
+
+  protect_group(queue, subject, name, queue.state.purges)
+  if call('EXISTS', key) == 1 then return end
 
   call('ZREM', Queue.key(queue, 'groups'), key)
   queue.last_marked = nil
@@ -172,6 +200,6 @@ function Note.apply(queue, fields, at)
     change(queue, Queue.item_key(queue, 'group', subject), name, fields.body)
   elseif kind == 'workflow' then
     local change = fields.body == '' and delete_mark or add_mark
-    change(queue, Queue.item_key(queue, 'marks', subject), name)
+    change(queue, subject, name)
   end
 end

@@ -1,0 +1,137 @@
+"""Carries the records of failed and cancelled workflows through a purge.
+
+A purge trims the whole queue of notes, which costs the same for any backlog. The notes that outlast it are appended
+again in the same entry. `spec/tasks.md` says which those are.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from functools import partial
+
+from msgspec.structs import replace
+
+from openmessaging.broker.draft import Draft
+from openmessaging.broker.engine import Engine
+from openmessaging.broker.entry import Entry, Trim
+from openmessaging.broker.jobs.index import IndexBehind
+from openmessaging.broker.jobs.indexer import GroupIndex
+from openmessaging.broker.jobs.lookups import list_notes
+from openmessaging.broker.jobs.queues import JobQueues, groups_with_results, partition_for
+from openmessaging.broker.runner import Runner
+from openmessaging.model.batch import size_of
+from openmessaging.model.errors import ErrorKind, OMSRuntimeException
+from openmessaging.model.limits import MAX_ENTRY_BYTES
+from openmessaging.model.message import Record
+
+_LOG = logging.getLogger("openmessaging.store")
+
+_WATCHED = "workflow:watched"
+_FAILED_GROUPS = "failed-groups"
+_LASTING_LISTS = ("failed-jobs", "cancelled-jobs", "cancelled-groups", "named-jobs", "named-groups", "stopped")
+_MAX_BYTES = MAX_ENTRY_BYTES // 2
+
+
+def purge(runner: Runner, queue_name: str, decide: Callable[[Engine, int], Entry]) -> None:
+    """Apply a step of a purge as `Runner.change` does, and keep the lasting notes if that step trims the queue."""
+    names = runner.read(partial(_groups_with_notes, queue_name))
+    if not names:
+        runner.change(decide)
+        return
+
+    while True:
+        with suppress(IndexBehind):
+            runner.job_index.ask(names, partial(_stage, runner, decide))
+            break
+
+    runner.flush()
+
+
+def _groups_with_notes(queue_name: str, engine: Engine) -> list[tuple[str, str]]:
+    names = []
+    for name in groups_with_results(engine):
+        notes = JobQueues(engine, *name).notes if name[0] == queue_name else None
+        if notes is not None and any(partition.start < partition.end for partition in notes.partitions):
+            names.append(name)
+
+    return names
+
+
+def _stage(runner: Runner, decide: Callable[[Engine, int], Entry], *indexes: GroupIndex) -> None:
+    runner.settle_acks_locked()
+    entry = decide(runner.engine, runner.clock.now_ms())
+
+    is_last_step = any(isinstance(operation, Trim) for operation in entry.operations)
+    if not is_last_step or not _stage_with_notes(runner, entry, indexes):
+        runner.stage_locked(entry)
+
+
+def _stage_with_notes(runner: Runner, entry: Entry, indexes: tuple[GroupIndex, ...]) -> bool:
+    """Stage a purge together with the lasting notes. Returns False if they do not fit, which must not prevent it."""
+    draft = Draft(runner.engine, runner.engine.limits, indexes[0].now_ms)
+    size = 0
+    for index in indexes:
+        notes = []
+        for note in _lasting_notes(index):
+            notes.append(note)
+            size += size_of(note)
+            if size > _MAX_BYTES:
+                _LOG.warning("the records of the workflows in %s are too large to keep", index.queues.queue_name)
+                return False
+
+        index.queues.put_notes(draft, notes)
+
+    try:
+        runner.stage_locked(replace(draft.entry(), operations=[*entry.operations, *draft.operations]))
+    except OMSRuntimeException as refusal:
+        if refusal.kind != ErrorKind.DISK_FULL:
+            raise
+        _LOG.warning("the disk is too full to keep the records of the workflows in %s", indexes[0].queues.queue_name)
+        return False
+
+    return True
+
+
+def _lasting_notes(index: GroupIndex) -> Iterator[Record]:
+    """Yield the notes that no job would delete. Each of their workflows is watched."""
+    watches = list(_marks(index, _WATCHED))
+    yield from watches
+
+    workflows = {_name_of(watch).partition(".")[0] for watch in watches}
+    for workflow in sorted(workflows):
+        for name in _LASTING_LISTS:
+            yield from _marks(index, f"workflow:{workflow}.{name}")
+
+        for mark in _marks(index, f"workflow:{workflow}.{_FAILED_GROUPS}"):
+            group_id = _name_of(mark).partition(".")[2]
+            yield mark
+            yield from _group_entries(index, f"group:{group_id}")
+            yield from _marks(index, f"workflow:{group_id}.repairs")
+
+
+def _name_of(note: Record) -> str:
+    return (note.message_key or "").rpartition("/")[2]
+
+
+def _marks(index: GroupIndex, subject: str) -> Iterator[Record]:
+    for key, _ in _offsets(index, subject):
+        yield Record(b"{}", key)
+
+
+def _group_entries(index: GroupIndex, subject: str) -> Iterator[Record]:
+    if index.queues.notes is None:
+        return
+
+    partition = partition_for(index.queues.notes, subject)
+    for key, offset in _offsets(index, subject):
+        if (entry := index.reader.get(partition.id, offset)) is not None:
+            yield Record(entry.record.data, key)
+
+
+def _offsets(index: GroupIndex, subject: str) -> Iterator[tuple[str, int]]:
+    after = -1
+    while page := list_notes(index, subject, after).offsets:
+        yield from page.items()
+        after = max(page.values())
