@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 import msgspec
 from msgspec.structs import replace
 
-from openmessaging.model.errors import bad_argument
+from openmessaging.model.errors import OMSRuntimeException, bad_argument
 from openmessaging.model.headers import DEFAULT_PRIORITY
 from openmessaging.model.jobs.call import TaskStep
 from openmessaging.model.jobs.operations import JobConditions
@@ -33,7 +33,7 @@ from openmessaging.runtime.timing import check_backoff, check_max_delay
 from openmessaging.tasks.context import current
 from openmessaging.tasks.definition import TaskRegistry
 from openmessaging.tasks.request import EnqueueRequest, delay_of, task_steps, with_lock
-from openmessaging.tasks.store.base import StateConnection, as_intercepted
+from openmessaging.tasks.store.base import StateConnection, as_intercepted, wait_out
 from openmessaging.tasks.store.broker import open_store
 from openmessaging.tasks.store.changes import Changes, GroupEntry, StepOutcome
 from openmessaging.tasks.store.interface import JobQueue, JobStore
@@ -287,22 +287,33 @@ class JobClient:
         """
         now = asyncio.get_running_loop().time
         deadline = now() + wait
-        queue, job = await self._find(queues, job_id, min(wait, _FIRST_WAIT))
+        queue, job = await self._find_within(queues, job_id, _FIRST_WAIT, deadline)
 
         while queue is not None and job.state not in ENDED:
-            time_left = max(deadline - now(), 0.0)
             if may_never_run(job) and queue.group is not None:
                 await (await self.control(queue, tasks)).settle(job)
-                queue, job = await self._find([queue], job_id, min(time_left, _LATER_WAITS))
-            elif time_left:
+                queue, job = await self._find_within([queue], job_id, _LATER_WAITS, deadline)
+            elif now() < deadline:
                 # A job that is running now may be waiting again later, and then expire.
                 has_ttl = b'"ttl"' in (job.call or b"")
-                queue, job = await self._find([queue], job_id, min(time_left, _LATER_WAITS) if has_ttl else time_left)
+                queue, job = await self._find_within([queue], job_id, _LATER_WAITS if has_ttl else wait, deadline)
 
             if now() >= deadline:
                 break
 
         return queue, job
+
+    async def _find_within(
+        self, queues: Sequence[JobQueue], job_id: str, wait: float, deadline: float
+    ) -> tuple[JobQueue | None, JobRecord]:
+        """Do one part of a wait that ends at `deadline`. An outage may take all the time until then."""
+        while True:
+            time_left = max(deadline - asyncio.get_running_loop().time(), 0.0)
+            try:
+                return await self._find(queues, job_id, min(wait, time_left))
+            except OMSRuntimeException as failure:
+                if not await wait_out(failure, deadline):
+                    raise
 
     async def _find(self, queues: Sequence[JobQueue], job_id: str, wait: float) -> tuple[JobQueue | None, JobRecord]:
         # A store can wait in only one queue, so with several the job is located first.
@@ -325,7 +336,13 @@ class JobClient:
         if self._store is None:
             return None
 
-        job = self._store.get_directly(queue, job_id, min(wait, _FIRST_WAIT))
+        try:
+            job = self._store.get_directly(queue, job_id, min(wait, _FIRST_WAIT))
+        except OMSRuntimeException as failure:
+            if failure.retryable and wait > _FIRST_WAIT:  # The rest of the wait may outlast the outage.
+                return None
+            raise
+
         if job is None or job.moved_to or may_never_run(job):
             return None
         return job

@@ -330,6 +330,16 @@ def report_of_end(job: EndedJob) -> tuple[Report, bytes]:
     return replace(report, has_call=True), _encode(job.call)
 
 
+async def wait_out(failure: OMSRuntimeException, deadline: float) -> bool:
+    """Pause after an outage, since a long wait outlasts it. Returns False for another failure, or near the deadline."""
+    is_outage = failure.retryable and failure.kind != ErrorKind.CLOSED
+    if not is_outage or asyncio.get_running_loop().time() + _OUTAGE_PAUSE >= deadline:
+        return False
+
+    await asyncio.sleep(_OUTAGE_PAUSE)
+    return True
+
+
 async def wait_for_end(get: Callable[[float], Awaitable[JobRecord]], wait: float) -> JobRecord:
     """Ask for a job until it has ended or `wait` seconds are over. `get` takes the seconds that it may wait."""
     loop = asyncio.get_running_loop()
@@ -337,10 +347,9 @@ async def wait_for_end(get: Callable[[float], Awaitable[JobRecord]], wait: float
     while True:
         try:
             job = await get(max(wait, 0.0))
-        except OMSRuntimeException as failure:  # A long wait outlasts an outage.
-            if not failure.retryable or failure.kind == ErrorKind.CLOSED or loop.time() + _OUTAGE_PAUSE >= deadline:
+        except OMSRuntimeException as failure:
+            if not await wait_out(failure, deadline):
                 raise
-            await asyncio.sleep(_OUTAGE_PAUSE)
         else:
             if job.state in ENDED or job.state is JobState.UNKNOWN or loop.time() >= deadline:
                 return job
