@@ -148,7 +148,8 @@ class JobQueries(JobMethods):
             queue: The queue's name. Default: the queue of the tasks that name none.
 
         Returns:
-            None if the system cannot tell. Only our own store, PostgreSQL and Redis can, and not for listeners.
+            None if the system cannot tell. Only our own store, PostgreSQL and Redis can, and not for listeners
+            or cron functions.
         """
         return self._block(lambda: self.ahas_worker(queue))
 

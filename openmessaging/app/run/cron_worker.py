@@ -12,7 +12,7 @@ from openmessaging.app.run.cron_store import CronClient, can_resume, cannot_resu
 from openmessaging.model.dead_letter import REDRIVES
 from openmessaging.model.errors import OMSRuntimeException, OMSUnsupportException
 from openmessaging.model.jobs.call import job_id_of
-from openmessaging.model.jobs.types import JobOutcome, JobState
+from openmessaging.model.jobs.types import INTERRUPTED, JobOutcome, JobState
 from openmessaging.model.spi import GroupConfig
 from openmessaging.runtime.aio.consuming.message import ReceivedMessage, release
 from openmessaging.runtime.aio.consuming.results import ResultSender
@@ -137,7 +137,7 @@ class CronWorker(Worker):
         is_retried_by_hand = REDRIVES in message.properties
         if is_retried_by_hand or not self._can_skip(message):
             return False
-        return await self._has_successor(message) and not await self._has_checkpoint(message)
+        return await self._has_successor(message) and not await self._is_under_way(message)
 
     async def _has_successor(self, message: ReceivedMessage) -> bool:
         partition = message.partition or 0
@@ -155,13 +155,18 @@ class CronWorker(Worker):
         logger.info("%s skips the runs that came due while it was running or had no worker", self._function.name)
         return True
 
-    async def _has_checkpoint(self, message: ReceivedMessage) -> bool:
-        """Return whether a run is under way. Otherwise a run that takes longer than its interval would never resume."""
-        if not self._queue.retention:
+    async def _is_under_way(self, message: ReceivedMessage) -> bool:
+        """Return whether a run has a checkpoint, or a shutdown has interrupted it. A newer one would know neither."""
+        if not self._queue.retention or not await self._can_resume():
             return False
 
+        store, job_id = self._services.store, job_id_of(message)
+        record = (await store.get([self._queue], job_id)).get(self._queue)
+        if record is not None and record.attempts and (record.attempts[-1].error or "").startswith(INTERRUPTED):
+            return True
+
         try:
-            return bool(await self._services.store.checkpoint(self._queue, job_id_of(message)))
+            return bool(await store.checkpoint(self._queue, job_id))
         except OMSUnsupportException:
             return False
 

@@ -153,6 +153,30 @@ async def test_a_run_with_a_checkpoint_is_resumed_although_newer_ones_have_come_
         assert (await app.handle(job_id).ajob()).state == "done"
 
 
+async def test_a_run_that_a_shutdown_has_interrupted_is_resumed_although_newer_ones_have_come_due(tmp_path):
+    seen = []
+
+    def worker():
+        app = oms.App(tmp_path, grace=0.01)
+
+        @app.cron(every=0.1, skip_if_running=True)
+        async def export(job: JobContext) -> None:
+            seen.append((job.id, await job.awas_interrupted()))
+            await asyncio.Event().wait()
+
+        return app
+
+    async with worker() as app:
+        manager = app.access_point.resource_manager()
+        await until_async(lambda: seen)
+        sent = (await manager.describe_queue("cron.export")).offsets[0][1]
+        await until_async(lambda: manager.describe_queue("cron.export"), lambda info: info.offsets[0][1] > sent)
+
+    async with worker():
+        await until_async(lambda: len(seen) == 2)
+    assert seen == [(seen[0][0], False), (seen[0][0], True)]
+
+
 @pytest.mark.parametrize(("delay", "state"), [(30, "done"), (90, "failed")])
 async def test_a_postponed_run_goes_on_unless_a_newer_one_replaces_it(delay, state):
     app = oms.App("memory://never-opened")
