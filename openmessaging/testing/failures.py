@@ -6,7 +6,7 @@ import traceback
 import warnings
 from typing import NamedTuple
 
-from openmessaging.model.jobs.call import job_id_of, task_name_of
+from openmessaging.model.jobs.call import job_id_of, read_call_or_empty, task_name_of
 from openmessaging.model.message import Message
 from openmessaging.runtime.interceptor import ConsumerInterceptor, InterceptContext
 from openmessaging.runtime.listener import Retry, cause_of
@@ -19,12 +19,16 @@ class _Failure(NamedTuple):
     error: BaseException
 
 
+def _workflow_of(message: Message) -> str:
+    return read_call_or_empty(message.data).part_of if task_name_of(message) else ""
+
+
 class JobFailures(ConsumerInterceptor):
     """Collects what the attempts of an app under test raise. `raise_errors` is as for `TestApp`."""
 
     def __init__(self, raise_errors: bool | None) -> None:
         self.by_job: dict[str, BaseException] = {}
-        """The exception of each job whose latest attempt has failed."""
+        """The exception of each job whose latest attempt has failed. It also stands under the id of its workflow."""
         self._raise_errors = raise_errors
         self._unseen: list[_Failure] = []
 
@@ -32,12 +36,17 @@ class JobFailures(ConsumerInterceptor):
         """Note a failed attempt. A retry that a task or a rule has asked for is nothing to report."""
         failure = _Failure(job_id_of(message), task_name_of(message), cause_of(error))
         self.by_job[failure.job_id] = failure.error
+        if workflow_id := _workflow_of(message):
+            self.by_job[workflow_id] = failure.error
+
         if not isinstance(error, Retry):
             self._unseen.append(failure)
 
     def post_receive(self, message: Message, context: InterceptContext) -> None:  # noqa: ARG002
         """Note that a job has recovered."""
-        self.by_job.pop(job_id_of(message), None)
+        error = self.by_job.pop(job_id_of(message), None)
+        if error is not None and self.by_job.get(_workflow_of(message)) is error:
+            del self.by_job[_workflow_of(message)]
 
     def mark_seen(self) -> None:
         """Note that the test has looked at failures, so that those so far need no warning."""
