@@ -13,7 +13,7 @@ from openmessaging.model.jobs.call import TaskCall
 from openmessaging.model.jobs.packing import MAX_UNPACKED_BYTES, with_steps
 from tests.servers import memory, serving
 from tests.tasks.test_workflows import Press, counted, counts, state_of
-from tests.waiting import PATIENCE
+from tests.waiting import PATIENCE, until_async
 
 MORE_THAN_FIT_A_MESSAGE = 12_000
 ENOUGH_TO_BE_PACKED = 10
@@ -60,6 +60,17 @@ async def test_cancelling_a_job_ends_its_packed_steps(press):
         assert await press.app.handle(first.id).acancel()
 
         assert counts(await handle.aworkflow()) == (0, 0, ENOUGH_TO_BE_PACKED + 1, 0)
+
+
+async def test_the_running_members_are_found_among_many_that_wait(press):
+    press.held[0] = asyncio.Event()
+    async with press.app:
+        waiting = [press.page.using(delay=3600).step(1)] * 250
+        handle = await group([*waiting, press.page.step(0)]).aenqueue()
+
+        (running,) = await until_async(lambda: handle.amembers("running"))
+        assert running.args == (0,)
+        press.held[0].set()
 
 
 @pytest.mark.parametrize("job_id", [None, "first-page"])

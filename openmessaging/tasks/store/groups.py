@@ -24,17 +24,18 @@ _REMEMBERED = 256
 class _PackedPlan(msgspec.Struct, frozen=True):
     """The compressed JSON of a long plan. Workers before 0.6.0 cannot read it, and so leave it to newer ones."""
 
+    members: int
+    """A job table reads this number itself."""
     packed: bytes = b""
 
 
 def write_entry(value: GroupPlan | StepOutcome) -> bytes:
     """Encode the plan of a group, or the outcome of a member."""
     body = msgspec.json.encode(value)
-    has_record = isinstance(value, GroupPlan) and value.call.workflow is not None
-    if has_record and is_worth_packing(body):
-        return msgspec.json.encode(_PackedPlan(zlib.compress(body)))
+    if not isinstance(value, GroupPlan) or value.call.workflow is None or not is_worth_packing(body):
+        return body
 
-    return body
+    return msgspec.json.encode(_PackedPlan(value.members, zlib.compress(body)))
 
 
 def _read_plan(body: bytes) -> GroupPlan:

@@ -5,9 +5,10 @@ from __future__ import annotations
 from openmessaging.model.jobs.call import GROUP, WorkflowPlace
 from openmessaging.model.jobs.records import subject_of
 from openmessaging.model.jobs.types import JobState
+from openmessaging.tasks.store.interface import LIST_STEP, JobFilter, JobQueue
 from openmessaging.tasks.workflows.access import LOOKUPS_AT_ONCE, FoundJob, JobAccess
 from openmessaging.tasks.workflows.outcome import WorkflowProgress
-from openmessaging.tasks.workflows.record import Tally, stop_key, subject_of_tally
+from openmessaging.tasks.workflows.record import Entry, Tally, stop_key, subject_of_tally
 
 
 async def progress_of(access: JobAccess, workflow_id: str, place: WorkflowPlace) -> WorkflowProgress:
@@ -34,15 +35,13 @@ async def members_of(
     access: JobAccess, workflow_id: str, place: WorkflowPlace, state: JobState | None, limit: int, start: int = 0
 ) -> list[FoundJob]:
     """Return up to `limit` of a workflow's jobs in their order, from the number `start` on. Groups are left out."""
-    if state in (None, JobState.DONE):
+    if state is None or state is JobState.DONE:
         return await _numbered_members(access, workflow_id, place, state, limit, start)
 
-    tallies = {JobState.FAILED: [Tally.FAILED], JobState.CANCELLED: [Tally.CANCELLED, Tally.OPEN]}
     listed = set()
     for queue in access.queues_of(place):
-        for tally in tallies.get(state, [Tally.OPEN]):
-            async for entries in access.entries(queue, place.key, tally):
-                listed |= {(entry.number, entry.job_id, queue.name) for entry in entries if entry.number >= start}
+        entries = await _entries_in_state(access, queue, place, state)
+        listed |= {(entry.number, entry.job_id, queue.name) for entry in entries if entry.number >= start}
 
     candidates = [(access.home.sibling(queue), job_id) for _, job_id, queue in sorted(listed)]
     members: list[FoundJob] = []
@@ -53,6 +52,36 @@ async def members_of(
             break
 
     return members[:limit]
+
+
+async def _entries_in_state(access: JobAccess, queue: JobQueue, place: WorkflowPlace, state: JobState) -> list[Entry]:
+    """Return the entries of those jobs in a queue that may be in a state, so that the others need no lookup."""
+    tallies = {JobState.FAILED: [Tally.FAILED], JobState.CANCELLED: [Tally.CANCELLED, Tally.OPEN]}
+    entries = []
+    for tally in tallies.get(state, [Tally.OPEN]):
+        async for page in access.entries(queue, place.key, tally):
+            entries += page
+
+    is_rare = state in (JobState.RUNNING, JobState.RETRYING)
+    if not is_rare or not access.is_indexed or len(entries) <= LIST_STEP:
+        return entries
+
+    ids = await _ids_in_state(access, queue, state, most=len(entries))
+    return entries if ids is None else [entry for entry in entries if entry.job_id in ids]
+
+
+async def _ids_in_state(access: JobAccess, queue: JobQueue, state: JobState, most: int) -> set[str] | None:
+    """Return the ids of all jobs of a queue in a state, or None if there are more than `most`."""
+    ids: set[str] = set()
+    before = ""
+    while len(ids) <= most:
+        page = await access.store.page(queue, JobFilter(state, limit=LIST_STEP, before=before))
+        ids.update(job.id for job in page.jobs)
+        if not page.more or not page.jobs:
+            return ids
+        before = page.jobs[-1].cursor
+
+    return None
 
 
 async def _numbered_members(
