@@ -81,7 +81,7 @@ LIMITS = {
         Limit("a page of messages over HTTP", messages.PAGE_BYTES, "", "the rest is on the next page", True),
     ],
     "A job of a task": [
-        Limit("arguments, with the compressed steps that follow", limits.MAX_BODY_BYTES, "", Code.MESSAGE_BODY_TOO_LARGE, True),
+        Limit("arguments and compressed later steps", limits.MAX_BODY_BYTES, "", Code.MESSAGE_BODY_TOO_LARGE, True),
         Limit("result", limits.MAX_BODY_BYTES, "", "the job fails", True),
         Limit("progress", MAX_PROGRESS_BYTES, "", Code.MESSAGE_BODY_TOO_LARGE, True),
         Limit("checkpoint", MAX_CHECKPOINT_BYTES, "", Code.MESSAGE_BODY_TOO_LARGE, True),

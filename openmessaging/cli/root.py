@@ -21,7 +21,7 @@ _SECTIONS = {
         "send": "Send messages to a queue.",
         "receive": "Receive messages from a queue, or peek at them.",
         "queue": "Create, inspect, change, copy and delete queues.",
-        "job": "List, count, show, cancel and retry jobs.",
+        "job": "List, count, show, cancel and retry jobs, or run them now.",
         "dashboard": "Serve a web dashboard of an app's jobs, workers, schedules and queues.",
         "serve": "Serve a store to other processes and machines, until SIGTERM or Ctrl-C.",
         "sql": "Query queues with SQL, and join them with one another and with files.",

@@ -110,7 +110,7 @@ async def test_the_queues_of_tasks_and_the_owners_of_schedules(tmp_path):
             await mq.send(queue, b"?", key="shop", properties=LATER)
 
         with refused("queues of tasks"):
-            await directory.TaskDirectory(mq, await mq.get_driver()).queue_of("send_mail")
+            await directory.TaskDirectory(await mq.get_driver()).destination("send_mail", "default", None, None)
         with refused("owners of schedules"):
             await schedule_owners(mq)
 

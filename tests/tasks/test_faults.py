@@ -1,6 +1,8 @@
 """Steps and unique jobs under the kit's faults, while their consumers are stopped at any moment."""
 
 import asyncio
+import re
+from collections import Counter
 from random import Random
 
 import pytest
@@ -48,7 +50,16 @@ async def test_each_step_is_enqueued_once(app, seed):
         assert (await good.aresult(0), (await bad.ajob()).state) == (16, "failed")
         assert test.enqueued(total) == [(([2, 8],), {}), (([10, 6],), {})]
         assert sorted(each.properties["task.name"] for each in test.messages("sums")) == ["alarm", "total", "total"]
-        assert await notes(app) == []
+
+        # Only the failed workflow keeps a record, with which it can be repaired.
+        lists = Counter(re.sub(r":\w{24,}|/.*", "", key) for key in await notes(app))
+        assert lists == {
+            "group": 4,
+            "workflow.repairs": 3,
+            "workflow.failed-jobs": 3,
+            "workflow.failed-groups": 1,
+            "workflow:watched": 2,
+        }
 
 
 @seeds
