@@ -14,7 +14,8 @@ from openmessaging.runtime.listener import name_of
 from openmessaging.tasks.job import PROGRESS, decode_job
 from openmessaging.tasks.owner import TaskOwner
 
-_RESERVED = ("task.", "dead-letter.")
+RESERVED = ("task.", "dead-letter.")
+"""The prefixes of the properties that are not the user's."""
 
 
 def with_properties(steps: Steps, owner: TaskOwner) -> Steps:
@@ -55,8 +56,8 @@ def _checked(returned: object, hook: Callable[..., object]) -> dict[str, str]:
 
     properties = {}
     for name, value in returned.items():
-        if not isinstance(name, str) or not name or name.startswith(_RESERVED):
-            advice = f"Choose a name that does not begin with {' or '.join(map(repr, _RESERVED))}"
+        if not isinstance(name, str) or not name or name.startswith(RESERVED):
+            advice = f"Choose a name that does not begin with {' or '.join(map(repr, RESERVED))}"
             raise TypeError(f"{subject} cannot name a property {name!r}. {advice}")
         if not isinstance(value, str | None):
             raise TypeError(f"{subject} returned {type(value).__name__} for {name!r}. Convert it with str()")

@@ -354,6 +354,27 @@ def test_a_job_of_a_released_client_waits_in_its_tasks_queue_and_is_still_found(
     assert site.call("find_job", stray, "default://tasks", "default")["state"] == "done"
 
 
+@pytest.mark.parametrize(("tenant", "queue"), [("acme", "default://texts"), (7, "default://tasks")])
+def test_such_a_job_keeps_the_properties_of_its_message(site, tenant, queue):
+    seen = []
+    app, _ = texting_app(site.store, [])
+    site.apps.append(app)
+
+    @app.middleware
+    def note_tenant(handler):
+        async def around(message, context):
+            seen.append((message.properties.get("tenant"), message.destination))
+            return await handler(message, context)
+
+        return around
+
+    with blocking.connect(site.store) as connection:
+        connection.send("tasks", json.dumps({"args": ["stray"]}), properties={"task.name": "t", "tenant": tenant})
+    app.run_sync(once=True)
+
+    assert seen == [(tenant, queue)]
+
+
 def test_a_worker_that_may_not_move_such_a_job_runs_it(site, caplog):
     runs = []
     app, _ = texting_app(site.node.url, runs, attributes={"ACCOUNT_KEY": site.tokens["worker"]})

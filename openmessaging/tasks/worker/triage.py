@@ -26,6 +26,7 @@ from openmessaging.model.spi import Backoff
 from openmessaging.runtime.clock import now_ms
 from openmessaging.runtime.listener import Refusal, reason_of
 from openmessaging.tasks.definition import TaskDefinition
+from openmessaging.tasks.hooks import RESERVED
 from openmessaging.tasks.request import with_key
 from openmessaging.tasks.store.changes import Changes, NewJob
 from openmessaging.tasks.worker import policy
@@ -182,11 +183,15 @@ class Triage:
 
     async def _move_if_possible(self, job: ClaimedJob, task: TaskDefinition) -> bool:
         """Move a job that may also run here, so that its own queue's pause and rate apply. Returns whether it left."""
-        if await self._has_state_here(job):
+        # The new message is made from the call, whose properties can only be texts.
+        properties = {name: value for name, value in job.message.properties.items() if not name.startswith(RESERVED)}
+        texts = {name: value for name, value in properties.items() if isinstance(value, str)}
+        if texts != properties or await self._has_state_here(job):
             return False
 
+        call = replace(job.call, properties=job.call.properties | texts)
         try:
-            await self._move(job, task)
+            await self._move(replace(job, call=call), task)
         except OMSRuntimeException as failure:
             if not policy.is_refusal(failure) and failure.kind != ErrorKind.NOT_FOUND:
                 raise
