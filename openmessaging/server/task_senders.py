@@ -47,7 +47,8 @@ class TaskSenders:
         # The right to send is enough for what the task declares, although that reads and writes the state of its jobs.
         declared = destination.declaration
         has_own_conditions = call.options.keys() & {"unique", "job_id"}
-        if isinstance(driver, Guard) and (declared.merges_jobs or declared.delay) and not has_own_conditions:
+        is_as_declared = not has_own_conditions and not destination.is_foreign
+        if isinstance(driver, Guard) and (declared.merges_jobs or declared.delay) and is_as_declared:
             await _charge(driver, call.arguments)
             driver = self._own_driver()
 

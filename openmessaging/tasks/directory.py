@@ -68,6 +68,8 @@ class Destination(msgspec.Struct, frozen=True):
     declaration: Declaration = _NOTHING_DECLARED
     declares_default: bool = False
     """Whether the task also declares the default queue."""
+    is_foreign: bool = False
+    """Whether `declaration` was published in another namespace than the queue's, whose owner may not agree with it."""
 
 
 class _Row(msgspec.Struct, frozen=True):
@@ -109,13 +111,17 @@ class TaskDirectory:
         apps = list((await self.apps(namespace)).values())
         if queue is None:
             queue = await self._queue_of(task, apps, full_name(DEFAULT_QUEUE, namespace), group)
-        elif (other_namespace := split_name(queue)[0]) != namespace:
-            apps += (await self.apps(other_namespace)).values()
+
+        local_apps = apps
+        if (other_namespace := split_name(queue)[0]) != namespace:
+            local_apps = list((await self.apps(other_namespace)).values())
+            apps = apps + local_apps
 
         # If several apps remain, the newest counts: an app that has changed its title has left its old row behind.
         for app in apps:
             if task in app.tasks and queue in app.reads and group in (None, app.group):
-                return Destination(queue, app.group, app.tasks[task], declares_default=task not in app.queues)
+                declares_default = task not in app.queues
+                return Destination(queue, app.group, app.tasks[task], declares_default, app not in local_apps)
         return Destination(queue)
 
     async def _queue_of(self, task: str, apps: list[PublishedApp], default_queue: str, group: str | None) -> str:

@@ -321,6 +321,30 @@ def test_a_wrong_field_is_refused(site, fields):
     assert refusal.value.code == 1418
 
 
+def test_a_declaration_from_another_namespace_lends_no_rights(site):
+    declare(site.app(), nothing, queue="texts", unique=True)
+    row = {
+        "queues": {},
+        "reads_default": False,
+        "group": "g",
+        "reads": ["default://texts"],
+        "tasks": {"t": {"delay": 9}},
+    }
+    with blocking.connect(site.store) as connection:
+        manager = connection.resource_manager()
+        manager.create_namespace("other")
+        manager.create_queue("other://app.task-queues", compact=True)
+        connection.send("other://app.task-queues", json.dumps(row), key="app")
+        queues = manager.list_queues()
+
+        job = new_job("t", queue="default://texts", namespace="other")
+        with pytest.raises(oms.OMSSecurityException):
+            site.call("enqueue_task", job, user="clerk")
+        assert manager.list_queues() == queues
+
+    assert site.call("enqueue_task", job | {"group": "default"}, user="clerk")["is_new"]
+
+
 def texting_app(url, runs, **options):
     app = oms.App(url, **options)
     app.task(name="other")(nothing)
