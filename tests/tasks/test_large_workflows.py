@@ -73,6 +73,21 @@ async def test_the_running_members_are_found_among_many_that_wait(press):
         press.held[0].set()
 
 
+async def test_a_group_with_more_entries_than_a_page_is_repaired_after_a_purge(tmp_path, monkeypatch):
+    monkeypatch.setattr("openmessaging.broker.jobs.indexer.LARGEST_PAGE", 5)
+    press = Press(oms.App(str(tmp_path)))
+    press.broken.add(0)
+    async with press.app:
+        handle = await press.pages(8).aenqueue()
+        assert await state_of(handle) == "failed"
+        await press.purge(press.queue)
+
+        press.broken.clear()
+        assert await handle.aretry() == 1
+
+        assert await handle.aresult(PATIENCE) == list(range(8))
+
+
 @pytest.mark.parametrize("job_id", [None, "first-page"])
 async def test_a_group_may_be_larger_than_one_send(job_id):
     with serving(memory(), {}, Limits(max_frame_bytes=100_000)) as server:

@@ -275,12 +275,13 @@ class BrokerJobStore(QueueJobStore):
         while True:
             newest = next(reversed(entries.values()), -1)
             page = await self._broker.list_job_notes(queue.name, queue.group_name, subject, newest)
+            some_have_moved = any(key in entries for key in page.offsets)  # A purge appends those that it keeps.
             entries.update(page.offsets)
-            if len(entries) == page.total:
+            if len(entries) == page.total and not some_have_moved:
                 return entries
 
             some_were_removed = len(entries) > page.total or not page.offsets
-            if some_were_removed:
+            if some_were_removed or some_have_moved:
                 entries = self._group_entries[queue, subject] = {}
 
     async def _read_note(self, queue: JobQueue, key: str, offset: int) -> bytes | None:
