@@ -12,6 +12,7 @@ from openmessaging.model.dead_letter import only_for
 from openmessaging.model.jobs.call import (
     JOB_ID,
     KEY,
+    NEWEST_VERSION,
     REQUEUES,
     TaskCall,
     due_ms_of,
@@ -46,7 +47,7 @@ def requeued_copy(producer: Producer, queue: JobQueue, message: Message, job_id:
         delay_ms = _lost_delay_ms(message, call)
         if call.key:
             properties[KEY] = call.key
-        if call.ttl and call.version == 1:
+        if call.ttl and call.version <= NEWEST_VERSION:
             body = msgspec.json.encode(replace(call, due_ms=due_ms_of(message, call)))
 
     copy = producer.create_message(queue.name, body, properties=properties)
