@@ -233,14 +233,14 @@ async def test_the_entries_of_a_group_are_notes(jobs):
 
 
 @connected
-async def test_a_purge_removes_notes(jobs):
+async def test_a_purge_removes_the_notes_of_open_jobs_but_not_the_watch(jobs):
     await jobs.add("a")
-    await jobs.write(marks=jobs.keys("workflow:w.open/0.a", "workflow:watched/w"))
-    assert list((await jobs.marks("workflow:watched")).offsets) == ["workflow:watched/w"]
+    await jobs.write(marks=jobs.keys("workflow:w.open-jobs/0.a", "workflow:watched/w"))
+    assert (await jobs.marks("workflow:w.open-jobs")).total == 1
 
     await jobs.app.access_point.resource_manager().purge_queue(jobs.queue.name)
-    for subject in ("workflow:w.open", "workflow:watched"):
-        assert msgspec.structs.astuple(await jobs.marks(subject)) == ({}, 0)
+    assert msgspec.structs.astuple(await jobs.marks("workflow:w.open-jobs")) == ({}, 0)
+    assert list((await jobs.marks("workflow:watched")).offsets) == ["workflow:watched/w"]
 
 
 # ---- withdrawing -----------------------------------------------------------------------------------------------------
