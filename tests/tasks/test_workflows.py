@@ -430,6 +430,46 @@ async def test_a_step_that_starts_after_a_purge_of_its_queue_keeps_its_workflow_
         assert await state_of(handle, 0) == "waiting"
 
 
+@pytest.mark.parametrize("first_fails", [False, True])
+@pytest.mark.parametrize("kind", ["job", "delayed job", "group"])
+async def test_a_cancelled_step_does_not_run_after_a_purge_of_its_queue(press, kind, first_fails):
+    step = press.report.using(delay=3600 if kind == "delayed job" else None).step([])
+    async with press.app.sending():
+        handle = await press.page.step(1).then(group([step]) if kind == "group" else step).then(press.wrap).aenqueue()
+        first, second, _ = await handle.amembers()
+        assert await press.app.handle(second.id).acancel()
+        await press.report.aenqueue([])  # This creates the queue.
+        await press.purge(press.mails)
+        await press.purge(press.mails)
+
+    press.broken = {1} if first_fails else set()
+    async with press.app:
+        if first_fails:
+            assert await state_of(press.app.handle(first.id)) == "failed"
+            press.broken.clear()
+            assert await press.app.handle(first.id).aretry() == 1
+
+        assert await press.app.handle(first.id).aresult(PATIENCE) == 1
+        assert await (await press.page.step(2).then(press.report).aenqueue()).aresult(PATIENCE) == "sent"
+        await counted(handle, 1, 0, 2, 0)
+        assert await state_of(press.app.handle(second.id)) == "cancelled"
+        assert press.reports == [2]
+
+
+async def test_a_job_that_is_purged_after_its_retry_is_unknown(press):
+    press.broken = {1}
+    async with press.app:
+        handle = await press.page.aenqueue(1)
+        assert await state_of(handle) == "failed"
+
+    async with press.app.sending():
+        assert await handle.aretry() == 1
+        assert await state_of(handle, 0) == "waiting"
+        await press.purge(press.queue)
+
+        assert await state_of(handle, 0) == "unknown"
+
+
 async def test_a_worker_finds_stranded_steps_that_nobody_asks_for(press, monkeypatch):
     async with press.app.sending():
         monkeypatch.setattr("openmessaging.tasks.workflows.review._YOUNG_MS", 0)

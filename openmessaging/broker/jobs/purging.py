@@ -1,7 +1,7 @@
 """Carries the records of failed and cancelled workflows through a purge.
 
-A purge trims the whole queue of notes, which costs the same for any backlog. The notes that outlast it are appended
-again in the same entry. `spec/tasks.md` says which those are.
+A purge trims the whole queues of notes and cancellations. What outlasts it is appended again in the same entry, and
+`spec/tasks.md` says what that is. The index has to catch up first.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ from openmessaging.broker.jobs.queues import JobQueues, groups_with_results, par
 from openmessaging.broker.runner import Runner
 from openmessaging.model.batch import size_of
 from openmessaging.model.errors import ErrorKind, OMSRuntimeException
+from openmessaging.model.jobs.types import JobState
 from openmessaging.model.limits import MAX_ENTRY_BYTES
 from openmessaging.model.message import Record
 
@@ -82,6 +83,7 @@ def _stage_with_notes(runner: Runner, entry: Entry, indexes: tuple[GroupIndex, .
                 return False
 
         index.queues.put_notes(draft, notes)
+        index.queues.set_cancelled(draft, _cancelled_steps(index), True)
 
     try:
         runner.stage_locked(replace(draft.entry(), operations=[*entry.operations, *draft.operations]))
@@ -109,6 +111,24 @@ def _lasting_notes(index: GroupIndex) -> Iterator[Record]:
             yield mark
             yield from _group_entries(index, f"group:{group_id}")
             yield from _marks(index, f"workflow:{group_id}.repairs")
+
+
+def _cancelled_steps(index: GroupIndex) -> list[str]:
+    """Return the ids of the cancelled steps that have no message. The job before such a step may still send it."""
+    table = index.queues.cancellations
+    ids = set()
+    for partition in table.partitions if table else ():
+        position = partition.start
+        while position < partition.stable_end:
+            found, position = index.reader.read(partition, position, partition.stable_end)
+            for _, _, row in found:
+                if row.data:
+                    ids.add(row.key or "")
+                else:
+                    ids.discard(row.key or "")
+
+    jobs = index.find_all(ids).values()
+    return [job.id for job, status in jobs if status.state is JobState.CANCELLED and not job.messages]
 
 
 def _name_of(note: Record) -> str:

@@ -19,25 +19,28 @@ BEGIN
     ), purged_jobs AS (
         DELETE FROM job_rows
         WHERE queue = _name AND state IN ('waiting', 'cancelled') AND since_ms >= 0 AND attempt = 0
-        AND expires_ms IS NULL
+        AND expires_ms IS NULL AND (state = 'waiting' OR message_id IS NOT NULL)
+    ), cancelled_steps AS ( -- They stay for a day, since the job before such a step may still send it.
+        UPDATE job_rows SET expires_ms = now_ms() + 86400000
+        WHERE queue = _name AND state = 'cancelled' AND since_ms >= 0 AND attempt = 0
+        AND expires_ms IS NULL AND message_id IS NULL
     ), purged_locks AS (
         DELETE FROM job_locks
         WHERE ctid = ANY (ARRAY(SELECT ctid FROM job_locks WHERE queue = _name FOR UPDATE SKIP LOCKED))
     ), failed_groups AS (
         SELECT substring(key FROM '/\d+\.(.*)$') AS id FROM job_marks
-        WHERE queue = _name AND number >= 0 AND subject LIKE '%.failed-groups'
-    ), lasting_subjects AS (
+        WHERE queue = _name AND number >= 0 AND subject LIKE '%.failed-groups' AND key ~ '/\d+\.'
+    ), lasting_subjects AS ( -- NOT IN hashes them, whereas a join would be a nested loop here. None may be null.
         SELECT 'group:' || id AS subject FROM failed_groups
         UNION ALL SELECT 'workflow:' || id || '.repairs' FROM failed_groups
     ), purged_groups AS (
-        DELETE FROM job_group_entries entries
-        WHERE queue = _name AND NOT EXISTS (SELECT FROM lasting_subjects WHERE subject = entries.subject)
+        DELETE FROM job_group_entries WHERE queue = _name AND subject NOT IN (SELECT subject FROM lasting_subjects)
     ), purged_marks AS (
-        DELETE FROM job_marks marks WHERE queue = _name AND number >= 0 AND NOT outlasts_purges(subject)
-        AND NOT EXISTS (SELECT FROM lasting_subjects WHERE subject = marks.subject)
+        DELETE FROM job_marks WHERE queue = _name AND number >= 0 AND NOT outlasts_purges(subject)
+        AND subject NOT IN (SELECT subject FROM lasting_subjects)
     ), purged_counts AS (
-        DELETE FROM job_mark_counts counts WHERE queue = _name AND NOT outlasts_purges(subject)
-        AND NOT EXISTS (SELECT FROM lasting_subjects WHERE subject = counts.subject)
+        DELETE FROM job_mark_counts WHERE queue = _name AND NOT outlasts_purges(subject)
+        AND subject NOT IN (SELECT subject FROM lasting_subjects)
     ), purged_deadlines AS (
         DELETE FROM job_deadlines WHERE queue = _name
     )
