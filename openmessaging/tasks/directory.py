@@ -23,7 +23,7 @@ from openmessaging.model.formats.stored import TASK_QUEUES
 from openmessaging.model.jobs.call import DEFAULT_QUEUE, stored_ms
 from openmessaging.model.message import Message
 from openmessaging.model.spi import Driver
-from openmessaging.runtime.aio.access_point import AccessPoint
+from openmessaging.runtime.aio.access_point import DEFAULT_GROUP, AccessPoint
 from openmessaging.tasks.declaration import Declaration, declaration_of
 from openmessaging.tasks.definition import TaskRegistry
 from openmessaging.tasks.store.emulated.index import Index
@@ -118,7 +118,8 @@ class TaskDirectory:
             apps = apps + local_apps
 
         # If several apps remain, the newest counts: an app that has changed its title has left its old row behind.
-        for app in apps:
+        # A sender that names no group has always meant the default one, so that comes first.
+        for app in sorted(apps, key=lambda app: app.group != DEFAULT_GROUP):
             if task in app.tasks and queue in app.reads and group in (None, app.group):
                 declares_default = task not in app.queues
                 return Destination(queue, app.group, app.tasks[task], declares_default, app not in local_apps)

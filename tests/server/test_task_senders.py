@@ -68,6 +68,7 @@ class Site:
 def site(tmp_path):
     users = tmp_path / "users.json"
     tokens = {name: add_user(users, name, grant) for name, grant in GRANTS.items()}
+    tokens["asker"] = add_user(users, "asker", "send,browse default://tasks*")
     tokens["slow"] = add_user(users, "slow", "send default://texts", quota=Quota(messages_per_s=1))
     store = memory()
     with serving(store, http={"listen": "127.0.0.1:0"}, security={"users": str(users)}) as node:
@@ -204,6 +205,13 @@ def test_each_app_has_its_own_rules_for_a_task_of_the_same_name(site):
     assert site.enqueue("t", queue="b") != site.enqueue("t", group="b")
 
 
+def test_a_sender_that_names_no_group_means_the_default_one(site):
+    declare(site.app(title="shop"), nothing, unique=True)
+    declare(site.app(title="audit", group="audit"), nothing, unique=True)
+
+    assert site.call("route_task", "t", "default", None, None)["group"] == "default"
+
+
 def test_an_app_without_the_task_does_not_draw_it_to_the_default_queue(site):
     declare(site.app(title="a"), nothing, queue="texts")
     other = site.app(title="b")
@@ -337,7 +345,7 @@ def test_a_declaration_from_another_namespace_lends_no_rights(site):
         connection.send("other://app.task-queues", json.dumps(row), key="app")
         queues = manager.list_queues()
 
-        job = new_job("t", queue="default://texts", namespace="other")
+        job = new_job("t", queue="default://texts", namespace="other", group="g")
         with pytest.raises(oms.OMSSecurityException):
             site.call("enqueue_task", job, user="clerk")
         assert manager.list_queues() == queues
@@ -376,6 +384,26 @@ def test_a_job_of_a_released_client_waits_in_its_tasks_queue_and_is_still_found(
     app.run_sync(once=True)
     assert runs[2:] == ["stray"]
     assert site.call("find_job", stray, "default://tasks", "default")["state"] == "done"
+
+
+def test_such_a_job_is_open_to_a_client_with_rights_only_for_the_default_queue(site):
+    app, text = texting_app(site.store, [])
+    site.apps.append(app)
+    stray, cancelled = (send_as_released_client(site, label) for label in ("stray", "cancelled"))
+    of_another = text.enqueue("private").id
+    app.run_sync(once=True, only="tasks")
+
+    assert site.call("cancel_job", cancelled, "default://tasks", "default", user="asker")
+    assert not site.call("cancel_job", of_another, "default://tasks", "default", user="asker")
+    app.run_sync(once=True)
+
+    states = [
+        site.call("find_job", job_id, "default://tasks", "default", user="asker")["state"]
+        for job_id in (stray, cancelled, of_another)
+    ]
+    assert states == ["done", "cancelled", "unknown"]
+    with pytest.raises(oms.OMSSecurityException):
+        site.call("find_job", stray, "default://tasks", "default", user="web")
 
 
 @pytest.mark.parametrize(("tenant", "queue"), [("acme", "default://texts"), (7, "default://tasks")])

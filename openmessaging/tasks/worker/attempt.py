@@ -133,7 +133,7 @@ class JobAttempt:
 
     async def _has_turn(self, job: ClaimedJob) -> bool:
         """Wait until a job may start beside those that run. If it will not start here, release it and return False."""
-        is_plain = job.attempt == 1 < job.max_attempts
+        is_plain = job.attempt == 1 and job.max_attempts > 1
         if is_plain:
             return True
 
