@@ -69,6 +69,7 @@ def site(tmp_path):
     users = tmp_path / "users.json"
     tokens = {name: add_user(users, name, grant) for name, grant in GRANTS.items()}
     tokens["asker"] = add_user(users, "asker", "send,browse default://tasks*")
+    tokens["blind"] = add_user(users, "blind", "* default://tasks*", "look,send default://texts*")
     tokens["slow"] = add_user(users, "slow", "send default://texts", quota=Quota(messages_per_s=1))
     store = memory()
     with serving(store, http={"listen": "127.0.0.1:0"}, security={"users": str(users)}) as node:
@@ -436,3 +437,24 @@ def test_a_worker_that_may_not_move_such_a_job_runs_it(site, caplog):
     assert runs == ["stray"]
     assert site.call("find_job", job_id, "default://tasks", "default")["state"] == "done"
     assert "cannot be moved" in caplog.text
+
+
+def test_a_worker_that_may_only_send_to_a_later_steps_queue_fails_that_step(site):
+    def declare_tasks(url, **options):
+        app = oms.App(url, **options)
+        site.apps.append(app)
+
+        @app.task(name="broken")
+        async def broken():
+            raise oms.Reject("broken")
+
+        return app, broken.step().then(app.task(name="t", queue="texts")(nothing))
+
+    app, steps = declare_tasks(site.store)
+    app.run_sync(once=True)
+    handle = steps.enqueue()
+
+    worker, _ = declare_tasks(site.node.url, attributes={"ACCOUNT_KEY": site.tokens["blind"]})
+    worker.run_sync(once=True, only="tasks")
+
+    assert handle.job().state == "failed"

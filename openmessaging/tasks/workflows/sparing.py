@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from openmessaging.model.errors import OMSSecurityException
 from openmessaging.model.jobs.types import JobState
 from openmessaging.tasks.store.changes import Changes, EndedJob, PendingJob, StepOutcome
 from openmessaging.tasks.workflows.access import JobAccess
@@ -24,11 +25,15 @@ async def spare_cancelled(access: JobAccess, changes: Changes) -> Changes:
         if step.call is not None and (entry := entry_of(step.call)):
             tallies.add((step.queue, subject_of_tally(entry.workflow, Tally.CANCELLED, groups=entry.is_group)))
 
-    totals = [await access.total(access.home.sibling(queue), subject) for queue, subject in tallies]
-    if not any(totals):
+    try:
+        totals = [await access.total(access.home.sibling(queue), subject) for queue, subject in tallies]
+        if not any(totals):
+            return changes
+
+        jobs = await access.get_many([(access.home.sibling(step.queue), step.id) for step in steps])
+    except OMSSecurityException:  # To take a step, it is enough that a worker may send to the step's queue.
         return changes
 
-    jobs = await access.get_many([(access.home.sibling(step.queue), step.id) for step in steps])
     return _with_cancelled(changes, {job.record.id for job in jobs if job.record.state is JobState.CANCELLED})
 
 
