@@ -219,9 +219,7 @@ def _status_on_record(job: IndexedJob, recorded: RecordedState, record: Pointer,
     """Decide the state of a job that has only its records left."""
     is_current = not recorded.has_lapsed(now_ms)
     if recorded.state in ENDED:
-        # A job that was retried by hand, and then purged, has only the record of its earlier failure.
-        was_retried = any(message.redrives > recorded.redrives for message in job.messages)
-        if is_current and not was_retried:
+        if is_current:
             return Status(recorded.state, recorded.stored_ms, record, recorded.until_ms)
         return Status(JobState.UNKNOWN, 0, record)
 
