@@ -10,7 +10,7 @@ from msgspec.structs import asdict, astuple, replace
 
 from openmessaging.model.errors import Code, OMSRuntimeException, bad_argument, error
 from openmessaging.model.formats.codec import Codec, JsonCodec, decoder, encode
-from openmessaging.model.jobs.call import read_call
+from openmessaging.model.jobs.call import read_call, read_call_or_empty
 from openmessaging.model.jobs.types import ENDED, EXPIRED, TAGGED, AttemptRecord, EncodedValue, JobRecord
 from openmessaging.model.jobs.types import JobState as JobState
 from openmessaging.runtime.rpc import OMSRemoteException
@@ -148,7 +148,7 @@ def decode_job(record: JobRecord, queue: JobQueue | None, codec: Codec, kind: An
     if record.call:
         job = _with_arguments(job, record.call)
     if record.due_ms is not None:
-        job = replace(job, due_at=time_of(record.due_ms))
+        job = replace(job, due_at=time_of(shown_due_ms(record)))
 
     started_at = job.attempts[0].started_at if job.attempts else None
     if job.due_at and started_at and started_at < job.due_at:  # It was run ahead of the time that its call names.
@@ -160,6 +160,17 @@ def _decode_attempt(record: AttemptRecord) -> Attempt:
     started_at = time_of(record.started_ms)
     ended_at = time_of(record.ended_ms)
     return Attempt(record.number, record.worker, started_at, ended_at, record.error, record.exception, record.traceback)
+
+
+def shown_due_ms(record: JobRecord) -> int:
+    """Return when a job is due, or 0 if it has no delay. The store's time counts once the job was moved in time."""
+    declared_ms = read_call_or_empty(record.call).due_ms
+    if record.due_ms is None:
+        return declared_ms
+
+    # A store may count the first delay from a little later than its sender did.
+    is_first_delay = not record.attempts and 0 < declared_ms <= record.due_ms
+    return declared_ms if is_first_delay else record.due_ms
 
 
 def _with_arguments(job: Job[Any], body: bytes) -> Job[Any]:

@@ -60,6 +60,9 @@ async def test_jobs_keep_their_states_and_go_on(release, shop):
     jobs = release.run(before)
     ids = {name: job["id"] for name, job in jobs.items()}
     async with shop.app.sending():
+        # A release counted the delivery that found a job expired. PostgreSQL corrects that for stored jobs too.
+        if "postgresql:" in shop.url:
+            jobs["expired"]["attempt"] = 0
         assert {name: await shop.describe(job_id) for name, job_id in ids.items()} == jobs
 
     listing = job_command(shop.url, "list", "--json")

@@ -14,6 +14,7 @@ from openmessaging.model.jobs.types import JobRecord, JobState
 from openmessaging.model.spi import GroupInfo
 from openmessaging.runtime.clock import now_ms
 from openmessaging.tasks.catalog import Catalog
+from openmessaging.tasks.job import shown_due_ms
 from openmessaging.tasks.presence import connected_workers
 from openmessaging.tasks.store.changes import Changes
 from openmessaging.tasks.store.interface import JobQueue
@@ -91,7 +92,7 @@ def _own_reasons(job: JobRecord, call: TaskCall) -> list[WaitReason]:
     if job.retry_ms > now_ms():
         return [WaitReason("postponed", "the time to which it has postponed itself", job.retry_ms)]
 
-    due_ms = call.due_ms if job.due_ms is None else job.due_ms
+    due_ms = shown_due_ms(job)
     if due_ms <= now_ms():
         return []
     if call.burst is not None:

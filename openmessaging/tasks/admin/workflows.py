@@ -6,10 +6,10 @@ import asyncio
 import logging
 
 from openmessaging.model.errors import OMSRuntimeException, OMSSecurityException, OMSUnsupportException
-from openmessaging.model.jobs.call import read_call_or_empty
 from openmessaging.model.jobs.types import LISTED_PROGRESS_BYTES, EncodedValue, JobRecord, JobRow, JobState
 from openmessaging.system.supervisor import detach
 from openmessaging.tasks.catalog import Catalog, Listing, QueuedRow, Rows, stands_for_workflow
+from openmessaging.tasks.job import shown_due_ms
 from openmessaging.tasks.store.interface import JobQueue
 from openmessaging.tasks.workflows.outcome import WorkflowProgress
 
@@ -114,7 +114,7 @@ def _row_of(job: JobRecord) -> JobRow:
             run_ms = latest.ended_ms - latest.started_ms
 
     has_short_progress = job.state is JobState.RUNNING and len(job.value.data) <= LISTED_PROGRESS_BYTES
-    due_ms = read_call_or_empty(job.call).due_ms if job.due_ms is None else job.due_ms
+    due_ms = shown_due_ms(job)
     return JobRow(
         job.id,
         job.state,
