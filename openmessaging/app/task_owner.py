@@ -1,4 +1,4 @@
-"""`AppTaskOwner`: an app's side of its tasks. It finds their jobs in its store, or in its history if it is eager."""
+"""`AppTaskOwner`: finds and cancels the jobs of an app's tasks. They are in its store, or in memory in eager mode."""
 
 from __future__ import annotations
 

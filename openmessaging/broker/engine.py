@@ -55,7 +55,7 @@ from openmessaging.model.timing import MAX_SECONDS, check_nack_delay
 from openmessaging.storage.timer_index import TimerIndex
 
 _BACKLOG = 1_000
-"""More waiting messages than this, without an attempt, are a backlog and not what a consumer has released."""
+"""If more messages than this wait for their first attempt, they count as a backlog, and not as released messages."""
 _MAX_DEAD_LETTERS = 1_000
 """A tick stops expiring leases after this many dead letters, or when its entry is full."""
 

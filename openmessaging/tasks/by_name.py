@@ -18,7 +18,7 @@ from openmessaging.tasks.options import Options, SendOptions, checked
 from openmessaging.tasks.request import EnqueueRequest, single_request
 
 TOKEN = "task.token"  # noqa: S105 - the name of a property
-"""The property by which a repeated enqueue recognizes the job that its first try has stored under a chosen id."""
+"""The property with an enqueue's random token. A retried request compares it, to see whether it has stored the job."""
 _NEED_NOTES = ("delay", "deliver_at", "unique", "job_id")
 """The options that are kept with the workers' group. None of them can be combined with a debounce."""
 

@@ -1,4 +1,4 @@
-"""`CronWorker`: runs a function of `@app.cron` as the only task of its queue, to which its schedule sends."""
+"""`CronWorker`: runs a function of `@app.cron`. The function has its own queue, and each message in it is one run."""
 
 from __future__ import annotations
 

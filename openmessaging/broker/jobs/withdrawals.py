@@ -32,7 +32,7 @@ from openmessaging.model.message import Message, Record
 from openmessaging.model.spi import Backoff, GroupConfig
 
 _WORKERS_CONFIG = GroupConfig(order="none", start="earliest", backoff=Backoff(max_delivery=999_999))
-"""The settings of a group that is created before its first worker, who then replaces them."""
+"""The settings of a consumer group that is created before any worker has started. The first worker replaces them."""
 _STEP_JOBS = 200
 _STEP_BYTES = 1 << 20
 """An entry takes no further job once it has so many, or has read and written so many bytes."""

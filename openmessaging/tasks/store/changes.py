@@ -74,7 +74,7 @@ class EndedJob(msgspec.Struct, frozen=True):
     call: TaskCall | None = None
     """Its call without the later steps, which lookups go on showing."""
     may_get_turn: bool = False
-    """Whether it is cancelled, and follows a failed job. It must still be refused if that job is repaired."""
+    """Whether this is a cancelled step after a failed job. If that job is retried, the step must still not run."""
 
 
 class GroupEntry(msgspec.Struct, frozen=True):

@@ -141,7 +141,7 @@ class Execution(Call):
         self.has_started = True
 
     def is_cut_short(self) -> bool:
-        """Return whether a shutdown has stopped the task after it began, and before it suspended its job."""
+        """Return whether a shutdown has interrupted the running task. A task that suspends itself does not count."""
         return self.is_given_back and self.has_started and self.postponement is None
 
     def is_stopped(self) -> bool:

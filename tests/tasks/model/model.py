@@ -56,7 +56,7 @@ class Job:
     """Those of the task, overridden by `using`."""
     using: dict[str, Any] = field(default_factory=dict)
     script: tuple[str, ...] = ()
-    """What the task does in each run. The last act repeats."""
+    """What the task does in its first run, its second, and so on. Any further run repeats the last item."""
     args: tuple[Any, ...] = ()
     takes_result: bool = False
     is_handler: bool = False
