@@ -50,7 +50,7 @@ class Suspicion:
 
 
 class Turn:
-    """One job's place at the gate. `lot` is a random number, and `wake` tells the job that it may start."""
+    """One job's place at the gate. `lot` decides between equal suspects, and `wake` tells the job that it may start."""
 
     def __init__(self, suspicion: Suspicion, now: float, lot: float, wake: Callable[[Turn], object]) -> None:
         self.suspicion = suspicion

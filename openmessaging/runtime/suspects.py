@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
+import hashlib
 import math
 import threading
 from collections import OrderedDict
 from collections.abc import Callable
-from random import SystemRandom
 
 from openmessaging.runtime.gate import Gate, Suspicion, Turn
 from openmessaging.system.fork import at_fork
@@ -16,8 +16,6 @@ _FAILING_FOR = 600.0
 """Seconds after a failure in which the redeliveries of a queue are most likely ordinary retries."""
 _PATIENCE_WHILE_FAILING = 30.0
 _LONGEST_PATIENCE = 900.0
-
-_random = SystemRandom().random
 
 
 class ProcessGate:
@@ -31,9 +29,9 @@ class ProcessGate:
         self._gate = Gate()
         self._mutex = threading.RLock()
 
-    def join(self, suspicion: Suspicion, now: float, wake: Callable[[Turn], object]) -> Turn:
+    def join(self, job_id: str, suspicion: Suspicion, now: float, wake: Callable[[Turn], object]) -> Turn:
         """Have a job wait for its turn. Any thread may call `wake`, also before this returns, so it must not block."""
-        turn = Turn(suspicion, now, _random(), wake)
+        turn = Turn(suspicion, now, lot_of(job_id, suspicion.attempt), wake)
         with self._mutex:
             self._gate.join(turn, now)
         self.poll(now)
@@ -52,6 +50,12 @@ class ProcessGate:
         for turn in admitted:
             turn.wake(turn)
         return self._gate.next_check(now)
+
+
+def lot_of(job_id: str, attempt: int) -> int:
+    """Return a number that orders equal suspects: anew for each attempt, but alike in each replay of a simulation."""
+    digest = hashlib.sha256(f"{attempt} {job_id}".encode(errors="replace")).digest()
+    return int.from_bytes(digest[:8])
 
 
 GATE = ProcessGate()

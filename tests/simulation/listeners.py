@@ -32,6 +32,7 @@ from openmessaging.model.spi import Backoff, GroupConfig, GroupInfo, OutgoingBat
 from openmessaging.runtime.aio.consuming.push import PushConsumer
 from openmessaging.runtime.interceptor import ConsumerInterceptor, logger
 from openmessaging.runtime.membership import Membership
+from openmessaging.runtime.suspects import GATE
 from openmessaging.simulation.clock import SimulatedClock
 from openmessaging.simulation.disk import SimulatedDisk
 from openmessaging.simulation.seeds import main
@@ -196,6 +197,7 @@ class ListenersRun:
 
     def _run_process(self) -> bool:
         """Run one process; return whether it finished without being killed."""
+        GATE.reset()  # Each process has its own.
         loop = self._loop = asyncio.SelectorEventLoop(_Selector(self.clock))
         loop.time = self.clock.monotonic  # type: ignore[method-assign] # the simulation's
         loop.set_exception_handler(lambda *_: None)
@@ -211,6 +213,7 @@ class ListenersRun:
             return False
         finally:
             self._close_loop(loop)
+            GATE.reset()
 
     async def _consume(self) -> bool:
         access_point = _AccessPoint(self._store)

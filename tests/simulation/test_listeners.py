@@ -21,7 +21,10 @@ def test_invariants_hold(seed: int) -> None:
 
 
 def test_a_seed_replays_exactly() -> None:
-    assert run_seed(ListenersRun, 7)[0] == run_seed(ListenersRun, 7)[0] != run_seed(ListenersRun, 8)[0]
+    traces = [run_seed(ListenersRun, seed)[0] for seed in range(15)]
+
+    assert [run_seed(ListenersRun, seed)[0] for seed in reversed(range(15))] == traces[::-1]
+    assert len(set(traces)) == len(traces)
 
 
 def only_exceptions(raised: BaseException, *, ending: bool) -> bool:

@@ -144,7 +144,7 @@ class Screening:
                 with suppress(RuntimeError):  # The event loop is closed.
                     self._loop.call_soon_threadsafe(settle, answer, True, None)
 
-        turn = self._turns[id(job.message)] = self._gate.join(suspicion, self._alarm.now(), wake)
+        turn = self._turns[id(job.message)] = self._gate.join(job.id, suspicion, self._alarm.now(), wake)
         self._waiting[answer] = job
         try:
             if turn.is_admitted:

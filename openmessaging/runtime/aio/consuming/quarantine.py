@@ -54,7 +54,7 @@ class Quarantine:
         if suspicion is None:
             return True
 
-        turn = GATE.join(suspicion, self._alarm.now(), self._wake)
+        turn = GATE.join(unit[0].message_id or "", suspicion, self._alarm.now(), self._wake)
         if turn.is_admitted:
             self._admitted[id(unit[0])] = turn
             return True

@@ -641,10 +641,11 @@ class Dispatcher:
         for lease in self._leases():
             lease.renew_anywhere(self._consumer.invisible_time)
 
-    def _leases(self) -> set[Lease]:
-        """The leases of the running and the waiting messages."""
+    def _leases(self) -> list[Lease]:
+        """The leases of the running and the waiting messages, in an order that a simulation can replay."""
         with self._mutex:
-            return {message.lease for message in (*self._running(), *self._waiting(), *self._quarantine.messages())}
+            messages = (*self._running(), *self._waiting(), *self._quarantine.messages())
+            return list(dict.fromkeys(message.lease for message in messages))
 
     def _running(self) -> Unit:
         return [message for worker in self._workers for message in worker.unit]
