@@ -5,7 +5,7 @@ suspects ran together again, they would be lost together again until their attem
 
 - Suspects run one at a time. If there are many, a tenth of them may run together.
 - A suspect that was lost twice in a row, or is on its last attempt, runs beside no other suspect.
-- One that was lost twice also runs beside no job that is on its last attempt.
+- One that was lost twice also starts beside no job that is on its last attempt, and keeps those out for a minute.
 
 All other jobs never come to the gate. A listener's message counts as a job here.
 """
@@ -20,6 +20,8 @@ from operator import attrgetter
 
 PATIENCE = 3600.0
 """The most seconds for which a job waits at the gate, and for which one that runs holds up others."""
+GUARD = 60.0
+"""The most seconds for which a prime suspect keeps protected jobs waiting, before its start and again after it."""
 GATHERING = 0.05
 """Seconds for which the first suspect waits, so that those that were lost with it can join the line."""
 _QUIET = 1.0
@@ -57,11 +59,20 @@ class Turn:
         self.wake = wake
         # Where a broker counts an attempt for waiting jobs too, a fixed order could put the culprit first every time.
         self.rank = (suspicion.losses, suspicion.attempt, lot)
-        self.until = now + suspicion.patience
-        """When it stops waiting, or stops holding up others."""
+        self.since = now
+        """When it began to wait, and later when it was admitted."""
         self.is_admitted = False
         self.is_paused = False
         """Whether it waits for the result of another job, which may be a suspect too."""
+
+    @property
+    def until(self) -> float:
+        """When it stops waiting, or stops holding up others."""
+        return self.since + self.suspicion.patience
+
+    def keeps_protected_out(self, now: float) -> bool:
+        """Return whether jobs on their last attempt must wait for it. A long job must not stop a whole queue."""
+        return self.suspicion.is_prime and now < self.since + GUARD
 
     def holds_up_others(self, now: float) -> bool:
         """Return whether a job that was admitted still counts as running."""
@@ -114,18 +125,19 @@ class Gate:
     def admit(self, now: float) -> list[Turn]:
         """Return the waiting jobs that may start now."""
         admitted = self._take_overdue(now)
-        suspects = [turn.suspicion for turn in self._running if turn.holds_up_others(now)]
+        running = [turn for turn in self._running if turn.holds_up_others(now)]
+        suspects = [turn.suspicion for turn in running]
 
-        if self._protected_line and not self._is_dangerous(suspects):
+        if self._protected_line and not self._is_dangerous(running, now):
             admitted += self._protected_line
             self._protected_running.update(self._protected_line)
             for turn in self._protected_line:
-                turn.until = now + turn.suspicion.patience
+                turn.since = now
             self._protected_line.clear()
 
         while self._line and self._may_start(self._line[0].suspicion, suspects, now):
             turn = self._line.pop(0)
-            turn.until = now + turn.suspicion.patience
+            turn.since = now
             self._running.add(turn)
             suspects.append(turn.suspicion)
             admitted.append(turn)
@@ -149,16 +161,16 @@ class Gate:
         self._next_deadline = min((turn.until for turn in (*self._line, *self._protected_line)), default=math.inf)
         return overdue
 
-    def _is_dangerous(self, suspects: list[Suspicion]) -> bool:
-        """Return whether a prime suspect runs, or waits only for the protected jobs to end."""
-        if suspects:
-            return any(each.is_prime for each in suspects)
+    def _is_dangerous(self, running: list[Turn], now: float) -> bool:
+        """Return whether a prime suspect has just started, or waits only for the protected jobs to end."""
+        if running:
+            return any(turn.keeps_protected_out(now) for turn in running)
         if not self._line:
             return False
 
-        first = self._line[0].suspicion
-        is_presumed = first.patience < PATIENCE
-        return first.is_prime and not is_presumed
+        first = self._line[0]
+        is_presumed = first.suspicion.patience < PATIENCE
+        return first.keeps_protected_out(now) and not is_presumed
 
     def _may_start(self, suspect: Suspicion, suspects: list[Suspicion], now: float) -> bool:
         if now < self._opens_at:

@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from openmessaging.runtime.gate import GATHERING, PATIENCE, Gate, Suspicion, Turn
+from openmessaging.runtime.gate import GATHERING, GUARD, PATIENCE, Gate, Suspicion, Turn
 from openmessaging.runtime.suspects import Returns
 
 LOST_ONCE = Suspicion(1, 2, is_last_attempt=False)
@@ -44,6 +44,21 @@ def test_a_prime_suspect_and_jobs_on_their_last_attempt_wait_for_each_other():
     assert gate.admit(1.0) == [prime]
     gate.leave(prime, 1.0)
     assert gate.admit(1.0) == [later]
+
+
+@pytest.mark.parametrize("long_job", [LOST_TWICE, PROTECTED])
+def test_a_long_job_keeps_those_on_their_last_attempt_waiting_for_only_a_minute(long_job):
+    gate = Gate()
+    running = join(gate, long_job)
+    assert gate.admit(1.0) == [running]
+
+    join(gate, LOST_TWICE, 1.0)
+    protected = join(gate, PROTECTED, 1.0)
+    assert gate.admit(GUARD) == []
+    assert gate.admit(1.0 + GUARD) == [protected]
+
+    later = join(gate, PROTECTED, 2 * GUARD)
+    assert gate.admit(2 * GUARD) == [later]
 
 
 def test_a_suspect_that_waits_for_a_result_lets_the_next_one_run():
