@@ -54,15 +54,11 @@ class Job:
     is_cancelled: bool = False
     age: int = 0
     """Seconds since its last attempt ended."""
-    has_failure_on_record: bool = False
-    """If so, it is failed again when it is retried and then purged, but has no dead letter."""
 
     @property
     def shown(self) -> str:
         if self.is_cancelled and self.state not in ("running", "done"):
             return "cancelled"
-        if self.state == "unknown" and self.has_failure_on_record and self.age < KEEP:
-            return "failed"
         return "unknown" if self.state in ("done", "cancelled") and self.age > KEEP else self.state
 
 
@@ -155,7 +151,6 @@ class JobsRun:
             job = self.model[claim.job_id]
             assert self._may_start(job.customer), f"{job} exceeds {self.limit}"
             job.attempts += 1
-            job.has_failure_on_record = False
             job.age = 0
             assert job.state in ("waiting", "retrying"), f"{job} is delivered"
             assert claim.attempt == job.attempts
@@ -189,7 +184,6 @@ class JobsRun:
         assert status == ("held" if claim == job.claim else "lost"), "a claim is misjudged"
         if status == "held":
             job.state = outcome.state.value
-            job.has_failure_on_record = outcome is client.FAILED
             job.claim = None
             if outcome is client.GIVEN_BACK:
                 job.attempts -= 1
@@ -207,7 +201,6 @@ class JobsRun:
             assert await self.jobs.driver.retry_job(QUEUE, GROUP, job.id) == has_letter
         else:
             await self.jobs.driver.delete_job(QUEUE, GROUP, job.id)
-            job.has_failure_on_record &= job.shown != "failed"
 
         if has_letter:
             job.state = "waiting" if retries else "unknown"

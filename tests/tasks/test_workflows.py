@@ -456,6 +456,21 @@ async def test_a_cancelled_step_does_not_run_after_a_purge_of_its_queue(press, k
         assert press.reports == [2]
 
 
+async def test_a_job_that_is_purged_after_its_retry_is_unknown(press):
+    press.broken = {1}
+    async with press.app:
+        handle = await press.page.aenqueue(1)
+        assert await state_of(handle) == "failed"
+
+    async with press.app.sending():
+        assert await handle.aretry() == 1
+        retried = await handle.ajob()
+        assert (retried.state, [each.error for each in retried.attempts]) == ("waiting", ["page 1 is broken"])
+        await press.purge(press.queue)
+
+        assert await state_of(handle, 0) == "unknown"
+
+
 async def test_a_worker_finds_stranded_steps_that_nobody_asks_for(press, monkeypatch):
     async with press.app.sending():
         monkeypatch.setattr("openmessaging.tasks.workflows.review._YOUNG_MS", 0)
