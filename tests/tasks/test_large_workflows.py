@@ -11,6 +11,7 @@ from openmessaging.endpoint.native.settings import Limits
 from openmessaging.jobs import group
 from openmessaging.model.jobs.call import TaskCall
 from openmessaging.model.jobs.packing import MAX_UNPACKED_BYTES, with_steps
+from openmessaging.tasks.store.broker import BrokerJobStore
 from tests.servers import memory, serving
 from tests.tasks.test_workflows import Press, counted, counts, state_of
 from tests.waiting import PATIENCE, until_async
@@ -97,6 +98,30 @@ async def test_a_group_may_be_larger_than_one_send(job_id):
 
         async with press.app:
             assert await handle.aresult(PATIENCE) == list(range(250))
+
+
+async def test_a_workflow_whose_sender_fails_between_two_sends_is_cancelled(monkeypatch):
+    monkeypatch.setattr("openmessaging.tasks.workflows.record._LARGE_BYTES", 1_000)
+    monkeypatch.setattr("openmessaging.tasks.workflows.review._YOUNG_MS", 0)
+    send_parts = BrokerJobStore._send_parts
+
+    async def lose_the_last_part(store, parts):
+        await send_parts(store, parts[:-1] or parts)
+
+    monkeypatch.setattr(BrokerJobStore, "_send_parts", lose_the_last_part)
+    with serving(memory(), {}, Limits(max_frame_bytes=100_000)) as server:
+        press = Press(oms.App(server.url))
+        async with press.app:
+            handle = await press.pages(250).then(press.summarize).aenqueue()
+
+            async def is_cancelled():
+                await press.upkeep()
+                return await state_of(handle, 0) == "cancelled"
+
+            await until_async(is_cancelled)
+            done = len(press.calls)
+            assert 0 < done < 250
+            await counted(handle, done, 0, 251 - done, 0)
 
 
 @pytest.mark.parametrize(

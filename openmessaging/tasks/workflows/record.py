@@ -14,6 +14,7 @@ from enum import StrEnum
 from itertools import count
 from typing import NamedTuple, TypeGuard, TypeVar
 
+import msgspec
 from msgspec.structs import replace
 
 from openmessaging.model.jobs.call import (
@@ -34,6 +35,9 @@ S = TypeVar("S", TaskStep, GroupStep)
 PREFIX = "workflow:"
 WATCHED = f"{PREFIX}watched"
 """The subject that lists the workflows which a queue's workers look after."""
+
+_LARGE_BYTES = 1 << 20
+"""A workflow whose steps are longer than this may be stored in several sends."""
 
 
 class Tally(StrEnum):
@@ -76,7 +80,7 @@ class Concern(StrEnum):
     """Why a workflow is watched."""
 
     STEPS = "steps"
-    """It has steps in several queues, so a purge of one queue may strand those in another."""
+    """Its steps may be stranded: by a purge of one of its queues, or by a sender that dies between two sends."""
     STOPPED = "stopped"
     """It was cancelled as a whole, and some of its jobs are still open."""
     NOTES = "notes"
@@ -172,6 +176,7 @@ class _Numbering:
         self._last_id = jobs[-1].id
         self._last_in_queue = {job.queue: number for number, job in enumerate(jobs)}
         self._task_names = sorted({job.task for job in calls})
+        self._is_watched = len(self._last_in_queue) > 1 or len(msgspec.json.encode(steps)) > _LARGE_BYTES
         self._has_outcomes = any(isinstance(job, OutcomesStep) for job in jobs)
         self._place = WorkflowPlace(
             key=os.urandom(12).hex(),
@@ -218,7 +223,7 @@ class _Numbering:
             job_id = numbered_id(place.key, number, step.queue)
 
         notes = [Entry(place.key, number, job_id, isinstance(step, GroupStep)).key(Tally.OPEN)]
-        if len(place.queues) > 1 and number == self._last_in_queue[step.queue]:
+        if self._is_watched and number == self._last_in_queue[step.queue]:
             notes.append(Watch(place.key, Concern.STEPS, self._last_id).key)
 
         call = replace(step.call, notes=notes, part_of=self._last_id, workflow=place)
