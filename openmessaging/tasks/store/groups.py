@@ -22,7 +22,7 @@ _REMEMBERED = 256
 
 
 class _PackedPlan(msgspec.Struct, frozen=True):
-    """The compressed JSON of a long plan. Workers before 0.6.0 cannot read it, and so leave it to newer ones."""
+    """The compressed JSON of a long plan. Workers before 0.6.0 cannot read it."""
 
     members: int
     """A job table reads this number itself."""
@@ -32,10 +32,15 @@ class _PackedPlan(msgspec.Struct, frozen=True):
 def write_entry(value: GroupPlan | StepOutcome) -> bytes:
     """Encode the plan of a group, or the outcome of a member."""
     body = msgspec.json.encode(value)
-    if not isinstance(value, GroupPlan) or value.call.workflow is None or not is_worth_packing(body):
+    if not isinstance(value, GroupPlan) or not is_packed(value):
         return body
 
     return msgspec.json.encode(_PackedPlan(value.members, zlib.compress(body)))
+
+
+def is_packed(plan: GroupPlan) -> bool:
+    """Return whether a plan is stored compressed."""
+    return plan.call.workflow is not None and is_worth_packing(msgspec.json.encode(plan))
 
 
 def _read_plan(body: bytes) -> GroupPlan:

@@ -24,6 +24,7 @@ from openmessaging.model.jobs.call import (
     GROUP,
     JOIN,
     MAX_AFTER,
+    WORKFLOWS_VERSION,
     GroupStep,
     JobAddress,
     JoinStep,
@@ -48,6 +49,7 @@ from openmessaging.tasks.store.changes import (
     PendingJob,
     StepOutcome,
 )
+from openmessaging.tasks.store.groups import is_packed
 from openmessaging.tasks.workflows.record import (
     PREFIX,
     Concern,
@@ -314,7 +316,12 @@ class Workflow:
             plan = replace(plan, then=None, then_with_outcomes=then)
         self.changes.group_entries.append(GroupEntry(queue, f"group:{group.id}/plan", plan))
 
-        for index, member in enumerate(group.members):
+        # A worker before 0.6.0 could run the members, but their joins would fail until they were dead letters.
+        members = group.members
+        if is_packed(plan):
+            members = list(map(_for_new_workers, members))
+
+        for index, member in enumerate(members):
             priorities = [job.priority for job in jobs_in(member) if isinstance(job, TaskStep) and job.priority]
             join = JoinStep(group.id, group.queue, index, max(priorities, default=None))
             self.follow([*member, join], _BEGINNING)
@@ -343,6 +350,19 @@ def can_be_repaired(group: CompletedGroup) -> bool:
         return False
 
     return any(outcome.state is JobState.FAILED for outcome in group.outcomes)
+
+
+def _for_new_workers(steps: Steps) -> Steps:
+    """Return steps whose jobs wait for a worker from 0.6.0 on."""
+    marked: Steps = []
+    for step in steps:
+        if isinstance(step, GroupStep):
+            step = replace(step, members=list(map(_for_new_workers, step.members)))
+        elif isinstance(step, TaskStep):
+            step = replace(step, call=replace(step.call, version=WORKFLOWS_VERSION))
+        marked.append(step)
+
+    return marked
 
 
 def _spans_queues(call: TaskCall) -> bool:
