@@ -10,6 +10,7 @@ import openmessaging as oms
 from openmessaging.jobs import Outcome, WorkflowProgress, group
 from openmessaging.tasks.worker.upkeep import Upkeep
 from openmessaging.tasks.workflows.record import WATCHED, Tally, subject_of_tally
+from openmessaging.tasks.workflows.review import Review
 from openmessaging.testing import TestApp
 from tests.waiting import PATIENCE, until_async
 
@@ -480,6 +481,26 @@ async def test_a_worker_finds_stranded_steps_that_nobody_asks_for(press, monkeyp
 
         await press.upkeep()
         job = await press.on_control(press.mails, lambda control: control.access.get(control.access.home, step.id))
+        assert job.record.state == "cancelled"
+
+
+async def test_a_workflow_that_a_worker_may_not_review_does_not_keep_it_from_the_others(press, monkeypatch):
+    monkeypatch.setattr("openmessaging.tasks.workflows.review._YOUNG_MS", 0)
+    follow_up = Review.follow_up
+
+    async def refuse_the_first(review, queue, watch):
+        if watch.last_id == first.id:
+            raise oms.OMSSecurityException(1403, "this account may not browse that queue")
+        return await follow_up(review, queue, watch)
+
+    async with press.app.sending():
+        steps = press.page.using(delay=3600).step(1).then(press.report)
+        first, second = await steps.aenqueue(), await steps.aenqueue()
+        await press.purge(press.queue)
+        monkeypatch.setattr(Review, "follow_up", refuse_the_first)
+
+        await press.upkeep()
+        job = await press.on_control(press.mails, lambda control: control.access.get(control.access.home, second.id))
         assert job.record.state == "cancelled"
 
 

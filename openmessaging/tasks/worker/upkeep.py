@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Iterator
+from contextlib import contextmanager
 from random import SystemRandom
 
-from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.model.errors import OMSRuntimeException, OMSSecurityException
 from openmessaging.tasks.workflows.control import JobControl
 from openmessaging.tasks.workflows.record import WATCHED, parse_watch
 
@@ -40,7 +42,8 @@ class Upkeep:
 
     async def do_round(self) -> None:
         """End the queue's expired jobs, and follow up some of its watched workflows."""
-        await self._control.ending.end_expired(self._queue)
+        with self._unless_forbidden():
+            await self._control.ending.end_expired(self._queue)
 
         watches = await self._watches_after(self._oldest)
         if not watches and self._oldest < 0:
@@ -70,4 +73,17 @@ class Upkeep:
 
     async def _follow_up(self, key: str) -> bool:
         watch = parse_watch(key)
-        return watch is None or await self._control.review.follow_up(self._queue, watch)
+        if watch is None:
+            return True
+
+        with self._unless_forbidden():
+            return await self._control.review.follow_up(self._queue, watch)
+        return True
+
+    @contextmanager
+    def _unless_forbidden(self) -> Iterator[None]:
+        """Go on with the round if this worker lacks a right in another queue, whose own workers may have it."""
+        try:
+            yield
+        except OMSSecurityException as refusal:
+            logger.debug("the upkeep of %s skips a step: %s", self._queue.name, refusal)
