@@ -26,6 +26,8 @@ from openmessaging.tasks.context import (
 MAX_EAGER_POSTPONEMENTS = 100
 """Eager mode waits for no delay, so a task that waits for a time or for another process would never end."""
 
+_CANCELLATION_POLL = 0.5
+
 
 class LocalLink(WorkerLink):
     """Keeps a checkpoint in memory. `outer` is the link of the job that has called the task.
@@ -93,8 +95,14 @@ class DirectCall:
                 result = self._function()
                 return self._await(result) if iscoroutine(result) else result
 
-            if self._pause:
-                time.sleep(self._pause)
+            self._sleep()
+
+    def _sleep(self) -> None:
+        """Wait for the pause. Nothing can interrupt a thread, so this looks out for a cancellation."""
+        until = time.monotonic() + self._pause
+        while (remaining := until - time.monotonic()) > 0:
+            time.sleep(min(remaining, _CANCELLATION_POLL))
+            self._raise_if_cancelled()
 
     async def _await(self, coroutine: Awaitable[Any]) -> Any:
         while True:
@@ -125,10 +133,13 @@ class DirectCall:
             with suppress(ValueError):  # The garbage collector closes a coroutine in another context.
                 current.reset(token)
 
-    def _check_postponement(self) -> None:
-        """Raise if the function must not be called again after it has postponed itself."""
+    def _raise_if_cancelled(self) -> None:
         if self._job.cancelled:  # The job that has called the task is stopped.
             raise asyncio.CancelledError
+
+    def _check_postponement(self) -> None:
+        """Raise if the function must not be called again after it has postponed itself."""
+        self._raise_if_cancelled()
 
         self._postponements += 1
         if self._is_eager and self._postponements > MAX_EAGER_POSTPONEMENTS:

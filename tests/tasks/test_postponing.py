@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import threading
 import time
 from contextlib import suppress
 
@@ -162,6 +163,29 @@ async def test_a_direct_call_waits_and_calls_again():
 
     assert app.task(fetch)() >= 0.04
     assert await app.task(afetch)() >= 0.04
+
+
+async def test_a_direct_call_stops_waiting_when_its_job_is_cancelled(app):
+    has_postponed, has_returned = threading.Event(), threading.Event()
+
+    @app.task
+    def fetch():
+        has_postponed.set()
+        current_job().postpone(3600)
+
+    @app.task(run_in="thread")
+    def sync():
+        try:
+            fetch()
+        finally:
+            has_returned.set()
+
+    async with app:
+        handle = await sync.aenqueue()
+        assert await asyncio.to_thread(has_postponed.wait, PATIENCE)
+        await handle.acancel()
+
+        assert await asyncio.to_thread(has_returned.wait, PATIENCE)
 
 
 def test_eager_mode_does_not_wait_and_does_not_hang():

@@ -74,10 +74,8 @@ class CronWorker(Worker):
         )
         self._membership = Membership(function.group, config, broadcast=False, update=True)
 
-    async def _open(self) -> None:
-        await super()._open()
-        if self._upkeep is not None:  # Runs are in no workflow, and some hosts bill each look for one.
-            self._upkeep.cancel()
+    def _needs_upkeep(self) -> bool:
+        return False  # Runs are in no workflow, and some hosts bill each look for one.
 
     async def _handle(self, message: ReceivedMessage, execution: Execution) -> TaskResult:
         pause = self._access_point.intervals.retry

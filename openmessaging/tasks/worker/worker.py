@@ -350,9 +350,13 @@ class Worker(Consumer):
 
         self._renewals = Heartbeat(LEASE_SECONDS / 3, self._renew_leases, self._renew_leases_from_thread)
         self._main = supervise("job-claims", self._run)
-        if not self._access_point._is_test_kit:  # Its clock would have to stop for each round while it is advanced.
+        if self._needs_upkeep():
             self._upkeep = supervise("job-upkeep", Upkeep(self._services.control, intervals.upkeep).run)
         self._access_point.attach(self)
+
+    def _needs_upkeep(self) -> bool:
+        # The clock of the test kit would have to stop for each round while it is advanced.
+        return not self._access_point._is_test_kit
 
     async def _close(self) -> None:
         """Stop claiming, let the running jobs finish, and leave the queue."""
