@@ -66,9 +66,7 @@ async def cancel_promptly(catalog: Catalog, job_id: str, queue: str | None, grou
     try:
         await asyncio.wait([cancelling], timeout=_PATIENCE)
         while not cancelling.done():
-            progress = await progress_by_id(catalog, job_id, queue, group)
-            is_recorded = progress is not None and progress.cancelled > 0 and progress.unfinished == 0
-            if is_recorded and not cancelling.done():
+            if await _is_recorded(catalog, job_id, queue, group) and not cancelling.done():
                 return True
             await asyncio.wait([cancelling], timeout=_PATIENCE)
     finally:
@@ -78,6 +76,16 @@ async def cancel_promptly(catalog: Catalog, job_id: str, queue: str | None, grou
     if isinstance(outcome, OMSRuntimeException):
         raise outcome
     return outcome
+
+
+async def _is_recorded(catalog: Catalog, job_id: str, queue: str | None, group: str | None) -> bool:
+    """Return whether a workflow's record is known to say that it is cancelled."""
+    try:
+        progress = await progress_by_id(catalog, job_id, queue, group)
+    except OMSRuntimeException:  # The cancellation goes on, and only its own outcome may be reported.
+        return False
+
+    return progress is not None and progress.cancelled > 0 and progress.unfinished == 0
 
 
 async def workflow_members(

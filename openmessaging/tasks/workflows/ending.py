@@ -152,6 +152,8 @@ class Ending:
         tasks = self._access.tasks
         if job.record.call is None:  # It is a listener's job, or unknown.
             return False
+        if job.call.packed_then:  # Its later steps could not be read.
+            return False
 
         # Without the app, nothing tells whether its sender could have sent a failure handler to another queue.
         if state is JobState.FAILED and not tasks.by_name:
