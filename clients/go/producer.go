@@ -48,15 +48,16 @@ type ProducerConfig struct {
 // After an error whose code is [Code.Indefinite] a message may have been stored. After any other it has not.
 type Producer struct {
 	lifecycle
-	config        ProducerConfig
-	codec         uint8
-	interceptors  interceptors
-	requester     requester
-	own           *ownTransactions
-	failures      failureLog
-	routes        taskRoutes
-	warnedOfDelay atomic.Bool
-	line          turn // of the senders that wait for room, so that a broadcast wakes only the first
+	config           ProducerConfig
+	codec            uint8
+	interceptors     interceptors
+	requester        requester
+	own              *ownTransactions
+	failures         failureLog
+	routes           taskRoutes
+	warnedOfDelay    atomic.Bool
+	warnedOfEncoding atomic.Bool
+	line             turn // of the senders that wait for room, so that a broadcast wakes only the first
 
 	mu        monitor
 	run       *producerRun // nil unless it accepts sends

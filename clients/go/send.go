@@ -145,18 +145,23 @@ func (p *Producer) encodeWhole(s *send, messages []*Message) error {
 
 func (p *Producer) sendAndWait(ctx context.Context, s *send, messages []*Message) ([]SendResult, error) {
 	passed, err := p.intercept(ctx, messages)
+	var results []SendResult
 	if err == nil {
-		err = p.encodeWhole(s, messages)
+		results, err = p.sendIntercepted(ctx, s, messages)
 	}
-	if err == nil {
-		err = p.await(ctx, s)
+	passed.after(p.point.log, err)
+	return results, err
+}
+
+// sendIntercepted sends messages that have passed the interceptors, and waits until they are stored.
+func (p *Producer) sendIntercepted(ctx context.Context, s *send, messages []*Message) ([]SendResult, error) {
+	if err := p.encodeWhole(s, messages); err != nil {
+		return nil, err
 	}
-	if err != nil {
-		passed.after(p.point.log, err)
+	if err := p.await(ctx, s); err != nil {
 		return nil, err
 	}
 	s.stamp(messages)
-	passed.after(p.point.log, nil)
 	return s.results()
 }
 

@@ -113,7 +113,7 @@ func (p *Producer) Enqueue(ctx context.Context, call TaskCall) (*JobHandle, erro
 	call.Group = cmp.Or(call.Group, wire.Value(route.Group), "default")
 
 	if route.MergesJobs || call.Unique != "" || call.JobID != "" {
-		job, err := p.enqueueAtServer(ctx, call, m)
+		job, err := p.enqueueMerging(ctx, call, m)
 		if err != nil {
 			return nil, err
 		}

@@ -5,7 +5,9 @@ import (
 	"context"
 	"crypto/rand"
 	"encoding/hex"
+	"encoding/json"
 	"errors"
+	"slices"
 	"sync"
 	"time"
 
@@ -68,8 +70,8 @@ func (p *Producer) route(ctx context.Context, call TaskCall) (wire.TaskRoute, er
 	return ask.Result, err
 }
 
-// enqueueAtServer has the server store the job of a message, between the interceptors.
-func (p *Producer) enqueueAtServer(ctx context.Context, call TaskCall, m *Message) (job wire.EnqueuedTask, err error) {
+// enqueueMerging stores a job that is unique or debounced, or has a chosen id, between the interceptors.
+func (p *Producer) enqueueMerging(ctx context.Context, call TaskCall, m *Message) (job wire.EnqueuedTask, err error) {
 	routed := m.Destination
 	passed, err := p.intercept(ctx, []*Message{m})
 	defer func() { passed.after(p.point.log, err) }()
@@ -80,6 +82,47 @@ func (p *Producer) enqueueAtServer(ctx context.Context, call TaskCall, m *Messag
 		call.Queue = m.Destination
 	}
 
+	if isPlainCall(m) {
+		return p.enqueueAtServer(ctx, call, m)
+	}
+	if call.Unique != "" || call.JobID != "" {
+		return job, badArgument("call", "an interceptor has encoded the call of %s, or added a property that is no text", call.Task).
+			advise("Leave out Unique and JobID, or have the interceptor skip this message")
+	}
+
+	// Such a call was sent like any other before 0.6.0, and its worker knows how to read it.
+	if !p.warnedOfEncoding.Swap(true) {
+		p.point.log.Warn("oms: the server cannot read what an interceptor has made of a call, so its job is neither unique nor debounced", "task", call.Task)
+	}
+	sent, err := first(p.sendIntercepted(ctx, &send{shares: true}, []*Message{m}))
+	if err != nil {
+		return job, err
+	}
+	return wire.EnqueuedTask{JobID: sent.MessageID(), Queue: sent.Destination}, nil
+}
+
+// isPlainCall reports whether a message has only the fields of a call, and only texts as its properties.
+func isPlainCall(m *Message) bool {
+	for _, value := range m.Properties {
+		if _, isText := value.(string); !isText {
+			return false
+		}
+	}
+
+	var fields map[string]json.RawMessage
+	if json.Unmarshal(m.Data, &fields) != nil {
+		return false
+	}
+	for name := range fields {
+		if !slices.Contains([]string{"args", "kwargs", "ttl", "routing"}, name) {
+			return false
+		}
+	}
+	return true
+}
+
+// enqueueAtServer has the server store the job of a message.
+func (p *Producer) enqueueAtServer(ctx context.Context, call TaskCall, m *Message) (wire.EnqueuedTask, error) {
 	properties := map[string]string{}
 	for name, value := range m.Properties {
 		if text, isText := value.(string); isText && name != taskProperty {
@@ -95,7 +138,7 @@ func (p *Producer) enqueueAtServer(ctx context.Context, call TaskCall, m *Messag
 		Queue: given(call.Queue), Group: &call.Group, Properties: properties,
 		DelayMS: &delayMS, Priority: given(m.priority()), Unique: given(call.Unique), JobID: given(call.JobID),
 	}}
-	err = p.point.call(ctx, enqueue, m.check(p.point.MaxBodyBytes()))
+	err := p.point.call(ctx, enqueue, m.check(p.point.MaxBodyBytes()))
 	if isUnknownOperation(err) {
 		err = unsupported("operation", "Unique and JobID need a server from 0.6.0 on").advise("Upgrade the server").because(err)
 	}

@@ -169,7 +169,29 @@ func TestACallObeysItsTasksDeclaration(t *testing.T) {
 	wantResult(t, enqueue(chosen), "9")
 	_, err := producer.Enqueue(ctx, chosen)
 	wantError(t, err, oms.ErrAlreadyExists)
+
+	defer producer.AddInterceptor(envelope{})()
+	export := oms.TaskCall{Task: "shop.export", Args: []any{10}, Delay: -1}
+	wrapped := enqueue(export)
+	for m.ID() != wrapped.ID() {
+		m = must(watcher.Receive(ctx))
+	}
+	wantJSON(t, m.Data, `{"wrapped":{"args":[10]}}`)
+
+	export.Unique = "mine"
+	_, err = producer.Enqueue(ctx, export)
+	wantError(t, err, oms.ErrBadArgument)
 }
+
+// envelope encodes a body, as an interceptor that encrypts would.
+type envelope struct{}
+
+func (envelope) PreSend(ctx context.Context, m *oms.Message) (context.Context, error) {
+	m.Data = fmt.Appendf(nil, `{"wrapped":%s}`, m.Data)
+	return ctx, nil
+}
+
+func (envelope) PostSend(context.Context, *oms.Message, error) {}
 
 func TestTasksOfAPythonWorker(t *testing.T) {
 	needsServer(t)

@@ -80,6 +80,7 @@ struct Producer::State final : detail::Member {
     const std::shared_ptr<detail::SendFailures> failures = std::make_shared<detail::SendFailures>(client);
     const std::shared_ptr<detail::OwnTransactions> own;
     mutable std::atomic<bool> warned_of_delay = false;
+    std::atomic<bool> warned_of_encoding = false;
     detail::TaskRoutes task_routes;
 
     std::mutex mutex;

@@ -136,6 +136,39 @@ Message message_of_call(const TaskCall& call, JsonValue body, const wire::TaskRo
     return {route.queue, body.dump(), std::move(header), {{task_property, call.task}}};
 }
 
+/// Whether a message has only the fields of a call, and only texts as its properties. An interceptor may change that.
+bool is_plain_call(const Message& message) {
+    for (const auto& [name, value] : message.properties()) {
+        if (!std::holds_alternative<std::string>(value)) return false;
+    }
+
+    const auto body = JsonValue::parse(message.text());
+    if (!body || body->type != JsonType::object) return false;
+    return std::all_of(body->members.begin(), body->members.end(), [](const JsonValue& field) {
+        return field.name == "args" || field.name == "kwargs" || field.name == "ttl" || field.name == "routing";
+    });
+}
+
+/// Whether the server has to store a call's job, given the message that the interceptors have made of it.
+bool needs_server(Producer::State& producer, const TaskCall& call, const wire::TaskRoute& route,
+                  const Message& message) {
+    const bool has_conditions = !call.unique.empty() || !call.job_id.empty();
+    if (!route.merges_jobs && !has_conditions) return false;
+    if (is_plain_call(message)) return true;
+
+    const std::string problem = "the server cannot read what an interceptor has made of a call of " + call.task;
+    if (has_conditions) {
+        detail::fail(Code::bad_parameter, problem,
+                     "Leave out unique and job_id, or have the interceptor skip this message.", "call");
+    }
+
+    // Such a call was sent like any other before 0.6.0, and its worker knows how to read it.
+    if (!producer.warned_of_encoding.exchange(true)) {
+        producer.client->log(LogLevel::warning, problem + ", so its job is neither unique nor debounced.");
+    }
+    return false;
+}
+
 /// Has the server store the job of a message. `job` has the fields that a message does not.
 wire::EnqueuedTask enqueue_at_server(detail::Client& client, wire::NewTaskJob job, const Message& message,
                                      const detail::Deadline& deadline) {
@@ -223,11 +256,10 @@ JobHandle Producer::enqueue(const TaskCall& call, const Wait& wait) {
     const auto route = route_of_call(self, call, queue, deadline);
     const Message message = message_of_call(call, std::move(body), route);
     const std::string group = route.group.value_or(call.group);
-    const bool is_plain = !route.merges_jobs && call.unique.empty() && call.job_id.empty();
 
     const auto store = [&](detail::Outbox& outbox, std::span<const Message> one) -> wire::EnqueuedTask {
         self.check(one, !self.options.name.empty());
-        if (is_plain) {
+        if (!needs_server(self, call, route, one.front())) {
             const auto sent = outbox.send(one.front(), deadline);
             return {sent.message_id(), sent.destination()};
         }

@@ -122,6 +122,15 @@ TEST_F(Tasks, ACallObeysItsTasksDeclaration) {
     const oms::TaskCall chosen{.task = "shop.export", .args = "[9]", .delay = -1s, .job_id = "export-9"};
     EXPECT_EQ(producer.enqueue(chosen).result(), "9");
     EXPECT_THROW(producer.enqueue(chosen), oms::DestinationException);
+
+    struct Numbering : oms::ProducerInterceptor {
+        void pre_send(oms::Message& message, oms::KeyValue& /*attributes*/) override {
+            message.properties()["tenant"] = std::int64_t{7};
+        }
+    };
+    producer.add_interceptor(std::make_shared<Numbering>());
+    EXPECT_NE(id_of({"shop.export", "[7]"}), exported);
+    EXPECT_THROW(id_of({.task = "shop.export", .args = "[7]", .unique = "mine"}), oms::RuntimeException);
 }
 
 TEST_F(Tasks, OfAPythonWorker) {
