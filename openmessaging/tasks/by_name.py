@@ -65,7 +65,11 @@ async def enqueue_by_name(catalog: Catalog, call: NamedCall, destination: Destin
     """Enqueue a call as its task is declared. Its worker checks the arguments. Raises as `Task.enqueue`."""
     request = request_by_name(call, destination.queue, destination.declaration)
 
-    tasks = TaskRegistry(Options(queue=(destination.queue,)))
+    defaults = Options(queue=(destination.queue,))
+    if not destination.keeps_notes:
+        defaults = replace(defaults, keep_results=None)
+
+    tasks = TaskRegistry(defaults)
     tasks.add(TaskDefinition(call.task, _placeholder, DeclaredParameters(()), tasks.defaults))
 
     driver = await catalog.access_point.get_driver()

@@ -70,6 +70,8 @@ class Destination(msgspec.Struct, frozen=True):
     """Whether the task also declares the default queue."""
     is_foreign: bool = False
     """Whether `declaration` was published in another namespace than the queue's, whose owner may not agree with it."""
+    keeps_notes: bool = True
+    """False if the sender may not write the notes by which a job is unique, debounced, or seen during its delay."""
 
 
 class _Row(msgspec.Struct, frozen=True):

@@ -70,6 +70,7 @@ def site(tmp_path):
     tokens = {name: add_user(users, name, grant) for name, grant in GRANTS.items()}
     tokens["asker"] = add_user(users, "asker", "send,browse default://tasks*")
     tokens["blind"] = add_user(users, "blind", "* default://tasks*", "look,send default://texts*")
+    tokens["guest"] = add_user(users, "guest", "send shop://texts")
     tokens["slow"] = add_user(users, "slow", "send default://texts", quota=Quota(messages_per_s=1))
     store = memory()
     with serving(store, http={"listen": "127.0.0.1:0"}, security={"users": str(users)}) as node:
@@ -245,10 +246,33 @@ def test_the_right_to_send_to_the_tasks_queue_is_needed_and_enough(site, options
     assert site.post("t", user="clerk").status_code == 201
     assert site.post("t", user="clerk", unique="mine").status_code == 403
     assert site.post("t", user="web").status_code == 403
-    for call in (("route_task", "t", "default"), ("enqueue_task", new_job("t"))):
+    for call in (("route_task", "t", "default", "texts"), ("enqueue_task", new_job("t"))):
         site.call(*call, user="clerk")
         with pytest.raises(oms.OMSSecurityException, match="send default://texts"):
             site.call(*call, user="web")
+
+
+def test_an_upgraded_native_sender_goes_on_with_the_right_to_the_default_queue(site, caplog):
+    declare(site.app(), nothing, queue="texts", unique=True)
+    route = site.call("route_task", "t", "default", user="web")
+
+    assert (route["queue"], route["merges_jobs"]) == ("default://tasks", False)
+    assert "the account web enqueues t, but may not send to default://texts" in caplog.text
+
+
+@pytest.mark.parametrize("options", [{"unique": True}, {"debounce": Debounce(60)}, {"delay": 60}])
+def test_the_right_to_send_is_enough_to_enqueue_in_another_namespace_than_the_apps(site, options):
+    site.call("create_namespace", "shop")
+    task = declare(site.app(), nothing, queue="shop://texts", **options)
+    is_merged = "delay" not in options
+
+    first, second = (site.enqueue("t", user="guest") for _ in range(2))
+    assert first != second
+    assert (task.handle(first).job().due_at is None) == is_merged
+    assert site.post("t", user="guest", unique="mine").status_code == 403
+    assert not site.call("route_task", "t", "default", user="guest")["merges_jobs"]
+
+    assert (site.enqueue("t", 1) == site.enqueue("t", 1)) == is_merged
 
 
 def test_a_unique_job_counts_against_its_senders_quota(site):
