@@ -104,8 +104,12 @@ class Deployment(ExitStack):
                 client.flushall()
         else:
             address = self.url.removeprefix("oms:")
-            with pytest.importorskip("psycopg").connect(address, autocommit=True) as connection:
-                connection.execute("DROP SCHEMA openmessaging CASCADE")
+            psycopg = pytest.importorskip("psycopg")
+            with psycopg.connect(address, autocommit=True) as connection:
+                while True:
+                    with suppress(psycopg.errors.DeadlockDetected):  # Workers lock the tables in another order.
+                        connection.execute("DROP SCHEMA openmessaging CASCADE")
+                        return
 
 
 def cases(*values):

@@ -84,6 +84,10 @@ async def notes_of(app, queue):
     return [key for key, body in {each.key: each.data async for each in notes}.items() if body]
 
 
+def is_kept_for_repairs(key):
+    return key.startswith(("group:", "workflow:")) and ".open-" not in key
+
+
 @on(WITH_RESULTS)
 async def test_results_retries_failures_unique_jobs_and_steps(url, queue):
     await check_results_retries_failures_unique_jobs_and_steps(shop_on(url, queue), shop_on(url, queue), queue)
@@ -113,14 +117,17 @@ async def check_results_retries_failures_unique_jobs_and_steps(worker, web, queu
             members = [web.double.step(1).then(web.double), web.double.step(3), web.double.step(5)]
             assert await (await group(members).then(web.total).then(web.double).aenqueue()).aresult(PATIENCE) == 40
             assert sorted(worker.calls) == [1, 2, 3, 5, 20]
+            has_notes = not await has_job_table(web.app)  # What is left in a table is checked in `test_job_table.py`.
+            if has_notes:
+                await until_async(lambda: notes_of(web.app, queue), lambda keys: not keys)
 
             steps = group([web.double.step(1), web.flaky.using(retry=ONCE).step(2)]).then(web.total)
             assert (await (await steps.on_failure(web.alarm).aenqueue()).ajob(PATIENCE)).state == "failed"
             await until_async(lambda: "ValueError: no luck" in worker.calls)
-            if await has_job_table(web.app):  # What is left in a table is checked in `test_job_table.py`.
+            if not has_notes:
                 return
 
-            await until_async(lambda: notes_of(web.app, queue), lambda keys: not keys)
+            await until_async(lambda: notes_of(web.app, queue), lambda keys: all(map(is_kept_for_repairs, keys)))
         assert worker.calls.count("ValueError: no luck") == 1
         manager = web.app.access_point._for_state().resource_manager()
         notes = await manager.describe_queue(f"{queue}.{queue}.job-notes")
