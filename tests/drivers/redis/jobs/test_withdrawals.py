@@ -181,9 +181,9 @@ async def test_the_deadline_of_a_job_that_an_older_release_has_ended_is_dropped(
 async def test_no_key_is_left_of_marks_that_are_deleted_or_purged(jobs, client):
     await adopt(jobs)
     await jobs.send("a1")
-    await jobs.enqueue(JobWrites([NoteWrite(jobs.queue, f"workflow:{each}/1", b"{}") for each in "ab"]))
+    await jobs.enqueue(JobWrites([NoteWrite(jobs.queue, f"workflow:{each}.open-jobs/1", b"{}") for each in "ab"]))
 
-    await jobs.enqueue(JobWrites(deleted_notes=[NoteWrite(jobs.queue, "workflow:a/1")]))
+    await jobs.enqueue(JobWrites(deleted_notes=[NoteWrite(jobs.queue, "workflow:a.open-jobs/1")]))
     assert len(client.keys("*job-marks/*")) == 1
 
     await jobs.driver.purge_queue(jobs.queue)
