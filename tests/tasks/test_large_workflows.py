@@ -53,6 +53,20 @@ async def test_packed_steps_run_after_a_repair(press, after):
         assert await handle.aresult(PATIENCE) == list(range(ENOUGH_TO_BE_PACKED))
 
 
+@pytest.mark.parametrize(("later_jobs", "version"), [(1, 1), (ENOUGH_TO_BE_PACKED, 3)])
+async def test_workers_that_cannot_read_a_packed_plan_leave_its_members_alone(
+    tmp_path, monkeypatch, later_jobs, version
+):
+    monkeypatch.setattr("openmessaging.model.jobs.packing.PACK_FROM_BYTES", 3_000)
+    press = Press(oms.App(str(tmp_path)))
+    async with press.app.sending():
+        handle = await press.pages(2).then(press.pages(later_jobs)).aenqueue()
+        (first,) = await handle.amembers(limit=1)
+
+        job = await press.on_control(press.queue, lambda control: control.access.get(control.access.home, first.id))
+        assert job.call.version == version
+
+
 async def test_cancelling_a_job_ends_its_packed_steps(press):
     async with press.app.sending():
         handle = await press.page.step(0).then(press.pages(ENOUGH_TO_BE_PACKED)).aenqueue()

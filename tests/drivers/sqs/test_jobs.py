@@ -85,7 +85,7 @@ async def test_concurrent_retries_share_their_requests(aws, new_shop):
 
 
 async def test_a_purge_ends_the_wait_for_a_parked_job_and_for_later_steps(aws, new_shop, monkeypatch):
-    monkeypatch.setattr(AccessPoint, "intervals", Intervals(sweep=0.2))
+    monkeypatch.setattr(AccessPoint, "intervals", Intervals(sweep=0.2, upkeep=0.2))
     worker, web = new_shop(), new_shop()
     unknown = web.app.task(name="unknown", run_in="thread")(lambda: None)
 

@@ -14,7 +14,7 @@ from functools import cache
 
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.formats.stored import JOB_STATES
-from openmessaging.model.jobs.call import GROUP, MAX_AFTER, read_call, stored_ms, task_name_of
+from openmessaging.model.jobs.call import GROUP, MAX_AFTER, TaskCall, read_call, stored_ms, task_name_of
 from openmessaging.model.jobs.records import CANCELLATIONS, NOTES, STATES, waiting_job_of
 from openmessaging.model.jobs.types import ENDED, JobState
 from openmessaging.model.message import Message
@@ -27,6 +27,7 @@ from openmessaging.tasks.store.emulated.listing import Scan
 from openmessaging.tasks.store.external.lookup import ExternalLookup
 from openmessaging.tasks.store.interface import JobFilter, JobQueue
 from openmessaging.tasks.store.queues import outline, stem_of
+from openmessaging.tasks.workflows.record import Concern, Tally, Watch, entry_of
 
 logger = logging.getLogger("openmessaging.app")
 
@@ -184,8 +185,23 @@ async def _sweep_note(lookup: ExternalLookup, lookup_of: _Lookups, note: Message
             return _Fate.KEPT
         await lookup.forget(job.id, 0)
 
+    if job.state not in (JobState.DONE, JobState.FAILED):
+        await _list_as_cancelled(lookup, read_call(note.data))
+
     await lookup.notes.delete(key)
     return _Fate.OBSOLETE if job.state in ENDED else _Fate.LOST
+
+
+async def _list_as_cancelled(lookup: ExternalLookup, call: TaskCall) -> None:
+    """Close a lost job in its workflow's record, which the upkeep can then delete."""
+    entry = entry_of(call)
+    if entry is None:
+        return
+
+    for key in (Watch(entry.workflow, Concern.NOTES, call.part_of).key, entry.key(Tally.CANCELLED)):
+        await lookup.notes.write(key, b"{}")
+    for key in entry.open_keys:
+        await lookup.notes.delete(key)
 
 
 def _was_due(note: Message, before_ms: int) -> bool:
