@@ -292,6 +292,25 @@ async def test_a_cancelled_member_cancels_the_group_once_the_others_have_ended(p
         assert counts(await handle.aworkflow()) == (2, 0, 2, 0)
 
 
+async def test_no_failure_handler_runs_for_a_job_that_is_cancelled_after_its_last_attempt_was_lost(press):
+    steps = press.page.using(retry=oms.Backoff(max_delivery=1)).step(1).on_failure(press.alert)
+    async with press.app:
+        await (await press.page.aenqueue(0)).aresult(PATIENCE)
+
+    async with press.app.sending(), oms.connect(press.app.url) as access_point:
+        handle = await steps.aenqueue()
+        async with access_point.create_pull_consumer(press.queue, group=press.app._jobs.registry().group) as dying:
+            message = await dying.receive(PATIENCE)
+            assert await handle.acancel()
+            await message.nack(0)
+
+    async with press.app:
+        await (await press.page.step(2).then(press.wrap).aenqueue()).aresult(PATIENCE)
+
+        assert await state_of(handle) == "cancelled"
+        assert (press.alerts, press.calls) == ([], {0: 1, 2: 1})
+
+
 # ---- expiring and purging --------------------------------------------------------------------------------------------
 
 

@@ -250,13 +250,12 @@ class JobAttempt:
 
     async def _postpone(self, job: ClaimedJob, delay: float) -> None:
         """Have a job wait as its task has asked. One that was just cancelled ends now, and not after that wait."""
+        if await self._finisher.finish_if_cancelled(job):
+            return
+
         services = self._services
         outcome = JobOutcome(JobState.WAITING, delay=delay)
-        status = await services.outages.retry(self._store.heartbeat, self._queue, job.message, job.inquiry())
-
-        if status is ClaimStatus.CANCELLED:
-            await self._finisher.finish(job, JobOutcome(JobState.CANCELLED))
-        elif not postponing.needs_copy(job, delay, services):
+        if not postponing.needs_copy(job, delay, services):
             await self._finisher.finish(job, outcome)
         elif await postponing.replace_with_copy(job, delay, services) is ClaimStatus.LOST:
             self._report.lost()

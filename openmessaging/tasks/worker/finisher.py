@@ -60,6 +60,12 @@ class Finisher:
     async def fail(self, job: ClaimedJob, failure: BaseException) -> None:
         """Schedule a retry of a failed job, or make it a dead letter after its last attempt."""
         outcome = policy.outcome_of_failure(job, failure, _random(), self._services.client.traits.max_lease)
+
+        # A job may be cancelled while its worker is dead, or just before it raises. No failure handler may run then.
+        ends_as_failed = outcome.state is JobState.FAILED and job.keep is not None
+        if ends_as_failed and (job.call.then or not self.has_called_task) and await self.finish_if_cancelled(job):
+            return
+
         if job.call.burst is not None and outcome.state is JobState.FAILED:
             # The dead letter of a debounced job must have the newest arguments.
             with suppress(OMSRuntimeException):  # Reading them may be the very thing that has failed.
@@ -67,6 +73,15 @@ class Finisher:
             outcome = replace(outcome, call=job.body)
 
         await self._finish_or_simplify(job, outcome)
+
+    async def finish_if_cancelled(self, job: ClaimedJob) -> bool:
+        """Ask the store whether a job was cancelled. If so, end the job and return True."""
+        status = await self._services.outages.retry(self._store.heartbeat, self._queue, job.message, job.inquiry())
+        if status is not ClaimStatus.CANCELLED:
+            return False
+
+        await self.finish(job, JobOutcome(JobState.CANCELLED))
+        return True
 
     async def complete(self, job: ClaimedJob, outcome: JobOutcome) -> None:
         """Store an outcome that an earlier run has decided on, with its next steps. Raises as `succeed`."""

@@ -21,7 +21,7 @@ from openmessaging.model.jobs.call import (
     priority_of,
     read_call,
 )
-from openmessaging.model.jobs.types import EXPIRED, ClaimStatus, JobOutcome, JobState
+from openmessaging.model.jobs.types import EXPIRED, JobOutcome, JobState
 from openmessaging.model.spi import Backoff
 from openmessaging.runtime.clock import now_ms
 from openmessaging.runtime.listener import Refusal, reason_of
@@ -69,7 +69,7 @@ class Triage:
 
         # The job is too old to run.
         if policy.has_expired(job, now_ms()):
-            if not await self._finish_if_cancelled(job):
+            if not await self._finisher.finish_if_cancelled(job):
                 await self._finisher.finish(job, JobOutcome(JobState.FAILED, error=EXPIRED))
             return None
 
@@ -123,7 +123,7 @@ class Triage:
 
     async def _end_burst(self, job: ClaimedJob, burst: Burst) -> bool:
         """Return whether a debounced job may go on now. If not, it was cancelled, or is back in its queue to wait."""
-        if await self._finish_if_cancelled(job):
+        if await self._finisher.finish_if_cancelled(job):
             return False
 
         await self._services.outages.retry(take_newest_call, self._store, self._queue, job)
@@ -156,7 +156,7 @@ class Triage:
 
     async def postpone(self, job: ClaimedJob, reason: str) -> None:
         """Return a job to its queue for a worker that can run it, as after a deploy. This uses up no attempt."""
-        if await self._finish_if_cancelled(job):
+        if await self._finisher.finish_if_cancelled(job):
             return
 
         if job.definition is not None:  # The job waits as a copy of this message, whose secrets must be masked.
@@ -165,15 +165,6 @@ class Triage:
         outcome = policy.outcome_of_postponing(job, reason, now_ms())
         await self._finisher.finish(replace(job, attempt=0), outcome)
         self._services.log.postpone(job, reason)
-
-    async def _finish_if_cancelled(self, job: ClaimedJob) -> bool:
-        """Ask the store whether a job was cancelled. If so, end the job and return True."""
-        status = await self._services.outages.retry(self._store.heartbeat, self._queue, job.message, job.inquiry())
-        if status is not ClaimStatus.CANCELLED:
-            return False
-
-        await self._finisher.finish(job, JobOutcome(JobState.CANCELLED))
-        return True
 
     async def _leave_to_celery(self, job: ClaimedJob) -> None:
         """Return a Celery job to the queue that we share with Celery, which could not read our dead letter."""
@@ -206,7 +197,7 @@ class Triage:
         is_movable = job.call.routing is Routing.MOVABLE and not self._services.tasks.restricted
         if job.is_misplaced and not is_movable:
             raise Refusal(f"{task.name} does not run in {self._queue.name}. Send the job to the queue {task.queues[0]}")
-        if await self._finish_if_cancelled(job):
+        if await self._finisher.finish_if_cancelled(job):
             return
 
         target = self._services.client.queue(self._services.tasks, task.queues[0])
