@@ -64,6 +64,22 @@ async def test_a_cancelled_job_that_a_worker_has_claimed_is_left_to_it(url):
         assert await withdraw(jobs, "a") == ["deliverable"]
 
 
+async def test_only_a_cancellation_ends_a_lapsed_lease(url, sql):
+    async with open_jobs(url) as jobs:
+        await jobs.send(message("a"))
+        await jobs.claim()
+        sql("UPDATE deliveries SET visible_ms = 1")
+        expiry = JobWithdrawal("a", JobState.FAILED, "too late", HOUR_MS, JobWrites())
+        assert await withdraw(jobs, "a") == ["deliverable"]  # The last part of its lease has not passed.
+
+        sql("UPDATE job_rows SET leased_until_ms = 1")
+        assert await jobs.table.withdraw(QUEUE, GROUP, [expiry]) == ["deliverable"]
+        assert await withdraw(jobs, "a", "a") == ["withdrawn", "over"]
+
+        assert sql("SELECT count(*) FROM deliveries") == [(0,)]
+        assert sql("SELECT count(*) FROM job_tombstones") == [(0,)]
+
+
 async def test_delayed_and_retrying_messages_are_removed_at_once(url, sql):
     async with open_jobs(url) as jobs:
         await jobs.send(message("retrying"), delayed("delayed"))

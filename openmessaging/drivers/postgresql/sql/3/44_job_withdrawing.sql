@@ -13,6 +13,32 @@ BEGIN
     );
 END $$;
 
+-- Acknowledges the messages of those jobs whose workers have stopped renewing them, and returns their ids.
+-- After an outage, a lease looks lapsed although its job runs on. So only a cancellation may end such a job.
+CREATE FUNCTION end_lapsed_leases(_group groups, _ids text[]) RETURNS text[] LANGUAGE plpgsql AS $$
+DECLARE
+    _now bigint = now_ms();
+    _ended text[] = '{}';
+    _lease record;
+BEGIN
+    FOR _lease IN
+        SELECT d.partition, d.message_offset, job.id FROM (
+            SELECT partition, message_offset FROM deliveries
+            WHERE group_id = _group.id AND visible_ms <= _now AND token IS NOT NULL
+            ORDER BY partition, visible_ms FOR UPDATE SKIP LOCKED
+        ) d, message_of(_group.queue_id, d.partition, d.message_offset), identify_job(fields) job
+        WHERE job.id = ANY (_ids)
+    LOOP
+        PERFORM FROM job_rows WHERE queue = _group.queue COLLATE "C" AND id = _lease.id COLLATE "C"
+        AND state = 'running' AND leased_until_ms <= _now FOR NO KEY UPDATE;
+        CONTINUE WHEN NOT FOUND;
+
+        PERFORM finish(_group, _lease.partition, _lease.message_offset, _lease.message_offset, NULL);
+        _ended = _ended || _lease.id;
+    END LOOP;
+    RETURN _ended;
+END $$;
+
 -- Returns the WithdrawalStatus that a job's row calls for, if its message is not leased.
 CREATE FUNCTION withdrawal_status(_job job_rows) RETURNS text LANGUAGE sql IMMUTABLE AS $$
     SELECT CASE
@@ -96,6 +122,10 @@ DECLARE
     _route job_route = route_of(_queue, _group_name);
     _group groups;
     _leased text[];
+    _cancelled text[] = ARRAY(
+        SELECT id FROM jsonb_to_recordset(_withdrawals) AS each (id text, state text) WHERE state = 'cancelled'
+    );
+    _lapsed text[] = '{}';
     _has_lanes boolean;
     _lanes bytea[] = '{}';
     _writes jsonb[] = '{}';
@@ -110,12 +140,17 @@ BEGIN
     SELECT * INTO _group FROM groups WHERE queue = _queue AND name = _group_name FOR NO KEY UPDATE;
 
     _leased = leased_jobs(_group);
+    IF _leased && _cancelled AND NOT _route.to_side_queues THEN
+        _lapsed = end_lapsed_leases(_group, _cancelled);
+    END IF;
     _has_lanes = has_lanes(_group.id);
 
     FOR _withdrawal IN SELECT * FROM jsonb_populate_recordset(NULL::job_withdrawal, _withdrawals) LOOP
         SELECT * INTO _job FROM job_rows WHERE queue = _queue AND id = _withdrawal.id FOR NO KEY UPDATE;
         _status = withdrawal_status(_job);
-        IF _status = 'withdrawn' AND (_route.to_side_queues OR _withdrawal.id = ANY (_leased)) THEN
+        IF _job.state = 'running' AND _withdrawal.id = ANY (_lapsed) THEN
+            _status = 'withdrawn';
+        ELSIF _status = 'withdrawn' AND (_route.to_side_queues OR _withdrawal.id = ANY (_leased)) THEN
             _status = 'deliverable';
         END IF;
         RETURN NEXT _status;
@@ -125,7 +160,7 @@ BEGIN
             CONTINUE;
         END IF;
 
-        PERFORM withdraw_message(_group, _job);
+        PERFORM withdraw_message(_group, _job) WHERE _job.state <> 'running';
         PERFORM end_withdrawn(_job, _withdrawal);
         _writes = array_append(_writes, _withdrawal.writes);
         IF _has_lanes THEN
