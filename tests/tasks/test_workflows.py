@@ -7,7 +7,7 @@ from dataclasses import dataclass
 import pytest
 
 import openmessaging as oms
-from openmessaging.jobs import Outcome, WorkflowProgress, group
+from openmessaging.jobs import Limit, Outcome, WorkflowProgress, group
 from openmessaging.tasks.worker.upkeep import Upkeep
 from openmessaging.tasks.workflows.record import WATCHED, Tally, subject_of_tally
 from openmessaging.tasks.workflows.review import Review
@@ -290,6 +290,23 @@ async def test_a_cancelled_member_cancels_the_group_once_the_others_have_ended(p
     async with press.app:
         assert await state_of(handle) == "cancelled"
         assert counts(await handle.aworkflow()) == (2, 0, 2, 0)
+
+
+async def test_a_cancelled_step_stays_so_when_its_worker_adds_the_key_of_its_limit(press):
+    @press.app.task(name="bind", limit=Limit(key="number", concurrency=1))
+    async def bind(number: int):
+        press.reports.append(number)
+
+    async with press.app.sending():
+        handle = await press.page.step(1).then(bind).then(press.wrap).aenqueue()
+        _, step, _ = await handle.amembers()
+        assert await press.app.handle(step.id).acancel()
+
+    async with press.app:
+        await (await press.page.step(2).then(bind).aenqueue()).aresult(PATIENCE)
+        await counted(handle, 1, 0, 2, 0)
+
+    assert press.reports == [2]
 
 
 async def test_no_failure_handler_runs_for_a_job_that_is_cancelled_after_its_last_attempt_was_lost(press):

@@ -208,8 +208,9 @@ class Attempts:
         if self.checkpoints.in_use:
             self.checkpoints.end_attempt(draft, queues, job)
 
-        # The next worker of a job that was moved looks for its cancellation here.
-        has_ended = job.outcome.state in ENDED and not job.outcome.moved_to
+        # The next worker of a job that was moved, or replaced by a copy, looks for its cancellation here.
+        is_copied = job.claim.keep is None and job.outcome.state is JobState.DONE and job.outcome.skipped
+        has_ended = job.outcome.state in ENDED and not job.outcome.moved_to and not is_copied
         if has_ended and self._is_cancelled(queues, job.claim.job_id):
             queues.set_cancelled(draft, [job.claim.job_id], False)
 
