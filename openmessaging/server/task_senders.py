@@ -74,8 +74,12 @@ class TaskSenders:
         # Go and C++ sent all jobs to the default queue before 0.6.0, and a worker still moves them from there.
         default_queue = full_name(DEFAULT_QUEUE, namespace)
         may_be_moved = queue is None and not destination.declares_default
-        if may_be_moved and isinstance(driver, Guard) and _may_send_only_to(default_queue, driver, destination):
-            self._warn(driver, task, f"may not send to {destination.queue}, so its jobs go through {default_queue}")
+        if (
+            may_be_moved
+            and isinstance(driver, Guard)
+            and _needs_default_queue(driver, default_queue, destination.queue)
+        ):
+            self._warn(driver, task, f"lacks a right on {destination.queue}, so its jobs go through {default_queue}")
             destination = Destination(default_queue)
 
         destination = self._within_rights(driver, task, namespace, destination, is_chosen=queue is not None)
@@ -151,8 +155,13 @@ class TaskSenders:
         return self._directory
 
 
-def _may_send_only_to(default_queue: str, guard: Guard, destination: Destination) -> bool:
-    return guard.may(Action.SEND, default_queue) and not guard.may(Action.SEND, destination.queue)
+def _needs_default_queue(guard: Guard, default_queue: str, queue: str) -> bool:
+    """Return whether a sender could enqueue, or read its results, in the default queue but not in a task's own."""
+    if not guard.may(Action.SEND, default_queue):
+        return False
+
+    actions = (Action.SEND, Action.BROWSE)
+    return any(guard.may(action, default_queue) and not guard.may(action, queue) for action in actions)
 
 
 def _may_keep_notes(guard: Guard, destination: Destination) -> bool:

@@ -252,12 +252,13 @@ def test_the_right_to_send_to_the_tasks_queue_is_needed_and_enough(site, options
             site.call(*call, user="web")
 
 
-def test_an_upgraded_native_sender_goes_on_with_the_right_to_the_default_queue(site, caplog):
+@pytest.mark.parametrize("user", ["web", "blind"])
+def test_an_upgraded_native_sender_goes_on_with_its_rights_to_the_default_queue(site, caplog, user):
     declare(site.app(), nothing, queue="texts", unique=True)
-    route = site.call("route_task", "t", "default", user="web")
+    route = site.call("route_task", "t", "default", user=user)
 
     assert (route["queue"], route["merges_jobs"]) == ("default://tasks", False)
-    assert "the account web enqueues t, but may not send to default://texts" in caplog.text
+    assert f"the account {user} enqueues t, but lacks a right on default://texts" in caplog.text
 
 
 @pytest.mark.parametrize("options", [{"unique": True}, {"debounce": Debounce(60)}, {"delay": 60}])
