@@ -33,6 +33,7 @@ from openmessaging.broker.atomic.transactions import Decision, Settled
 from openmessaging.broker.draft import Draft, Limits, no_namespace, queue_named
 from openmessaging.broker.entry import AnyOperation, Entry, Expire, Extend, Lease, Placed, Retry, Select, Settle, Skip
 from openmessaging.broker.group import Cursor, Group, HeldLease, held_ranges
+from openmessaging.broker.jobs.queues import JobQueues
 from openmessaging.broker.kafka.transactions import time_out
 from openmessaging.broker.limits import claims
 from openmessaging.broker.queue import Queue
@@ -532,7 +533,9 @@ class Engine(State):
 
         draft = Draft(self, self.limits, now_ms)
         moved = ranges.pairs(lease.left) if spans is None else spans
-        refused = dead_letter.move(draft, self.contents, lease, moved, target, max_redrives, allowed)
+        refused, returned = dead_letter.move(draft, self.contents, lease, moved, target, max_redrives, allowed)
+        for (queue_name, group_name), records in returned.items():
+            JobQueues(self, queue_name, group_name).record_retries(draft, records)
 
         if refused:
             settled = [bound for pair in moved for bound in pair]

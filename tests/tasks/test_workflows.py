@@ -88,6 +88,11 @@ class Press:
     async def purge(self, queue):
         await self.app._jobs.run_connected(lambda client: client.access_point.resource_manager().purge_queue(queue))
 
+    async def redrive(self, queue):
+        await self.app._jobs.run_connected(
+            lambda client: client.access_point.resource_manager().redrive(queue, "default")
+        )
+
 
 @pytest.fixture
 def press(new_app):
@@ -503,6 +508,34 @@ async def test_a_job_that_is_purged_after_its_retry_is_unknown(press):
         assert await handle.aretry() == 1
         retried = await handle.ajob()
         assert (retried.state, [each.error for each in retried.attempts]) == ("waiting", ["page 1 is broken"])
+        await press.purge(press.queue)
+
+        assert await state_of(handle, 0) == "unknown"
+
+
+async def test_a_job_that_is_purged_after_a_redrive_is_unknown(press):
+    press.broken = {1}
+    async with press.app:
+        handle = await press.page.aenqueue(1)
+        assert await state_of(handle) == "failed"
+
+    async with press.app.sending():
+        await press.redrive(press.queue)
+        assert await state_of(handle, 0) == "waiting"
+        await press.purge(press.queue)
+
+        assert await state_of(handle, 0) == "unknown"
+
+
+async def test_steps_that_are_purged_after_a_retry_do_not_show_their_earlier_failure(press):
+    press.broken = {1}
+    async with press.app:
+        handle = await press.pages(2).then(press.summarize).aenqueue()
+        assert await state_of(handle) == "failed"
+
+    async with press.app.sending():
+        assert await handle.aretry() == 1
+        assert await state_of(handle, 0) == "waiting"
         await press.purge(press.queue)
 
         assert await state_of(handle, 0) == "unknown"

@@ -124,11 +124,7 @@ def retry(runner: Runner, job_id: str, index: GroupIndex) -> bool:
     priority = (record.headers or {}).get("priority")
     draft.place(queues.queue_name, number, encode_own([record], draft.now_ms), priority, _only_for(queues))
     _settle_letters(runner, draft, queues, job)
-
-    # Otherwise the record of the failure would count again if the new message were purged.
-    if job.record and queues.exists(job.record):
-        report = Report(JobState.WAITING, NO_TIME, redrives=letter.redrives + 1)
-        queues.add_records(draft, [new_record(job_id, report)])
+    queues.record_retries(draft, [record])
 
     runner.stage_locked(draft.entry(), reserved=False)
     return True

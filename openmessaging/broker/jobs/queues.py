@@ -16,11 +16,12 @@ from openmessaging.broker.timers.delayed_partition import DelayedPartition
 from openmessaging.model import dead_letter
 from openmessaging.model.batch import KEYED, encode, encode_shared
 from openmessaging.model.errors import Code, error
-from openmessaging.model.jobs.call import TASK
-from openmessaging.model.jobs.records import CANCELLATIONS, NOTES, STATES, subject_of
+from openmessaging.model.jobs.call import JOIN, TASK, job_id_of, redrives_of, task_name_of
+from openmessaging.model.jobs.records import CANCELLATIONS, NO_TIME, NOTES, STATES, Report, new_record, subject_of
+from openmessaging.model.jobs.types import JobState
 from openmessaging.model.keys import partition_of_key
 from openmessaging.model.limits import MAX_BODY_BYTES
-from openmessaging.model.message import Record, body_too_large
+from openmessaging.model.message import Message, Record, body_too_large
 
 DEFAULT_GROUP = "default"
 """Stands for the group of a queue whose first worker has not started yet."""
@@ -152,6 +153,23 @@ class JobQueues:
 
         if records:
             _add_in_batches(draft, self.require_states(), records)
+
+    def record_retries(self, draft: Draft, sent_back: Iterable[Record]) -> None:
+        """Record that the jobs of some dead letters wait again, if the group keeps results.
+
+        Otherwise, the record of a job's failure would count again if its new message were purged.
+        """
+        if self.states is None:
+            return
+
+        records = []
+        for each in sent_back:
+            message = Message(each, self.queue_name)
+            if task_name_of(message) != JOIN:
+                report = Report(JobState.WAITING, NO_TIME, redrives=redrives_of(message))
+                records.append(new_record(str(job_id_of(message)), report))
+
+        self.add_records(draft, records)
 
     def set_cancelled(self, draft: Draft, job_ids: Sequence[str], is_cancelled: bool) -> None:
         """Write or delete the rows of jobs in the cancellations. Raises `Code.DESTINATION_NOT_FOUND`."""

@@ -33,6 +33,14 @@ class DeadLettered(NamedTuple):
     """The last read error."""
 
 
+class Moved(NamedTuple):
+    """The result of a redrive."""
+
+    refused: list[Refused]
+    returned: dict[tuple[str, str], list[Record]]
+    """The messages that have gone back to the group in which they failed, by the names of its queue and itself."""
+
+
 def add_dead_letters(
     draft: Draft, contents: Contents, lease: HeldLease, spans: list[tuple[int, int]], reason: str, body: bytes = b""
 ) -> DeadLettered:
@@ -100,8 +108,8 @@ def move(
     target: str | None,
     max_redrives: int,
     allowed: Callable[[str], bool] | None = None,
-) -> list[Refused]:
-    """Redrive dead letters, and return those that were refused.
+) -> Moved:
+    """Redrive dead letters.
 
     With a `target`, they go to that queue and all its groups. With None, each goes back to its own queue and group.
     They keep their id, their priority and, if possible, their partition. They lose the dead-letter properties, except
@@ -113,6 +121,7 @@ def move(
     Raises as `Draft.require_queue`.
     """
     refused: list[Refused] = []
+    returned: dict[tuple[str, str], list[Record]] = {}
     partition = lease.cursor.partition
     # The key is the queue, the partition number, the priority, and the id of the only group that gets the messages.
     by_destination: dict[tuple[str, int | None, int | None, int | None], list[Record]] = {}
@@ -148,11 +157,13 @@ def move(
 
             only_for = None if group is None else group.id
             by_destination.setdefault((name, number, _priority_of(record), only_for), []).append(record)
+            if group is not None:
+                returned.setdefault((name, group.name), []).append(record)
 
     for (name, number, priority, only_for), records in by_destination.items():
         for batch in batches(records, draft.now_ms):
             draft.place(name, number, batch, priority, only_for)
-    return refused
+    return Moved(refused, returned)
 
 
 def _original_partition(draft: Draft, queue: str, properties: dict[str, Any]) -> int | None:

@@ -28,7 +28,7 @@ from openmessaging.model.jobs.operations import (
     NotePage,
     WithdrawnJob,
 )
-from openmessaging.model.jobs.records import NOTES, subject_of, unique_lock_key
+from openmessaging.model.jobs.records import NO_TIME, NOTES, Report, new_record, subject_of, unique_lock_key
 from openmessaging.model.jobs.types import (
     ClaimStatus,
     IntervalCount,
@@ -174,6 +174,16 @@ class BrokerJobStore(QueueJobStore):
         if holder is None:
             await self._send_parts(later_parts)
         return holder
+
+    def _messages(self, queue: JobQueue, changes: Changes) -> list[Message]:
+        """Add a record for each revived step. A purge deletes its note, and its failure would then count again."""
+        messages = super()._messages(queue, changes)
+        for job in changes.pending:
+            if job.is_revived:
+                record = new_record(job.id, Report(JobState.WAITING, NO_TIME))
+                messages.append(self._state_message(queue.sibling(job.queue), record))
+
+        return messages
 
     def _parts_of(self, changes: Changes, messages: list[Message]) -> list[list[Message]]:
         """Return the lists in which to send changes. Only a workflow that is too large for one send has several."""

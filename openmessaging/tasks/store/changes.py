@@ -60,6 +60,8 @@ class PendingJob(msgspec.Struct, frozen=True):
     id: str
     task: str
     call: TaskCall
+    is_revived: bool = False
+    """Whether it had failed with an earlier job, which is now retried."""
 
 
 class EndedJob(msgspec.Struct, frozen=True):

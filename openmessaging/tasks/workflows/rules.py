@@ -151,14 +151,16 @@ class Workflow:
 
     def revive(self, queue: str, job_id: str, call: TaskCall) -> None:
         """Undo what has followed from the failure of a job, which is retried by hand. Its later steps wait again."""
+        first = len(self.changes.pending)
         self.restore(queue, job_id, call)
+        self.changes.pending[first:] = [replace(job, is_revived=True) for job in self.changes.pending[first:]]
 
         if (join := join_of(call.then)) is not None:
             self.changes.marks.append((self._full_name(join.queue), repair_key(join.id, join.index, Repair.OPEN)))
 
     def revive_group(self, queue: str, group_id: str, plan: GroupPlan) -> None:
         """Have a failed group wait again, because one of its members is retried."""
-        self.changes.pending.append(PendingJob(queue, group_id, GROUP, plan.call))
+        self.changes.pending.append(PendingJob(queue, group_id, GROUP, plan.call, is_revived=True))
         self.revive(queue, group_id, replace(plan.call, then=plan.later_steps))
 
     def doom(self, queue: str, call: TaskCall) -> None:

@@ -81,8 +81,6 @@ class Job:
     has_dead_letter: bool = False
     has_had_turn: bool = False
     was_retried: bool = False
-    was_redriven: bool = False
-    """Whether `oms dead-letter redrive` has made its latest retry."""
     is_purged: bool = False
 
     def __repr__(self):
@@ -214,12 +212,10 @@ class Model:
 
         for each in failed:
             self.redrive(each)
-            each.was_redriven = False
         return len(failed)
 
     def redrive(self, job):
         job.has_dead_letter, job.was_retried, job.is_held = False, True, False
-        job.was_redriven = True
         job.attempt = 0
         self._revive(job)
 

@@ -164,12 +164,9 @@ class Story:
 
 
 def is_purged_differently(job):
-    """Return whether the stores disagree on what a purge makes of a job. Both cases are known flaws."""
-    is_revived_step = job.is_unfinished and any(each.was_retried for each in job.workflow.jobs() if each is not job)
-    shows_its_old_failure_on_a_directory = (job.was_redriven and job.is_active) or is_revived_step
+    """Return whether the stores disagree on what a purge makes of a cancelled job. That is a known flaw."""
     was_lost = any(run.error == LOST for run in job.history)
-    may_lose_its_cancellation = job.state == "cancelled" and (job.is_group or was_lost or not job.has_had_turn)
-    return shows_its_old_failure_on_a_directory or may_lose_its_cancellation
+    return job.state == "cancelled" and (job.is_group or was_lost or not job.has_had_turn)
 
 
 @pytest.fixture(
