@@ -113,6 +113,24 @@ async def test_retries_and_the_dead_letter_have_the_newest_arguments(new_app):
     assert calls == [(1, "bad")] * 4 + [(1, "good")]
 
 
+async def test_a_job_that_is_cancelled_after_an_interrupted_run_shows_the_newest_arguments(new_app):
+    app = new_app(grace=0)
+    index, calls, gate = indexer(app)
+    gate.clear()
+    async with app.sending():
+        await index.aenqueue(1, "a")
+        handle = await index.aenqueue(1, "b")
+
+    async with app:
+        await until_async(handle.ajob, lambda _: calls)
+
+    async with app.sending():
+        assert await handle.acancel()
+        job = await handle.ajob()
+
+    assert (job.state, job.args) == ("cancelled", (1, "b"))
+
+
 @pytest.mark.parametrize("how", ["cancel", "purge"])
 async def test_a_job_that_is_gone_swallows_no_enqueue(new_app, how):
     app = new_app()

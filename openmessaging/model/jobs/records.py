@@ -326,6 +326,7 @@ def add_history(job: JobRecord, records: Sequence[Message]) -> None:
     """Add the call, the times and the attempts that a job's records tell. The oldest record comes first."""
     attempts: dict[tuple[int, int], AttemptRecord] = {}
     interrupted: list[tuple[tuple[int, int], AttemptRecord]] = []
+    has_run = False
     for record in records:
         report = report_of(record.record)
         if report is None:
@@ -339,11 +340,12 @@ def add_history(job: JobRecord, records: Sequence[Message]) -> None:
             job.retry_ms = report.retry_ms(stored_ms(record)) if report.state is job.state else 0
         if report.has_call and job.state in ENDED and not attempts:
             job.call = record.data
-        elif report.state is JobState.CANCELLED and not attempts:
+        elif report.state is JobState.CANCELLED and not has_run:
             job.call = None  # A retry has undone any earlier end, so the step's note or message has its current call.
 
         key = (report.redrives, report.attempt)
         if report.worker:
+            has_run = True
             job.call = record.data or job.call
             attempts[key] = AttemptRecord(report.attempt, report.worker, stored_ms(record))
         elif report.state is JobState.WAITING:  # It was given back, so it does not count.
