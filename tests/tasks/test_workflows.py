@@ -8,6 +8,7 @@ import pytest
 
 import openmessaging as oms
 from openmessaging.jobs import Limit, Outcome, WorkflowProgress, group
+from openmessaging.tasks.worker.joining import Joining
 from openmessaging.tasks.worker.upkeep import Upkeep
 from openmessaging.tasks.workflows.record import WATCHED, Tally, subject_of_tally
 from openmessaging.tasks.workflows.review import Review
@@ -707,6 +708,29 @@ async def test_the_record_of_a_failed_workflow_lasts_as_long_as_its_dead_letter(
         assert await press.notes(subject_of_tally(key, Tally.FAILED, groups=True)) == []
 
 
+async def test_a_group_ends_if_one_member_is_cancelled_just_as_another_is_repaired(press, monkeypatch):
+    press.broken = {0}
+    async with press.app:
+        handle = await group([press.page.step(0), press.page.using(delay=3600).step(1)]).aenqueue()
+        await counted(handle, 0, 1, 0, 1)
+
+        press.broken.clear()
+        press.held[0] = asyncio.Event()
+        assert await handle.aretry() == 1
+        repaired, delayed, *_ = [press.app.handle(job.id) for job in await handle.amembers()]
+        mark_as_complete = Joining._mark_as_complete
+
+        async def after_the_repair(joining, log):
+            press.held[0].set()
+            await repaired.aresult(PATIENCE)
+            return await mark_as_complete(joining, log)
+
+        monkeypatch.setattr(Joining, "_mark_as_complete", after_the_repair)
+        assert await delayed.acancel()
+
+        assert await state_of(handle) == "cancelled"
+
+
 # ---- going on despite failures ---------------------------------------------------------------------------------------
 
 
@@ -733,6 +757,30 @@ async def test_a_step_gets_the_outcome_of_each_member(press):
         await counted(handle, 5, 0, 2, 0)
         assert len(press.reports) == 1
         assert press.alerts == []
+
+
+async def test_such_a_group_waits_for_a_member_that_is_retried_before_its_end(press, monkeypatch):
+    press.broken = {0}
+    press.held[1] = asyncio.Event()
+    async with press.app:
+        pages = group([press.page.step(0), press.page.step(1)], despite_failures=True)
+        handle = await pages.aenqueue()
+        await counted(handle, 0, 1, 0, 1)
+
+        press.broken.clear()
+        press.held[0] = asyncio.Event()
+        assert await handle.aretry() == 1
+        run = Joining.run
+
+        async def before_the_repair(joining):
+            await run(joining)
+            if (await handle.aworkflow()).done:
+                press.held[0].set()
+
+        monkeypatch.setattr(Joining, "run", before_the_repair)
+        press.held[1].set()
+
+        assert await handle.aresult(PATIENCE) == [Outcome("done", 0), Outcome("done", 1)]
 
 
 async def test_the_handle_of_such_a_group_has_typed_outcomes(press):

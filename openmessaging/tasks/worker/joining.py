@@ -17,7 +17,7 @@ from openmessaging.tasks.worker.claimed import ClaimedJob
 from openmessaging.tasks.worker.finisher import Finisher
 from openmessaging.tasks.worker.services import WorkerServices
 from openmessaging.tasks.workflows.repairs import RepairLog, completion_key
-from openmessaging.tasks.workflows.rules import can_be_repaired
+from openmessaging.tasks.workflows.rules import has_members_to_repair
 
 logger = logging.getLogger("openmessaging.app")
 
@@ -74,7 +74,7 @@ class Joining:
         log = await self._access.repair_logs.read(self._queue, self._group_id)
         if group is None:
             group = await self._repaired_group(log, self._repair_keys[0])
-        elif group.plan is not None and (can_be_repaired(group) or log.completed_by is not None):
+        elif group.plan is not None and (has_members_to_repair(group) or log.completed_by is not None):
             log = await self._mark_as_complete(log)
             group = await self._failed_group(log)
 
@@ -94,7 +94,8 @@ class Joining:
 
     async def _failed_group(self, log: RepairLog) -> CompletedGroup | None:
         """Return a group that has just become complete with failures, unless some of them are being repaired."""
-        if log.settled_by != completion_key(self._group_id, self._entry_key):
+        mark = completion_key(self._group_id, self._entry_key)
+        if log.settled_by != mark:
             return None
 
         # A member may have ended again since the group was read, with a result or with another error.
@@ -104,7 +105,12 @@ class Joining:
             return group
 
         # If the group is done although the log is not, a later note has repaired it, and ends it too.
-        return group if can_be_repaired(group) or group.is_cancelled else None
+        is_done = all(each.state is JobState.DONE for each in group.outcomes)
+        if is_done and not group.is_cancelled:
+            return None
+
+        log = await self._access.repair_logs.read(self._queue, self._group_id)
+        return group if log.settled_by == mark else None
 
     async def _repaired_group(self, log: RepairLog, key: str) -> CompletedGroup | None:
         """Return the group if a note has ended the last of its repairs."""

@@ -137,7 +137,7 @@ class Workflow:
         self.follow(steps, outcome)
         self.changes.is_for_all = not group.plan.has_peers
         self.end_without_running(queue, group.id, GROUP, group.plan.call, outcome)
-        if error or not can_be_repaired(group):
+        if error or not _can_be_repaired(group):
             self.free(queue, group.keys)
 
     def restore(self, queue: str, job_id: str, call: TaskCall) -> None:
@@ -345,13 +345,19 @@ class Workflow:
         self.changes.jobs.append(NewJob(queue, None, JOIN, TaskCall(notes=notes), join.priority))
 
 
-def can_be_repaired(group: CompletedGroup) -> bool:
-    """Return whether a group fails because of members that may be retried. Without a record, nothing could clean up."""
+def has_members_to_repair(group: CompletedGroup) -> bool:
+    """Return whether a retry may change how members have ended. Without a record, nothing could clean up after it."""
     plan = group.plan
-    if plan is None or plan.then is None or plan.call.workflow is None or group.is_cancelled:
+    if plan is None or plan.call.workflow is None or group.is_cancelled:
         return False
 
     return any(outcome.state is JobState.FAILED for outcome in group.outcomes)
+
+
+def _can_be_repaired(group: CompletedGroup) -> bool:
+    """Return whether a group fails because of members that may be retried."""
+    goes_on_despite_failures = group.plan is not None and group.plan.then is None
+    return has_members_to_repair(group) and not goes_on_despite_failures
 
 
 def _for_new_workers(steps: Steps) -> Steps:
