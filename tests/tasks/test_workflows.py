@@ -11,6 +11,7 @@ from openmessaging.jobs import Limit, Outcome, WorkflowProgress, group
 from openmessaging.tasks.worker.joining import Joining
 from openmessaging.tasks.worker.upkeep import Upkeep
 from openmessaging.tasks.workflows.record import WATCHED, Tally, subject_of_tally
+from openmessaging.tasks.workflows.repairs import log_subject
 from openmessaging.tasks.workflows.review import Review
 from openmessaging.testing import TestApp
 from tests.waiting import PATIENCE, until_async
@@ -106,6 +107,11 @@ def counts(progress):
 
 async def counted(handle, *wanted):
     await until_async(handle.aworkflow, lambda progress: counts(progress) == wanted)
+
+
+async def ids_of_inner_groups(press, handle):
+    job = await press.on_control(press.queue, lambda control: control.access.get(control.access.home, handle.id))
+    return [address.id for address in job.call.after]
 
 
 async def state_of(handle, wait=PATIENCE):
@@ -729,6 +735,28 @@ async def test_a_group_ends_if_one_member_is_cancelled_just_as_another_is_repair
         assert await delayed.acancel()
 
         assert await state_of(handle) == "cancelled"
+
+
+async def test_a_cancelled_group_waits_for_a_member_that_is_retried(press):
+    press.broken = {0}
+    async with press.app:
+        inner = group([press.page.step(0), press.page.using(delay=3600).step(1)])
+        handle = await group([inner], despite_failures=True).aenqueue()
+        await counted(handle, 0, 1, 0, 1)
+
+    async with press.app.sending():
+        [inner_id] = await ids_of_inner_groups(press, handle)
+        assert await press.app.handle(inner_id).acancel()
+        assert await handle.aretry() == 1
+
+    press.broken.clear()
+    press.held[0] = asyncio.Event()
+    async with press.app:
+        await until_async(lambda: press.notes(log_subject(inner_id)), lambda keys: "/complete." in " ".join(keys))
+        assert await state_of(handle, 0) == "waiting"
+
+        press.held[0].set()
+        assert [outcome.state for outcome in await handle.aresult(PATIENCE)] == ["cancelled"]
 
 
 # ---- going on despite failures ---------------------------------------------------------------------------------------

@@ -348,7 +348,7 @@ class Workflow:
 def has_members_to_repair(group: CompletedGroup) -> bool:
     """Return whether a retry may change how members have ended. Without a record, nothing could clean up after it."""
     plan = group.plan
-    if plan is None or plan.call.workflow is None or group.is_cancelled:
+    if plan is None or plan.call.workflow is None:
         return False
 
     return any(outcome.state is JobState.FAILED for outcome in group.outcomes)
@@ -357,7 +357,7 @@ def has_members_to_repair(group: CompletedGroup) -> bool:
 def _can_be_repaired(group: CompletedGroup) -> bool:
     """Return whether a group fails because of members that may be retried."""
     goes_on_despite_failures = group.plan is not None and group.plan.then is None
-    return has_members_to_repair(group) and not goes_on_despite_failures
+    return has_members_to_repair(group) and not goes_on_despite_failures and not group.is_cancelled
 
 
 def _for_new_workers(steps: Steps) -> Steps:
