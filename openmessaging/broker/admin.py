@@ -102,6 +102,7 @@ class Admin(RouteAdmin):
         """
         trims: list[Trim] = []
         starts: dict[int, int] = {}
+        ends: dict[int, int] = {}
 
         def decide(engine: Engine, now_ms: int) -> Entry:
             queue = engine.queue(name)
@@ -110,11 +111,19 @@ class Admin(RouteAdmin):
             entry = engine.decide_purge(now_ms, name)
             trims[:] = [operation for operation in entry.operations if isinstance(operation, Trim)]
             trims.extend(purge_tables(engine, name))
+            ends.update((trim.partition_id, engine.partitions[trim.partition_id].stable_end) for trim in trims)
             return Entry(now_ms, trims)
 
         self._change_ending_leases(decide, partial(purging.purge, self.runner, name))
-        self._after_purge(trims)
-        return sum(trim.start - starts[trim.partition_id] for trim in trims if trim.partition_id in starts)
+
+        # Only durable messages can be trimmed. That has spared any that was being moved, such as one that had just
+        # fallen due. It is durable now.
+        whole = [Trim(trim.partition_id, ends[trim.partition_id]) for trim in trims]
+        if whole != trims:
+            self.runner.change(lambda _, now_ms: Entry(now_ms, whole))
+
+        self._after_purge(whole)
+        return sum(trim.start - starts[trim.partition_id] for trim in whole if trim.partition_id in starts)
 
     def _change_ending_leases(self, decide: _Decide, change: Callable[[_Decide], None] | None = None) -> None:
         """Apply a purge, a seek or a deletion. If it would end many leases, they are first ended in batches.

@@ -154,6 +154,17 @@ def test_what_waits_is_listed(client: Client, clock: SimulatedClock) -> None:
     assert len(client.admin.list_delayed(QUEUE, 1)) == 1
 
 
+def test_a_purge_takes_a_message_that_has_just_fallen_due(client: Client, clock: SimulatedClock) -> None:
+    group = client.join()
+    send_delayed(client, ("a", 1))
+    clock.advance(1)
+    with client.runner.lock:
+        client.runner.tick_locked()  # The message is moved, but that is not durable yet.
+
+    assert client.admin.purge_queue(QUEUE) == 1
+    assert receive(client, group) == []
+
+
 def test_purging_and_deleting_take_what_waits_along(client: Client, clock: SimulatedClock) -> None:
     group = client.join()
     send_delayed(client, ("a", 1), ("b", 1))
