@@ -217,6 +217,7 @@ async def test_histories(app, vector):
         for queue in (STATES, NOTES, "tasks.default.job-cancellations"):
             await resources.create_queue(queue)
         job_id = (await app.send("tasks", b"{}", properties={"task.name": "t"})).message_id
+        written = set()
         for event in vector["events"]:
             match event.get("do"):
                 case "ack":
@@ -226,12 +227,15 @@ async def test_histories(app, vector):
                 case "redrive":
                     await resources.redrive("tasks", "default")
                 case _:
-                    await app.send(
-                        STATES, event.get("body", ""), key=job_id, properties={"job": json.dumps(event["record"])}
-                    )
+                    properties = {"job": json.dumps(event["record"])}
+                    sent = await app.send(STATES, event.get("body", ""), key=job_id, properties=properties)
+                    written.add(sent.message_id)
             await consumer.flush()
+
+        # `recorded` follows from the vector's own records. Our store adds one of its own at a redrive.
+        records = [each.record for each in test.messages(STATES) if each.message_id in written]
         entry = None
-        for report in filter(None, (report_of(each.record) for each in test.messages(STATES))):
+        for report in filter(None, map(report_of, records)):
             entry = current_state(
                 entry, RecordedState(report.state, 0, 0, redrives=report.redrives, attempt=report.attempt)
             )
