@@ -125,11 +125,9 @@ func (a *AccessPoint) Close(ctx context.Context) error {
 		var stopping sync.WaitGroup
 		for i, each := range started {
 			if each.sends == sends {
-				stopping.Add(1)
-				go func() {
-					defer stopping.Done()
+				stopping.Go(func() {
 					errs[i] = each.Stop(ctx)
-				}()
+				})
 			}
 		}
 		stopping.Wait()

@@ -78,7 +78,7 @@ func ExamplePushConsumer() {
 		return nil
 	}
 
-	consumer, err := mq.CreatePushConsumer(oms.PushConfig{ConsumerConfig: oms.ConsumerConfig{Group: "shipping"}, Concurrency: 8})
+	consumer, err := mq.CreatePushConsumer(oms.PushConfig{Group: "shipping", Concurrency: 8})
 	check(err)
 	check(consumer.BindQueue(ctx, func(ctx context.Context, m *oms.Message) error {
 		return ship(ctx, m.Data) // nil acknowledges; an error or a panic nacks

@@ -62,7 +62,7 @@ func TestMain(m *testing.M) {
 
 func leaked() string {
 	stacks := make([]byte, 8<<20)
-	for _, stack := range strings.Split(string(stacks[:runtime.Stack(stacks, true)]), "\n\n") {
+	for stack := range strings.SplitSeq(string(stacks[:runtime.Stack(stacks, true)]), "\n\n") {
 		if strings.Contains(stack, "openmessaging/oms.") || strings.Contains(stack, "openmessaging/oms/internal") {
 			return stack
 		}

@@ -354,13 +354,11 @@ func TestAllSendersThatWaitForRoomGetTheirTurn(t *testing.T) {
 		if i%50 == 25 {
 			m.Data = make([]byte, 20_000) // larger than the buffer
 		}
-		senders.Add(1)
-		go func() {
-			defer senders.Done()
+		senders.Go(func() {
 			if _, err := producer.Send(ctx, m); err != nil {
 				t.Error(err)
 			}
-		}()
+		})
 	}
 	senders.Wait()
 	if n := len(bodies(mq, "line")); n != 200 {

@@ -78,9 +78,9 @@ func (a *AccessPoint) createService(s *Service, queue string, config ServiceConf
 		return nil, err
 	}
 	s.consumer, err = a.CreatePushConsumer(PushConfig{
-		ConsumerConfig: ConsumerConfig{Group: config.Group, InvisibleTime: 10 * time.Second, Backoff: Backoff{MaxDelivery: 3}, Prefetch: 1},
-		Concurrency:    cmp.Or(config.Concurrency, defaultCalls),
-		MaxProcessing:  maxDelay, // the requester decides
+		Group: config.Group, InvisibleTime: 10 * time.Second, Backoff: Backoff{MaxDelivery: 3}, Prefetch: 1,
+		Concurrency:   cmp.Or(config.Concurrency, defaultCalls),
+		MaxProcessing: maxDelay, // the requester decides
 	})
 	if err != nil {
 		return nil, err

@@ -63,7 +63,7 @@ func (c *StreamingConsumer) Seek(ctx context.Context, stream string, to Position
 	if int(partition) >= len(info.Offsets) {
 		return nil, badArgument("stream", "there is no stream %q", stream).advise("Take a name from ListStreams")
 	}
-	it := &StreamingIterator{consumer: c, cursor: cursor{point: c.point, queue: info.Name, partition: int64(partition)}}
+	it := &StreamingIterator{consumer: c, point: c.point, queue: info.Name, partition: int64(partition)}
 	if err := it.seek(ctx, to, info.Offsets[partition]); err != nil {
 		return nil, err
 	}

@@ -251,13 +251,11 @@ func TestTasksOfAPythonWorker(t *testing.T) {
 	}
 	var all sync.WaitGroup
 	for i := range 20 {
-		all.Add(1)
-		go func() {
-			defer all.Done()
+		all.Go(func() {
 			for range 10 {
 				wantResult(t, enqueue("echo", i), fmt.Sprint(i))
 			}
-		}()
+		})
 	}
 	all.Wait()
 

@@ -88,7 +88,7 @@ func TestBatchVectors(t *testing.T) {
 		}
 		h := v.Header
 		header := batch.Header{
-			ID:         batch.ID{BornMS: h.BornMS, Producer: h.Producer, Sequence: h.Sequence},
+			BornMS: h.BornMS, Producer: h.Producer, Sequence: h.Sequence,
 			Attributes: h.Attributes, Count: len(messages), LastDeltaMS: h.LastDeltaMS, Epoch: h.Epoch,
 		}
 		opened, _ := batch.Open(v.Batch)

@@ -133,7 +133,7 @@ func (r *request) transact(operation string) (any, error) {
 }
 
 func (r *request) createProducer() (_ *producer, err error) {
-	p, times := &producer{facts: facts{point: r.point()}}, r.CheckTimes
+	p, times := &producer{point: r.point()}, r.CheckTimes
 	config := oms.ProducerConfig{
 		Name: r.Name, Linger: r.Linger.duration(), Compression: oms.Compression(r.Compression), ProducerID: r.ProducerID,
 		Check: oms.TransactionCheck{

@@ -43,7 +43,7 @@ func (s *responder) stream(_ context.Context, request *oms.Message, send func(*o
 }
 
 func (r *request) createService() (s *responder, err error) {
-	s = &responder{facts: facts{point: r.point(), grace: r.Grace}, behaviour: r.Behaviour}
+	s = &responder{point: r.point(), grace: r.Grace, behaviour: r.Behaviour}
 	config := oms.ServiceConfig{Group: r.Group, Concurrency: r.Concurrency}
 	if r.Behaviour == "stream" {
 		s.Service, err = r.point().CreateStreamService(r.Queue, s.stream, config)

@@ -113,11 +113,9 @@ func (l *Link) serve(ctx context.Context, c *conn) error {
 	ctx, cancel := context.WithCancel(ctx)
 	var running sync.WaitGroup
 	start := func(f func()) {
-		running.Add(1)
-		go func() {
-			defer running.Done()
+		running.Go(func() {
 			f()
-		}()
+		})
 	}
 	start(func() { c.fail(l.readAll(c)) })
 	start(func() { l.writeAll(c) })

@@ -62,9 +62,7 @@ type Link struct {
 // RandomID returns 32 hexadecimal digits that nobody can guess.
 func RandomID() string {
 	var b [16]byte
-	if _, err := rand.Read(b[:]); err != nil {
-		panic(err) // as rand.Read itself does from Go 1.24
-	}
+	rand.Read(b[:]) // It never returns an error.
 	return hex.EncodeToString(b[:])
 }
 
