@@ -6,7 +6,7 @@ const broker = env.OMS_HTTP ?? "http://127.0.0.1:7668";
 
 export default defineConfig({
   base: "./",
-  esbuild: { jsx: "automatic", jsxImportSource: "preact" },
+  oxc: { jsx: { runtime: "automatic", importSource: "preact" } },
   server: { host: "127.0.0.1", proxy: { "/v1": broker } },
   build: {
     outDir: "../openmessaging/server/dashboard",

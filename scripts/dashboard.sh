@@ -10,9 +10,9 @@ fail() {
 }
 
 for tool in node npm; do
-    command -v $tool >/dev/null || fail "$tool is missing. Install Node.js 18 or newer with npm (apt-get install nodejs npm)"
+    command -v $tool >/dev/null || fail "$tool is missing. Install Node.js 26 or newer with npm"
 done
-node -e 'process.exit(parseInt(process.versions.node) < 18 ? 1 : 0)' || fail "Node.js $(node --version) is too old; 18 is needed"
+node -e 'process.exit(parseInt(process.versions.node) < 26 ? 1 : 0)' || fail "Node.js $(node --version) is too old; 26 is needed"
 # Only what the lock file says; none of the packages needs its install script.
 npm ci --ignore-scripts --no-audit --no-fund --loglevel=error
 checksums() { find ../openmessaging/server/dashboard -type f ! -name '*.pyc' -exec cksum {} + | sort; }
