@@ -1,4 +1,4 @@
-// The conformance kit's protocol over the HTTP binding of `oms serve`: Node.js 18 or newer, nothing to install.
+// The conformance kit's protocol over the HTTP binding of `oms serve`: Node.js 26 or newer, nothing to install.
 //
 //   oms conformance http --adapter "node spec/conformance/adapter.mjs"
 //

@@ -14,9 +14,9 @@ class JavaLibraries(JavaServer):
 
     name = "languages"
     artifacts = (
-        "io.cloudevents:cloudevents-http-basic:4.0.1",
-        "io.cloudevents:cloudevents-json-jackson:4.0.1",
-        "org.junit.platform:junit-platform-console-standalone:1.11.4",
+        "io.cloudevents:cloudevents-http-basic:5.1.0",
+        "io.cloudevents:cloudevents-json-jackson:5.1.0",
+        "org.junit.platform:junit-platform-console-standalone:6.1.3",
     )
 
 
