@@ -1,4 +1,4 @@
-cmake_minimum_required(VERSION 3.21)
+cmake_minimum_required(VERSION 4.4)
 project(OpenMessaging LANGUAGES CXX)
 
 option(OPENMESSAGING_PROGRAMS "Build the examples and the conformance kit's adapter" OFF)
@@ -9,6 +9,8 @@ if(PROJECT_IS_TOP_LEVEL AND NOT CMAKE_BUILD_TYPE)
   set(CMAKE_BUILD_TYPE Release CACHE STRING "The type of the build" FORCE)
 endif()
 set(CMAKE_CXX_EXTENSIONS OFF)
+# There are no modules, and scanning for them would rule out the unity build.
+set(CMAKE_CXX_SCAN_FOR_MODULES OFF)
 
 include(GNUInstallDirs)
 include(cmake/Dependencies.cmake)
@@ -18,7 +20,7 @@ file(GLOB sources CONFIGURE_DEPENDS src/*.cpp)
 add_library(openmessaging ${sources})
 add_library(OpenMessaging::client ALIAS openmessaging)
 set_target_properties(openmessaging PROPERTIES EXPORT_NAME client POSITION_INDEPENDENT_CODE ON)
-target_compile_features(openmessaging PUBLIC cxx_std_20)
+target_compile_features(openmessaging PUBLIC cxx_std_23)
 # Without this, position-independent code is not inlined.
 target_compile_options(openmessaging PRIVATE $<$<CXX_COMPILER_ID:GNU>:-fno-semantic-interposition>)
 target_include_directories(openmessaging PUBLIC

@@ -16,8 +16,8 @@ FLAGS_fuzz := -O1 -g1 $(SANITIZE) -fsanitize=fuzzer-no-link
 OPTIONS_check := -DOPENMESSAGING_TESTS=ON
 OPTIONS_release := -DOPENMESSAGING_PROGRAMS=ON
 OPTIONS_tsan := -DOPENMESSAGING_TESTS=ON
-OPTIONS_clang := -DOPENMESSAGING_TESTS=ON -DCMAKE_CXX_COMPILER=clang++
-OPTIONS_fuzz := -DOPENMESSAGING_FUZZERS=ON -DCMAKE_CXX_COMPILER=clang++
+OPTIONS_clang := -DOPENMESSAGING_TESTS=ON -DCMAKE_CXX_COMPILER=clang++-22
+OPTIONS_fuzz := -DOPENMESSAGING_FUZZERS=ON -DCMAKE_CXX_COMPILER=clang++-22
 
 .PHONY: build checked test lint format fuzz nightly configure
 .NOTPARALLEL:
@@ -42,15 +42,15 @@ test: $(OUT)/check/configured
 
 # One file for all sources, so that the standard library is parsed once. Asio stays apart.
 lint:
-	clang-format --dry-run -Werror $(WRITTEN)
+	clang-format-22 --dry-run -Werror $(WRITTEN)
 	mkdir -p $(OUT)/lint
 	printf '#include "%s"  // NOLINT(bugprone-suspicious-include)\n' \
 		$(filter-out src/transport.cpp src/wire.cpp,$(wildcard src/*.cpp)) >$(OUT)/lint/unity.cpp
 	printf '%s\n' $(OUT)/lint/unity.cpp src/transport.cpp | xargs -P$(JOBS) -I{} \
-		clang-tidy --quiet --config-file=.clang-tidy {} -- -std=c++20 $(WARNINGS) -I. -Iinclude
+		clang-tidy-22 --quiet --config-file=.clang-tidy {} -- -std=c++23 $(WARNINGS) -I. -Iinclude
 
 format:
-	clang-format -i $(WRITTEN)
+	clang-format-22 -i $(WRITTEN)
 
 fuzz: $(OUT)/fuzz/configured $(OUT)/check/configured
 	ninja -C $(OUT)/check -j$(JOBS) tests
