@@ -1,15 +1,15 @@
-# Every target sets up its environment when needed; nothing but Python 3.11 and make has to be there.
+# Every target sets up its environment when needed; nothing but Python 3.14 and make has to be there.
 PY := .venv/bin/python
 # The Python that creates .venv.
-PYTHON ?= $(shell for name in python3 python3.14 python3.13 python3.12 python3.11; do \
-	$$name -c "import tomllib" 2>/dev/null && echo $$name && exit; done; echo python3)
+PYTHON ?= $(shell for name in python$$(cat .python-version) python3; do \
+	$$name -c "" 2>/dev/null && echo $$name && exit; done; echo python3)
 SEED ?=
 SEEDS ?= 1000
 FIRST ?= 0
 SIMULATIONS ?= storage broker order filters transactions time clock_jumps routing calls durable_calls tables backups sizes interrupts listeners throttles topics jobs cluster
 SYSTEMS ?= embedded oms http redis nats postgresql rabbitmq kafka
 # The clients' own tests start this `oms serve`.
-CLIENT := OMS=$(abspath .venv/bin/oms) scripts/with_go.sh $(MAKE) --no-print-directory -C
+CLIENT := OMS=$(abspath .venv/bin/oms) $(MAKE) --no-print-directory -C
 # Tests start hundreds of processes: without stored bytecode each compiles every module again, a second at a time.
 unexport PYTHONDONTWRITEBYTECODE
 
@@ -69,9 +69,9 @@ build/spark/.stamp build/lakes/.stamp: build/%/.stamp: requirements/%.lock | ven
 clients: venv ## the clients in Go and C++: linters, their tests, the kit, and all three languages together; `scripts/install.sh go cpp` installs their tools
 	$(CLIENT) clients/go lint test checked
 	$(CLIENT) clients/cpp lint test checked
-	scripts/with_go.sh $(PY) -m pytest tests/clients
+	$(PY) -m pytest tests/clients
 
-dashboard: ## build the page at /ui/ (dashboard/) into the package; needs Node.js 18 or newer with npm
+dashboard: ## build the page at /ui/ (dashboard/) into the package; needs Node.js 26 or newer with npm
 	@scripts/dashboard.sh
 
 pictures: venv dashboard ## the pictures of the dashboard in the documentation, taken by its tests

@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -40,7 +40,6 @@ from openmessaging.model.spi import (
     SubscriptionSpec,
 )
 
-Result = TypeVar("Result")
 SCHEMA = """
     PRAGMA journal_mode = WAL;
     PRAGMA synchronous = FULL;
@@ -88,7 +87,7 @@ class SQLiteDriver(PartialDriver):
         self._thread = ThreadPoolExecutor(1)
         self._database: sqlite3.Connection | None = None
 
-    async def run(self, work: Callable[..., Result], *arguments: object) -> Result:
+    async def run[Result](self, work: Callable[..., Result], *arguments: object) -> Result:
         """Call `work(database, *arguments)` in one transaction, synced to disk."""
 
         def whole() -> Result:
@@ -108,7 +107,8 @@ class SQLiteDriver(PartialDriver):
 
     async def query(self, sql: str, *values: object) -> list[sqlite3.Row]:
         """Run one statement, and return its rows."""
-        return await self.run(lambda database: database.execute(sql, values).fetchall())
+        rows: list[sqlite3.Row] = await self.run(lambda database: database.execute(sql, values).fetchall())
+        return rows
 
     # What every driver has.
 

@@ -112,7 +112,8 @@ def measure(scale: float) -> list[Table]:
             if turn:  # the first round warms up
                 spent[kind].append(taken)
     rows = [
-        (kind, median(times), median(map(operator.sub, times, spent["push consumer"]))) for kind, times in spent.items()
+        (kind, median(times), median(map(operator.sub, times, spent["push consumer"], strict=False)))
+        for kind, times in spent.items()
     ]
     caption = (
         f"{MESSAGES:,} messages from a store in memory, one at a time; medians of {rounds} rounds in turns. "

@@ -12,13 +12,12 @@ import time
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import psutil
 
 from openmessaging.benchmark.suite import loop_factory
 
-T = TypeVar("T")
 BATCH = 500
 MIN_SECONDS = 10.0
 """The least time that a published rate is measured for."""
@@ -81,7 +80,7 @@ def folder() -> Iterator[Path]:
         yield Path(path)
 
 
-def run(coroutine: Coroutine[Any, Any, T]) -> T:
+def run[T](coroutine: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine on the event loop that `oms bench` uses."""
     with asyncio.Runner(loop_factory=loop_factory()) as runner:
         return runner.run(coroutine)

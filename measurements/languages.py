@@ -108,7 +108,7 @@ def memory(scale: float) -> Table:
 
 def measure(scale: float) -> list[Table]:
     for language in ("go", "cpp"):
-        build = [ROOT / "scripts" / "with_go.sh", "make", "-C", ROOT / "clients" / language, "build"]
+        build = ["make", "-C", ROOT / "clients" / language, "build"]
         subprocess.run(build, stdout=sys.stderr, check=True)
     return [cpu(scale), memory(scale)]
 

@@ -1,6 +1,6 @@
 """Create or update .venv, with the locked dependencies and this package in editable form.
 
-It needs only Python 3.11 or newer with its venv module, and no C compiler.
+It needs only Python 3.14 or newer with its venv module, and no C compiler.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[1]
 LOCK = ROOT / "requirements" / "dev.lock"
-OLDEST_PYTHON = (3, 11)
+OLDEST_PYTHON = (3, 14)
 NEEDS_A_COMPILER = "python-qpid-proton=="
 """The client of AMQP 1.0, which `scripts/install.sh proton` builds. Without it, that driver's tests are skipped."""
 
@@ -41,7 +41,7 @@ class Environment:
     def create(self) -> None:
         """Create it, with pip. One that exists is kept, since it may be the one that runs this program."""
         if sys.version_info < OLDEST_PYTHON:
-            sys.exit(f"setup: {sys.executable} is older than 3.11. Use a newer one, as in: make test PYTHON=python3.12")
+            sys.exit(f"setup: {sys.executable} is older than 3.14. Use a newer one, as in: make test PYTHON=python3.14")
 
         if self.python.exists() and _succeeds(self.python, "-c", "import pip", quiet=True):
             return

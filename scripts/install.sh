@@ -35,12 +35,12 @@ for name; do
     ab) program ab apache2-utils ;;
     linux) program nft nftables; program ip iproute2 ;;
     cpp)
-        program c++ g++; program ninja ninja-build; program cmake; program clang-format; program clang-tidy
+        program c++ g++; program ninja ninja-build; program cmake; program clang-format-22; program clang-tidy-22
         for each in libasio-dev:asio.hpp libssl-dev:openssl/ssl.h libzstd-dev:zstd.h liblz4-dev:lz4frame.h \
             libisal-dev:isa-l.h nlohmann-json3-dev:nlohmann/json.hpp libgtest-dev:gtest/gtest.h; do
             file "/usr/include/${each#*:}" "${each%:*}"
         done ;;
-    clang) program clang; file '/usr/lib/llvm-*/lib/clang/*/lib/linux/libclang_rt.fuzzer*' libclang-rt-dev ;;
+    clang) program clang-22; file '/usr/lib/llvm-22/lib/clang/*/lib/linux/libclang_rt.fuzzer*' libclang-rt-22-dev ;;
     wine) program wine; file /usr/lib/wine/wine64 wine64; program x86_64-w64-mingw32-ld binutils-mingw-w64-x86-64 ;;
     sqs-moto) ;; # It is in .venv.
     lakes) ;; # The libraries of Delta and Iceberg need no system package.
@@ -66,13 +66,13 @@ fi
 from_go() {
     [ ! -e ".venv/bin/$1" ] || return 0
     echo "install: building $2"
-    GOBIN=$PWD/.venv/bin scripts/with_go.sh go install "$2"
+    GOBIN=$PWD/.venv/bin go install "$2"
 }
 
 for name; do
     case $name in
     artemis | kafka | pulsar | rocketmq | sqs) python -c "from openmessaging.testing.servers import SYSTEMS; SYSTEMS['$name'].fetched()" ;;
-    nats) from_go nats-server github.com/nats-io/nats-server/v2@v2.15.3 ;; # Debian's is too old to sync each message.
+    nats) from_go nats-server github.com/nats-io/nats-server/v2@v2.15.4 ;; # Debian's is too old to sync each message.
     h2spec) from_go h2spec github.com/summerwind/h2spec/cmd/h2spec@v2.2.1+incompatible ;;
     proton) .venv/bin/python -m pip install --quiet --disable-pip-version-check --no-deps --no-build-isolation \
         --constraint requirements/dev.lock python-qpid-proton ;;

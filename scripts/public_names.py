@@ -37,7 +37,7 @@ def find(name: str) -> Any:
     """The value of `module:attribute`, or `GONE`."""
     try:
         return pkgutil.resolve_name(name)
-    except (ImportError, AttributeError):
+    except ImportError, AttributeError:
         return GONE
 
 
@@ -64,7 +64,7 @@ def exported(sources: Path) -> Iterator[str]:
 def names_of(sources: Path) -> Iterator[str]:
     """The public names of the package in `sources`, which must be the one that Python imports."""
     for name in sorted({*exported(sources), *shown(sources)}):
-        if name.startswith("openmessaging.django"):  # needs Django 6, and the list is the same on every Python
+        if name.startswith("openmessaging.django"):  # needs Django 6, and the list is the same with every Django
             continue
         value = find(name)
         if value is GONE:  # no name, but a word or a logger

@@ -38,13 +38,13 @@ install_python() {
     command -v micromamba >/dev/null || fail "micromamba is not installed. It fetches Windows' Python from conda-forge"
     rm -rf "$home/python"
     # Later versions call functions that Wine 8 lacks.
-    micromamba create --yes --quiet --prefix "$home/python" --platform win-64 --override-channels -c conda-forge python=3.11
+    micromamba create --yes --quiet --prefix "$home/python" --platform win-64 --override-channels -c conda-forge python=3.14
     rm -rf "$home/python/lib" # It would hide Lib.
     local tools=$root/.venv
     [ -x "$tools/bin/uv" ] || fail "uv is not installed. Run make setup, then try again"
     { grep -v '^python-qpid-proton=' "$root/requirements/dev.lock"; echo pip; } |
         "$tools/bin/uv" pip install --quiet --python "$tools/bin/python" --python-platform x86_64-pc-windows-msvc \
-            --python-version 3.11 --no-deps --target "$home/python/Lib/site-packages" --requirement -
+            --python-version 3.14 --no-deps --target "$home/python/Lib/site-packages" --requirement -
 }
 
 install_package() {

@@ -10,7 +10,7 @@ def collector_paused() -> Iterator[None]:
     """Start no automatic collection within this block.
 
     A collection runs callbacks and finalizers that other tests and libraries have left behind, at any allocation.
-    Python swallows an exception that is injected there, and 3.11 may then call the hook that it has just freed.
+    Python swallows an exception that is injected there.
     """
     was_enabled = gc.isenabled()
     gc.disable()

@@ -2,7 +2,7 @@
 
     python -m tests.installed [PYTHON ...]
 
-Each PYTHON is a program or a version, such as `3.13`. A version is looked for on the path and in pyenv; otherwise
+Each PYTHON is a program or a version, such as `3.15`. A version is looked for on the path and in pyenv; otherwise
 micromamba installs it in build/. The default is the running Python. The Pythons take turns with the four things that
 people install from: a wheel, an sdist, a checkout and a git URL. Needs `build` and `hatchling` (`make setup`).
 """

@@ -133,7 +133,7 @@ def test_the_nodes_start_and_serve_with_users_and_tls(tmp_path: Path, read) -> N
 
     authority = str(shared / "authority.pem")
     trust = ssl.create_default_context(cafile=authority)
-    trust.verify_flags |= ssl.VERIFY_X509_STRICT  # as from Python 3.13 on
+    trust.verify_flags |= ssl.VERIFY_X509_STRICT  # as Python's default context does
     urls = {node: f"https://localhost:{each['http']}" for node, each in ports.items()}
     with ExitStack() as stack, httpx.Client(verify=trust, trust_env=False, timeout=PATIENCE) as client:
         processes = {node: stack.enter_context(start(node)) for node in ports}

@@ -191,7 +191,7 @@ def tier(page: Path) -> list[pytest.MarkDecorator]:
     if page.parent.name == "how-to" and page.stem in WITH_SYSTEM:
         return [pytest.mark.system(WITH_SYSTEM[page.stem])]
     if page.stem == "django-tasks" and find_spec("django.tasks") is None:
-        return [pytest.mark.slow, pytest.mark.skip("needs Django 6, which the part `django` of CI has")]
+        return [pytest.mark.slow, pytest.mark.skip("needs Django 6")]
     return [] if page.name == "README.md" else [pytest.mark.slow]
 
 

@@ -18,13 +18,13 @@ jobs:
             simulation, chaos, server, kafka-protocol, data, captured-seeds, dashboard, clients, benchmarks, environments, windows
           ]
         include:
-          - { suite: databases, container: "python:3.11-bookworm" } # the newest MariaDB is fetched with Debian's keys
+          - { suite: databases, container: "python:3.14-bookworm" } # the newest MariaDB is fetched with Debian's keys
     steps:
       - uses: actions/checkout@v4
         with: { fetch-depth: 0 } # tests take the releases from the history
       - if: ${{ !matrix.container }}
         uses: actions/setup-python@v5
-        with: { python-version: "3.11" }
+        with: { python-version-file: .python-version }
       - uses: mamba-org/setup-micromamba@v2
       - if: ${{ !matrix.container }}
         name: Allow the user namespaces in which tests cut the network
@@ -50,7 +50,7 @@ jobs:
       - uses: actions/checkout@v4
         with: { fetch-depth: 0 } # tests take the releases from the history
       - uses: actions/setup-python@v5
-        with: { python-version: "3.11" }
+        with: { python-version-file: .python-version }
       - name: Install the locked dependencies, but for the one that comes as source
         run: |
           grep -v qpid-proton requirements/dev.lock > "$RUNNER_TEMP/dev.txt"

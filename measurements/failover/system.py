@@ -6,13 +6,11 @@ import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
-from typing import TypeVar
 
 from openmessaging.testing.servers import Server
 
 QUEUE = "bench"
 TIMEOUT = 120.0
-Result = TypeVar("Result")
 Send = Callable[[bytes], Awaitable[object]]
 """Sends a body, and returns when it is confirmed."""
 
@@ -40,7 +38,7 @@ class System(ABC):
             node.kill()
 
 
-async def eventually(attempt: Callable[[], Awaitable[Result | None]], *errors: type[Exception]) -> Result:
+async def eventually[Result](attempt: Callable[[], Awaitable[Result | None]], *errors: type[Exception]) -> Result:
     """Repeat an attempt until it neither returns None nor raises one of the errors."""
     async with asyncio.timeout(TIMEOUT):
         while True:

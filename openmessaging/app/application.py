@@ -11,7 +11,7 @@ from contextlib import asynccontextmanager, contextmanager
 from functools import partial
 from pathlib import Path
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Self
 
 from openmessaging.app.compat.call_site import runs_if_discarded
 from openmessaging.app.declare import late
@@ -49,7 +49,6 @@ if TYPE_CHECKING:
     from openmessaging.tasks.worker.metrics import TaskStats
 
 logger = logging.getLogger("openmessaging.app")
-F = TypeVar("F", bound=Callable[..., Any])
 ASGIApp = Callable[[Any, Any, Any], Any]
 
 
@@ -297,7 +296,9 @@ class App(Declared, Declarations):
         self.tasks.enqueue_hooks.append(function)
         return function
 
-    def exception_handler(self, kind: type[Exception] | tuple[type[Exception], ...]) -> Callable[[F], F]:
+    def exception_handler[F: Callable[..., Any]](
+        self, kind: type[Exception] | tuple[type[Exception], ...]
+    ) -> Callable[[F], F]:
         """Decorate a function that is called with `(exception, message)` when a task or a listener raises.
 
         The function's return value replaces that of the failed call. It may raise `oms.Reject` to give up, or

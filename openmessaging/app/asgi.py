@@ -189,7 +189,7 @@ async def served(get: Callable[[str], Awaitable[Answer]], host: str, port: int) 
                 response = await _respond(get, method, target.partition("?")[0])
                 writer.write(_encode_http1(response))
                 await writer.drain()
-        except (OSError, TimeoutError, ValueError):
+        except OSError, TimeoutError, ValueError:
             pass  # the client disconnected or sent no request
         finally:
             writer.close()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import sys
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 from weakref import WeakSet
 
 from openmessaging.model.errors import OMSRuntimeException
@@ -15,7 +15,6 @@ if TYPE_CHECKING:
     from openmessaging.runtime.aio.access_point import AccessPoint
 
 logger = logging.getLogger("openmessaging.app")
-T = TypeVar("T")
 
 _apps: WeakSet[App] = WeakSet()
 """The apps whose schemas `migrate` sets up."""
@@ -37,7 +36,7 @@ def is_under_test(access_point: AccessPoint) -> bool:
     return are_tests_running()
 
 
-async def in_orm_thread(function: Callable[[], T]) -> T:
+async def in_orm_thread[T](function: Callable[[], T]) -> T:
     """Call a function in the thread that has the connections of the async ORM."""
     from asgiref.sync import sync_to_async
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import cached_property
-from typing import Any, TypeVar, overload
+from typing import Any, overload
 from uuid import UUID
 
 from openmessaging.app.sender import Sender
@@ -12,14 +12,12 @@ from openmessaging.model.timing import Seconds, seconds
 from openmessaging.tasks.handle import JobHandle
 from openmessaging.tasks.job import RESULT_TIMEOUT, Job
 
-T = TypeVar("T")
-
 
 class JobMethods(Sender):
     """The job methods of `App`. A job is a call of a task, or a message to a listener with `keep_results`."""
 
     @overload
-    def handle(
+    def handle[T](
         self, job_id: str | UUID, kind: type[T], *, queue: str | None = None, group: str | None = None
     ) -> JobHandle[T]: ...
     @overload
@@ -50,7 +48,7 @@ class JobMethods(Sender):
         return AnyJobHandle(self._jobs, checked_id(job_id), kind, queue, group)
 
     @overload
-    async def job(
+    async def job[T](
         self, job_id: str, kind: type[T], *, wait: Seconds = 0, queue: str | None = None, group: str | None = None
     ) -> Job[T]: ...
     @overload
@@ -83,7 +81,7 @@ class JobMethods(Sender):
         return await self._jobs.job(job_id, kind, wait=wait, queue=queue, group=group)
 
     @overload
-    def job_sync(
+    def job_sync[T](
         self, job_id: str, kind: type[T], *, wait: Seconds = 0, queue: str | None = None, group: str | None = None
     ) -> Job[T]: ...
     @overload
@@ -97,7 +95,7 @@ class JobMethods(Sender):
         return self._block(lambda: self.job(job_id, kind, wait=wait, queue=queue, group=group))
 
     @overload
-    async def job_result(
+    async def job_result[T](
         self, job_id: str, kind: type[T], *, timeout: Seconds = ..., queue: str | None = None, group: str | None = None
     ) -> T: ...
     @overload
@@ -133,7 +131,7 @@ class JobMethods(Sender):
         return self._jobs.result_of(await self.job(job_id, kind, wait=length, queue=queue, group=group), length)
 
     @overload
-    def job_result_sync(
+    def job_result_sync[T](
         self, job_id: str, kind: type[T], *, timeout: Seconds = ..., queue: str | None = None, group: str | None = None
     ) -> T: ...
     @overload

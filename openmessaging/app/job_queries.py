@@ -6,7 +6,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
@@ -23,7 +23,6 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("openmessaging.app")
 
-T = TypeVar("T")
 
 _LOOKUPS_AT_ONCE = 25
 
@@ -170,7 +169,7 @@ class JobQueries(JobMethods):
         served = JobQueue(name, app.tasks.group, has_tasks=not is_of_listener)
         return await self._jobs.run_connected(lambda client: presence.has_worker(Catalog(client), served))
 
-    async def _read_jobs(self, queue: str | None, read: Callable[[Catalog], Awaitable[T]]) -> T | None:
+    async def _read_jobs[T](self, queue: str | None, read: Callable[[Catalog], Awaitable[T]]) -> T | None:
         """Call a function with the app's jobs. Returns None if `queue` is one of its tasks' but does not exist yet."""
         from openmessaging.app.scope import AppScope  # A process that only enqueues needs none of it.
         from openmessaging.tasks.catalog import Catalog

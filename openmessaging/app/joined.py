@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from openmessaging.drivers.postgresql.coroutines import SqlCoroutine
 from openmessaging.model.arguments.keywords import settings_for
@@ -23,15 +23,13 @@ if TYPE_CHECKING:
     from openmessaging.app.sender import Sender
     from openmessaging.drivers.postgresql.joined import Declaration
 
-T = TypeVar("T")
 
-
-async def run(app: Sender, connection: object, statements: SqlCoroutine[T]) -> T:
+async def run[T](app: Sender, connection: object, statements: SqlCoroutine[T]) -> T:
     """Run a series of SQL statements on an async database connection."""
     return await run_awaiting(statements, connection, partial(_call_producer, app))
 
 
-def run_sync(app: Sender, connection: object, statements: SqlCoroutine[T]) -> T:
+def run_sync[T](app: Sender, connection: object, statements: SqlCoroutine[T]) -> T:
     """Run a series of SQL statements on a blocking database connection."""
     return run_blocking(statements, connection, partial(_call_producer_sync, app))
 

@@ -7,8 +7,9 @@ import logging
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator, Sequence
 from contextlib import asynccontextmanager
+from functools import partial
 from types import FrameType
-from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, NoReturn, Unpack, overload
 
 from openmessaging.app import django_alias
 from openmessaging.app.compat.call_site import (
@@ -37,11 +38,9 @@ if TYPE_CHECKING:
     from openmessaging.runtime.aio.access_point import AccessPoint
 
 logger = logging.getLogger("openmessaging.app")
-T = TypeVar("T")
-F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, Any]])
 
 
-def await_optional(method: F) -> F:
+def await_optional[F: Callable[..., Coroutine[Any, Any, Any]]](method: F) -> F:
     """Let a coroutine method of an app or a publisher act at once and return its result where no event loop runs.
 
     Released programs call it so. Others, of 0.1.0, hand the call to asyncio from a thread, and get a coroutine. A plain
@@ -115,18 +114,18 @@ class Connection:
         self.job_errors: dict[str, BaseException] = {}
         """The exceptions of jobs by their ids, which only a test kit collects."""
 
-    def run(self, call: Callable[[Connection], Coroutine[Any, Any, T]]) -> Awaitable[T]:
+    def run[T](self, call: Callable[[Connection], Coroutine[Any, Any, T]]) -> Awaitable[T]:
         """Make a call in the connection's event loop, from any."""
         loop = self.loop or _background_loop()
         if runs_here(loop) or (self.loop is not None and not loop.is_running()):
             return call(self)
         return asyncio.wrap_future(asyncio.run_coroutine_threadsafe(call(self), loop))
 
-    def await_job(self, find: Callable[..., Awaitable[T]], wait: float) -> Awaitable[T]:
+    def await_job[T](self, find: Callable[..., Awaitable[T]], wait: float) -> Awaitable[T]:
         """Wait for the job of a handle. A test kit replaces this, to let its clock run meanwhile."""
         return find(wait=wait)
 
-    def in_background(self, call: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+    def in_background[T](self, call: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Make a call that nobody can wait for, and log its failure."""
         task = detach("unawaited-send", call)
         self.unawaited.add(task)
@@ -143,19 +142,19 @@ class StandaloneConnection(Connection):
         self._test_calls = 0
         self._reopening = asyncio.Lock()
 
-    def run(self, call: Callable[[Connection], Coroutine[Any, Any, T]]) -> Awaitable[T]:
+    def run[T](self, call: Callable[[Connection], Coroutine[Any, Any, T]]) -> Awaitable[T]:
         """See `Connection.run`."""
         if django_alias.is_under_test(self.access_point):
             return super().run(lambda _: self._call_and_close(call))
         return super().run(lambda _: self._open_and_call(call))
 
-    async def _open_and_call(self, call: Callable[[Connection], Coroutine[Any, Any, T]]) -> T:
+    async def _open_and_call[T](self, call: Callable[[Connection], Coroutine[Any, Any, T]]) -> T:
         if self.producer.current_state is not ServiceState.STARTED:
             await self._prepare()  # or the send would create a declared queue with default settings
             await self.producer.start()
         return await call(self)
 
-    async def _call_and_close(self, call: Callable[[Connection], Coroutine[Any, Any, T]]) -> T:
+    async def _call_and_close[T](self, call: Callable[[Connection], Coroutine[Any, Any, T]]) -> T:
         """Keep nothing open or cached between calls, since a test's database is rolled back, flushed and dropped."""
         async with self._reopening:
             if not self._test_calls:
@@ -247,8 +246,10 @@ class Sender:
 
             results = await joined.run(self, connection, joined.sending(self, messages_of(queue)))
             return results[0] if isinstance(queue, Message) else results
+
         if self._joins_django():
-            return await django_alias.in_orm_thread(lambda: self.send_sync(queue))
+            send: Callable[[], SendResult | Sequence[SendResult]] = partial(self.send_sync, queue)
+            return await django_alias.in_orm_thread(send)
 
         sent: SendResult | Sequence[SendResult] = await self._connection().run(lambda its: its.producer.send(queue))
         return sent
@@ -331,7 +332,7 @@ class Sender:
         return self._block(lambda: self.send_once(queue, body, once_key=once_key, codec=codec, **fields))
 
     @overload
-    async def request(
+    async def request[T](
         self,
         queue: str,
         value: Any,
@@ -400,7 +401,7 @@ class Sender:
         return decoder(codec, kind)(answer.data)
 
     @overload
-    def request_sync(
+    def request_sync[T](
         self,
         queue: str,
         value: Any,
@@ -592,14 +593,14 @@ class Sender:
         loop = self._own_loop()
         return loop is not None and not loop.is_running()
 
-    async def _in_own_loop(self, call: Callable[[], Awaitable[T]]) -> T:
+    async def _in_own_loop[T](self, call: Callable[[], Awaitable[T]]) -> T:
         """Await a call from any event loop. The app's connection may be used only in the app's."""
         loop = self._own_loop()
         if loop is None or runs_here(loop) or not loop.is_running():
             return await call()
         return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(self._in_own_loop(call), loop))
 
-    def _block(self, call: Callable[[], Awaitable[T]]) -> T:
+    def _block[T](self, call: Callable[[], Awaitable[T]]) -> T:
         """Await a call in the app's event loop, or in the background if it has none, and block until it returns."""
         loop = self._own_loop() or _background_loop()
         if runs_here(loop):
@@ -635,7 +636,7 @@ def _background_loop() -> asyncio.AbstractEventLoop:
     return bridge_loop()
 
 
-class Publisher(Generic[T]):
+class Publisher[T]:
     """Sends bodies of one type to one queue. Created by `App.publisher`."""
 
     def __init__(self, app: Sender, queue: str, kind: Any, codec: Codec, description: str) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Generic, TypeVar, get_args, get_origin, overload
+from typing import Any, get_args, get_origin, overload
 
 from openmessaging.app.declare.signature import Parameter, without_none
 from openmessaging.model.arguments.conversion import shown
@@ -11,13 +11,11 @@ from openmessaging.model.errors import bad_argument
 from openmessaging.model.formats.codec import Decode
 from openmessaging.runtime.listener import ListenerContext
 
-T = TypeVar("T")
-D = TypeVar("D")
 ATTRIBUTE = "openmessaging.state"
 """The key of the running call's `KeyState` in `ListenerContext.attributes`."""
 
 
-class KeyState(Generic[T]):
+class KeyState[T]:
     """The value that a listener with `state=` keeps for the key of its message.
 
     ```python
@@ -40,7 +38,7 @@ class KeyState(Generic[T]):
     @overload
     def get(self) -> T | None: ...
     @overload
-    def get(self, default: D) -> T | D: ...
+    def get[D](self, default: D) -> T | D: ...
     def get(self, default: Any = None) -> Any:
         """Return a copy of the key's current value, or `default` if the key has none.
 

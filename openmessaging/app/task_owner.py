@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from openmessaging.app.declare.listener import job_queue, task_queues
 from openmessaging.app.sender import Sender
@@ -30,8 +30,6 @@ from openmessaging.tasks.store.interface import JobQueue
 if TYPE_CHECKING:
     from openmessaging.app.eager.history import JobHistory
     from openmessaging.app.eager.run import EagerRun
-
-T = TypeVar("T")
 
 
 class AppTaskOwner:
@@ -104,7 +102,7 @@ class AppTaskOwner:
         """See `TaskOwner.client`."""
         return self.app._connection(reopen=True).jobs
 
-    def run_connected(self, call: Callable[[JobClient], Coroutine[Any, Any, T]]) -> Awaitable[T]:
+    def run_connected[T](self, call: Callable[[JobClient], Coroutine[Any, Any, T]]) -> Awaitable[T]:
         """See `TaskOwner.run_connected`."""
         return self.app._connection(reopen=True).run(lambda connection: call(connection.jobs))
 
@@ -118,7 +116,7 @@ class AppTaskOwner:
         _, record = await self.run_connected(lambda client: client.find([client.queue(tasks, queue)], job_id))
         return record
 
-    async def control(self, job_id: str, queue: str | None, group: str | None, action: ControlAction[T]) -> T | None:
+    async def control[T](self, job_id: str, queue: str | None, group: str | None, action: ControlAction[T]) -> T | None:
         """See `TaskOwner.control`."""
         if history := self._eager_history_for(job_id, queue):
             from openmessaging.app.eager.actions import EagerActions
@@ -138,11 +136,11 @@ class AppTaskOwner:
 
         return await self.run_connected(find_and_act)
 
-    def await_job(self, find: Callable[..., Awaitable[T]], wait: float) -> Awaitable[T]:
+    def await_job[T](self, find: Callable[..., Awaitable[T]], wait: float) -> Awaitable[T]:
         """See `TaskOwner.await_job`."""
         return self.app._connection(reopen=True).await_job(find, wait)
 
-    def result_of(self, job: Job[T], waited: float) -> T | None:
+    def result_of[T](self, job: Job[T], waited: float) -> T | None:
         """See `TaskOwner.result_of`."""
         try:
             return result_of(job, waited)

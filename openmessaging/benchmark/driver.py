@@ -14,7 +14,7 @@ from openmessaging.model.errors import bad_argument
 Send = Callable[[Sequence[bytes], Sequence[str] | None], Awaitable[object]]
 """A producer: sends bodies, perhaps with a key each, and returns when the system has acknowledged all of them. Calls
 overlap, and their messages keep the order of the calls."""
-Deliveries = AsyncGenerator[Mapping[int, Sequence[bytes]], None]
+Deliveries = AsyncGenerator[Mapping[int, Sequence[bytes]]]
 """A consumer: yields bodies by partition as soon as they arrive, and then acknowledges them. It is stopped by
 cancellation."""
 

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from difflib import get_close_matches
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 import yaml
@@ -16,7 +16,6 @@ from openmessaging.benchmark.results.masking import masked
 from openmessaging.model.errors import OMSRuntimeException, bad_argument
 from openmessaging.system.text import decoded
 
-Keys = TypeVar("Keys", bound=msgspec.Struct)
 MAX_BYTES = 1 << 20
 NOTHING = (None, "", "~", "null")
 
@@ -54,7 +53,7 @@ def parse(content: bytes) -> dict[str, Any]:
         if cause.problem.startswith("found undefined"):  # its text has the value, which may be a password
             raise _needs_quotes(line) from None
         raise bad_argument(f"line {line} is not valid YAML: {cause.problem}", next_step="Correct that line") from None
-    except (yaml.YAMLError, RecursionError):
+    except yaml.YAMLError, RecursionError:
         raise bad_argument("it is not YAML", next_step="Name a workload or driver file") from None
 
 
@@ -83,7 +82,9 @@ class _Loader(yaml.BaseLoader):  # type: ignore[misc]
         return super().construct_mapping(node, deep)
 
 
-def convert(document: Mapping[str, Any], kind: type[Keys], warnings: list[str], above: str = "") -> Keys:
+def convert[Keys: msgspec.Struct](
+    document: Mapping[str, Any], kind: type[Keys], warnings: list[str], above: str = ""
+) -> Keys:
     """Convert keys into a structure, and add a warning for each unknown one. A key without a value has its default.
 
     Raises OMSRuntimeException (`Code.BAD_PARAMETER`), which names the key.

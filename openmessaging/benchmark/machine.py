@@ -83,7 +83,7 @@ def sync_counter(folder: Path) -> Callable[[], int] | None:
             return int(stat.read_bytes().split()[_FLUSHES])
 
         return read if counts_our_syncs(read, folder) else None
-    except (OSError, IndexError, AttributeError):  # no block device, an old kernel, or not Unix
+    except OSError, IndexError, AttributeError:  # no block device, an old kernel, or not Unix
         return None
 
 

@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 from random import Random
-from typing import Annotated, Literal, NamedTuple, TypeVar, cast
+from typing import Annotated, Literal, NamedTuple, cast
 
 from msgspec import Meta
 from msgspec.structs import replace
@@ -31,7 +31,6 @@ from openmessaging.model.errors import Code, bad_argument, error
 from openmessaging.system.fine_clock import Clock
 from openmessaging.testing.servers import Missing
 
-T = TypeVar("T")
 Source = Workload | str | os.PathLike[str]
 MAX_CLIENTS = 20_000
 """Producers and consumers of one worker."""
@@ -145,7 +144,7 @@ def loop_factory() -> Callable[[], asyncio.AbstractEventLoop]:
     return uvloop.new_event_loop
 
 
-def _list(given: T | Sequence[T]) -> list[T]:
+def _list[T](given: T | Sequence[T]) -> list[T]:
     return list(given) if isinstance(given, list | tuple) else [cast("T", given)]
 
 

@@ -116,7 +116,7 @@ class Applier:
         """Mark an index as stale if changing it fails, so that no entry is left half applied."""
         try:
             yield
-        except (OMSRuntimeException, OSError):
+        except OMSRuntimeException, OSError:
             self.stale.add(partition_id)
 
     def _drop_indexes(self, queue_id: int) -> None:

@@ -20,7 +20,6 @@ from collections.abc import Callable
 from functools import partial
 from itertools import pairwise
 from math import inf
-from typing import TypeVar
 
 from openmessaging.broker.wakeups import do_nothing
 from openmessaging.model.errors import Code, OMSRuntimeException, error
@@ -29,7 +28,6 @@ from openmessaging.system import Clock
 from openmessaging.system.interrupts import run_uninterrupted
 from openmessaging.system.supervisor import SupervisedThread, report_failure
 
-T = TypeVar("T")
 Release = Callable[[OMSRuntimeException | None], None]
 """A callback that waits for an entry. It gets None once the entry is durable, or the error if it never can be."""
 
@@ -166,7 +164,7 @@ class Committer:
         """Whether syncs have lately been short enough to run inside an event loop."""
         return self._recent_mean < SLOW_SYNC and self._recent_worst < self._long_sync
 
-    def commit(
+    def commit[T](
         self,
         stage: Callable[..., T | None],
         given: object = None,
@@ -400,7 +398,7 @@ class Committer:
             threads[0](None)
 
     def start(self) -> None:
-        """Start the thread now instead of on first use: Python 3.12 starts none for the sends of an exiting process."""
+        """Start the thread now instead of on first use: Python starts none for the sends of an exiting process."""
         with self._lock:
             if self._thread is None and not self._stopping:
                 self._start()

@@ -4,12 +4,9 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right, insort
 from operator import itemgetter
-from typing import Generic, TypeVar
-
-Time = TypeVar("Time", int, float)
 
 
-class Deadlines(Generic[Time]):
+class Deadlines[Time: (int, float)]:
     """Keeps one deadline for each name.
 
     Unlike a heap, it leaves no stale entries behind, which one unlucky call would have to remove. A change moves part

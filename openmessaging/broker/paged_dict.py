@@ -6,21 +6,19 @@ from collections.abc import Callable, Iterable, Iterator, MutableMapping
 from dataclasses import dataclass
 from itertools import chain, islice, takewhile
 from operator import attrgetter
-from typing import Any, Generic, TypeVar
+from typing import Any
 
-K = TypeVar("K")
-V = TypeVar("V")
 PAGE_ITEMS = 256
 _ITEMS = attrgetter("items")
 
 
 @dataclass(slots=True, eq=False)
-class _Page(Generic[K, V]):
+class _Page[K, V]:
     items: dict[K, V]
     epoch: int
 
 
-class PagedDict(MutableMapping[K, V]):
+class PagedDict[K, V](MutableMapping[K, V]):
     """A mapping in order of insertion, kept in pages that are copied on write. Replace values instead of changing them.
 
     Unlike a plain dict, it finds its first key without scanning past all deleted ones.

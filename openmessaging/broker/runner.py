@@ -19,7 +19,6 @@ import threading
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import suppress
 from math import inf
-from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -53,7 +52,6 @@ from openmessaging.system import Clock
 from openmessaging.system.clock import Flag
 from openmessaging.system.interrupts import run_uninterrupted
 
-T = TypeVar("T")
 _LOG = logging.getLogger("openmessaging.store")
 STALL_MS = 5_000
 """A store with a maintenance thread ticks every second. After this time without a tick, it counts as down."""
@@ -163,7 +161,7 @@ class Runner:
 
     # ---- decisions and reads -------------------------------------------------------------------------------------
 
-    def submit(self, decide: Callable[[], T | None]) -> T | None:
+    def submit[T](self, decide: Callable[[], T | None]) -> T | None:
         """Run a decision under the lock, and return its result once it is as durable as a send.
 
         `decide` stages its entries with the `…_locked` methods. It returns None if there is nothing to wait for, and
@@ -207,7 +205,7 @@ class Runner:
         else:
             self.flush()
 
-    def read(self, look: Callable[[Engine], T]) -> T:
+    def read[T](self, look: Callable[[Engine], T]) -> T:
         """Call a function with the engine under the lock, and return its result.
 
         Raises `Code.SERVICE_NOT_AVAILABLE` if the store is closed.

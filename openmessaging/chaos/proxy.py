@@ -7,13 +7,12 @@ import sys
 import threading
 from collections import deque
 from collections.abc import Callable, Coroutine
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from openmessaging.system.loops import keep_accepting, loop_for_thread, runs_here
 
 BLOCK = 64 << 10
 _FORBIDDEN = b"HTTP/1.1 403 Forbidden\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
-T = TypeVar("T")
 
 
 class _Connection:
@@ -103,10 +102,10 @@ class Proxy:
         self._thread.join()
         self._loop.close()
 
-    def _in_loop(self, work: Coroutine[Any, Any, T]) -> T:
+    def _in_loop[T](self, work: Coroutine[Any, Any, T]) -> T:
         return asyncio.run_coroutine_threadsafe(work, self._loop).result()
 
-    def _call(self, function: Callable[[], T]) -> T:
+    def _call[T](self, function: Callable[[], T]) -> T:
         """Call a function in the proxy's event loop, from any thread."""
 
         async def call() -> T:

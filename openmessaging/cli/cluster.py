@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 import click
 
@@ -17,7 +16,6 @@ from openmessaging.drivers.oms.admin import ClusterAdmin
 from openmessaging.model.errors import Code, error
 from openmessaging.wire.cluster import ClusterStatus
 
-T = TypeVar("T")
 _POLL_INTERVAL = 0.5
 """Seconds between looks at a learner's progress."""
 
@@ -100,7 +98,7 @@ def remove(node: str, url: str | None, as_json: bool) -> None:
     _report(after, as_json, f"node {node} is removed; stop it, and delete it from the cluster file")
 
 
-def _run(url: str | None, work: Callable[[ClusterAdmin], Awaitable[T]]) -> T:
+def _run[T](url: str | None, work: Callable[[ClusterAdmin], Awaitable[T]]) -> T:
     where, attributes, _ = connection(url, create=True)
 
     async def connected() -> T:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial, wraps
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 from click.core import ParameterSource
@@ -20,7 +20,6 @@ from openmessaging.tasks.catalog import Catalog, Scope
 from openmessaging.tasks.client import JobClient
 from openmessaging.tasks.store.interface import SCAN
 
-T = TypeVar("T")
 Command = Callable[..., Any]
 Named = tuple[str, str | None]
 """A job's id, and its queue if that was given."""
@@ -34,7 +33,7 @@ class Source:
         self._open = open_access_point
         self._scope = scope
 
-    def run(self, use: Callable[[Catalog], Awaitable[T]]) -> T:
+    def run[T](self, use: Callable[[Catalog], Awaitable[T]]) -> T:
         """Connect, call a function with the jobs, and disconnect."""
 
         async def connected() -> T:

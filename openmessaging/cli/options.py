@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, redirect_stdout
 from datetime import datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -28,7 +28,6 @@ from openmessaging.system.clock import timestamp_of
 if TYPE_CHECKING:
     from openmessaging.app.application import App
 
-Function = TypeVar("Function", bound=Callable[..., Any])
 _BARE = re.compile(r"\s*([\w.-]+)\s*=\s*(?!(?:true|false|null)\s*$)([^\W\d][\w-]*)\s*", re.IGNORECASE)
 
 json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
@@ -44,7 +43,7 @@ app_url_option = click.option(
 yes_option = click.option("--yes", is_flag=True, help="Do not ask.")
 
 
-def store_options(function: Function) -> Function:
+def store_options[Function: Callable[..., Any]](function: Function) -> Function:
     """`--url` and `--json`."""
     return url_option(json_option(function))
 

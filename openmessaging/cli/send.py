@@ -158,7 +158,7 @@ def _without_blanks_in_json(lines: Iterator[tuple[int, bytes]]) -> Iterator[tupl
 def _is_json_record(line: bytes) -> bool:
     try:
         return isinstance(json.loads(line), dict | list)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return False
 
 

@@ -201,7 +201,7 @@ class _Server:
         try:
             problem = json.loads(text)
             failure = error(problem["code"], problem["detail"], next_step=problem.get("nextStep", ""))
-        except (ValueError, KeyError, TypeError):
+        except ValueError, KeyError, TypeError:
             failure = error(
                 Code.CANNOT_BUILD_AN_ACCESS_POINT,
                 f"{url} answers {status}",

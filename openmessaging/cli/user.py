@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from openmessaging.cli.options import (
-    Function,
     confirm,
     default_url,
     duration,
@@ -40,7 +39,7 @@ def command() -> None:
     """
 
 
-def _where(function: Function) -> Function:
+def _where[Function: Callable[..., Any]](function: Function) -> Function:
     """`--store`, `--users` and `--json`."""
     for option in (
         json_option,

@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
 from enum import StrEnum
 from hashlib import sha256
-from typing import Literal, TypeVar
+from typing import Literal
 
 import msgspec
 
@@ -18,7 +18,6 @@ from openmessaging.runtime.positions import messages_of
 MANIFESTS = "oms-connect-tables"
 """The compacted queue that has the manifests of all queues in its namespace."""
 HAS_DEAD_LETTERS = "some of its changes are dead letters"
-T = TypeVar("T")
 
 
 class CopyState(StrEnum):
@@ -192,7 +191,7 @@ def read_notices(bodies: Iterable[bytes]) -> list[Notice]:
     return _decoded(bodies, Notice)
 
 
-def _decoded(bodies: Iterable[bytes], kind: type[T]) -> list[T]:
+def _decoded[T](bodies: Iterable[bytes], kind: type[T]) -> list[T]:
     entries = []
     for body in bodies:
         with suppress(msgspec.DecodeError, UnicodeDecodeError):

@@ -28,6 +28,7 @@ from openmessaging.connectors import secrets
 from openmessaging.connectors.interface import ConnectException, Secret
 from openmessaging.connectors.pipeline import Kind, Step
 from openmessaging.connectors.validation import Fault, InvalidPipeline, typed, unknown
+from openmessaging.model.arguments.signatures import signature_of
 
 KINDS: tuple[Kind, ...] = get_args(Kind)
 _PACKAGE = "openmessaging.connectors"
@@ -120,7 +121,7 @@ class Plugin:
     @property
     def takes_any_setting(self) -> bool:
         """Whether it also takes settings that it does not declare."""
-        return any(each.kind is each.VAR_KEYWORD for each in inspect.signature(self.target).parameters.values())
+        return any(each.kind is each.VAR_KEYWORD for each in signature_of(self.target).parameters.values())
 
     def check(self, settings: Mapping[str, Any], *, resolve: bool = True) -> tuple[dict[str, Any], list[Fault]]:
         """Convert settings to their types; returns the good ones, and the faults.
@@ -191,7 +192,7 @@ def wrap(kind: Kind, name: str, target: Any) -> Plugin:
     is_class = inspect.isclass(target)
     first = "self" if is_class else {"source": "context", "sink": "records"}.get(kind, "record")
     try:
-        inspect.signature(target).bind(*([] if is_class else [first]), **_settings(target))
+        signature_of(target).bind(*([] if is_class else [first]), **_settings(target))
     except TypeError:
         raise ValueError(f"{name} must take ({first}, *, settings): its settings come after the *") from None
     if kind == "sink" and is_class and not hasattr(target, "put"):
@@ -288,7 +289,7 @@ def _settings(target: Any) -> dict[str, Setting]:
     docs = dict(re.findall(r"^ {4}(\w+): (.*(?:\n {5}.*)*)", section[1] if section else "", re.MULTILINE))
     is_class = inspect.isclass(target)
     settings = {}
-    for name, each in inspect.signature(target).parameters.items():
+    for name, each in signature_of(target).parameters.items():
         if each.kind is each.KEYWORD_ONLY or (is_class and each.kind is each.POSITIONAL_OR_KEYWORD):
             annotation = Any if each.annotation is each.empty else _evaluate(each.annotation, target)
             required, doc = each.default is each.empty, " ".join(docs.get(name, "").split())

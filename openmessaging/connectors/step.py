@@ -187,7 +187,7 @@ class Step:
             if not self._keeps_schema:
                 for made in records:
                     self._check(made, partial)
-        except (ConnectException, ConnectionError, TimeoutError):
+        except ConnectException, ConnectionError, TimeoutError:
             raise
         except Exception as cause:
             raise TransformError(self.name, cause) from cause

@@ -54,7 +54,7 @@ def read_text_types(note: str | None) -> dict[str, TextType]:
     """Return the types in a note by column. What is damaged is left out."""
     try:
         entries = dict(unpack(note)) if note else {}
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         return {}
 
     by_index = dict(enumerate(entries.values()))

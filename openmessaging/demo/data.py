@@ -96,6 +96,6 @@ def _not_json(path: str, content: bytes, cause: Exception) -> OMSMessageFormatEx
         json.loads(content)
     except json.JSONDecodeError as found:
         text = f"line {found.lineno}, column {found.colno}: {found.msg}"
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         pass
     return OMSMessageFormatException(Code.BAD_REQUEST, f"{path} is not JSON: {text}", next_step=_FORM, field=path)

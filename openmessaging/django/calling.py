@@ -21,13 +21,13 @@ from msgspec.structs import replace
 
 from openmessaging.app.application import App
 from openmessaging.django.results import SENT, Sent, result_of
+from openmessaging.model.arguments.signatures import signature_of
 from openmessaging.model.headers import DEFAULT_PRIORITY
 from openmessaging.model.jobs.types import JobState
 from openmessaging.runtime.clock import now_ms
 from openmessaging.runtime.failures import class_and_traceback
 from openmessaging.runtime.last_attempt import is_last_attempt
 from openmessaging.runtime.listener import Reject, Retry
-from openmessaging.tasks.arguments.annotations import LAZILY
 from openmessaging.tasks.context import current_job, is_suspension, max_attempts_of
 from openmessaging.tasks.job import Attempt, Job, time_of
 from openmessaging.tasks.steps import Step
@@ -70,7 +70,7 @@ class Adapter:
         context = [None] if self.task.takes_context else []
         named = {name: value for name, value in kwargs.items() if name != SENT}
         try:
-            inspect.signature(self.task.func, follow_wrapped=False, **LAZILY).bind(*context, *args, **named)
+            signature_of(self.task.func, follow_wrapped=False).bind(*context, *args, **named)
         except TypeError as cause:
             raise TypeError(f"{self.task.name}(): {cause}") from None
 
@@ -98,7 +98,7 @@ class Adapter:
         try:
             by_place, by_name = await sync_to_async(self._start)(job)  # receivers of signals may use the ORM
             value = normalize_json(await self.task.func(*by_place, **by_name))
-        except (asyncio.CancelledError, GeneratorExit):
+        except asyncio.CancelledError, GeneratorExit:
             raise
         except BaseException as failure:
             await sync_to_async(self._fail)(job, failure)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 from collections.abc import Callable, Mapping
 from typing import Any
 
@@ -11,7 +10,7 @@ from django.tasks.base import Task
 from msgspec.structs import replace
 
 from openmessaging.django.results import SENT
-from openmessaging.tasks.arguments.annotations import LAZILY
+from openmessaging.model.arguments.signatures import signature_of
 from openmessaging.tasks.arguments.parameters import Parameters
 from openmessaging.tasks.limits import check_key
 from openmessaging.tasks.options import Options, checked
@@ -64,7 +63,7 @@ def _key_function(task: Task, key: str | Callable[..., object] | None) -> Callab
     """Return the function that finds a key in a job's arguments. Without a key, all of the arguments are one."""
     check_key(task.module_path, Parameters(task.func, {}), key)
 
-    signature = inspect.signature(task.func, **LAZILY)
+    signature = signature_of(task.func)
     if task.takes_context:
         signature = signature.replace(parameters=list(signature.parameters.values())[1:])
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from functools import partial
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from django.db import DatabaseError, transaction
 
@@ -21,8 +21,6 @@ from openmessaging.system.user_threads import around_call, stand_in
 from openmessaging.tasks.task import Task, owner_of, parameters_of
 
 __all__ = ["enqueued", "run_jobs"]
-
-T = TypeVar("T")
 
 
 def enqueued(task: Any) -> list[tuple[tuple[Any, ...], dict[str, Any]]]:
@@ -101,7 +99,7 @@ async def _drain(app: App, loop: PausingLoop, connection: Any) -> None:
         await app.stop()
 
 
-def _call_in_savepoint(alias: str, function: Callable[[], T]) -> T:
+def _call_in_savepoint[T](alias: str, function: Callable[[], T]) -> T:
     """Keep a job's database error from breaking the test's transaction. Other errors undo nothing, as in a worker."""
     savepoint = transaction.savepoint(alias)  # Within `atomic`, the job could not have a durable block.
     try:

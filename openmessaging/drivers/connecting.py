@@ -8,7 +8,7 @@ import sys
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager
 from types import ModuleType
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -18,8 +18,6 @@ from openmessaging.model.arguments.conversion import convert
 from openmessaging.model.errors import Code, OMSRuntimeException, bad_argument, error
 from openmessaging.system.attempts import Attempts
 from openmessaging.transport.credentials import check_cleartext, key_of, rotating_tls_of
-
-T = TypeVar("T")
 
 
 @contextmanager
@@ -97,14 +95,14 @@ def default_partitions(attributes: Mapping[str, Any]) -> int | None:
     given, step = attributes.get("partitions") or 1, "Give a whole number, 1 or more"
     try:
         partitions = int(given)
-    except (TypeError, ValueError, OverflowError):
+    except TypeError, ValueError, OverflowError:
         raise bad_argument(f"partitions: {given!r} is not a number", next_step=step, field="partitions") from None
     if partitions < 1:
         raise bad_argument(f"partitions: {partitions} is less than 1", next_step=step, field="partitions")
     return partitions if flag(attributes, "auto_create", True) else None
 
 
-async def reconnect(dial: Callable[[], Awaitable[T]], retriable: type[Exception], deadline: float) -> T:
+async def reconnect[T](dial: Callable[[], Awaitable[T]], retriable: type[Exception], deadline: float) -> T:
     """Call `dial` until it succeeds, with growing pauses, and return its result.
 
     It serves drivers that have a deadline of their own. `openmessaging.drivers.retries` follows the caller's.

@@ -6,7 +6,6 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from typing import Generic, TypeVar
 
 from openmessaging.model.errors import ErrorKind, OMSRuntimeException
 from openmessaging.model.message import Record
@@ -14,7 +13,6 @@ from openmessaging.system.attempts import Attempts
 from openmessaging.system.supervisor import supervise
 
 logger = logging.getLogger("openmessaging")
-M = TypeVar("M")
 MAX_WAITING = 1_000
 """The number of unstored dead letters at which their consumer stops receiving."""
 MAX_WAITING_WHILE_BUSY = 50_000
@@ -23,7 +21,7 @@ MAX_PAUSE = 5.0
 """The most seconds between attempts, unless the lease is shorter."""
 
 
-class UnstoredLetters(Generic[M]):
+class UnstoredLetters[M]:
     """Messages whose dead letters were refused. They stay leased, so that no listener gets them again, and storing is
     repeated until it works.
 

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from types import FunctionType
-from typing import Any, NoReturn, TypeVar, cast
+from typing import Any, NoReturn, cast
 
 from msgspec.structs import replace
 
@@ -28,8 +28,6 @@ from openmessaging.model.spi import (
     SubscriptionDefaults,
     Traits,
 )
-
-T = TypeVar("T")
 
 OWN_TRAITS = Traits(group_offsets="independent", max_first_offset=0, store_times="ascending")
 """The traits of this library's own store, embedded or behind a server."""
@@ -62,7 +60,7 @@ def complete_factory(factory: DriverFactory) -> CompleteFactory:
     return cast(CompleteFactory, _complete(factory, FactoryDefaults))
 
 
-def complete_driver(driver: T) -> T:
+def complete_driver[T](driver: T) -> T:
     """Give an asyncio or blocking driver the optional members that it lacks, and return it."""
     if hasattr(driver, "hand_over"):  # up to 0.2, `deliver_direct` had this name, and implied `in_process`
         _add(driver, "deliver_direct", lambda old: old.hand_over)
@@ -103,7 +101,7 @@ def _allow_redrive(driver: Any) -> None:
             driver.capabilities = driver.capabilities | {Capability.REDRIVE, Capability.GROUP_REDRIVE}
 
 
-def complete_subscription(subscription: T) -> T:
+def complete_subscription[T](subscription: T) -> T:
     """Give an asyncio or blocking subscription the members of `SubscriptionDefaults` that it lacks, and return it."""
     return _complete(subscription, SubscriptionDefaults)
 
@@ -123,7 +121,7 @@ def _refusing(method: str, _: object) -> Callable[..., NoReturn]:
     return partial(refuse, method)
 
 
-def _complete(target: T, defaults: type) -> T:
+def _complete[T](target: T, defaults: type) -> T:
     for name, default in vars(defaults).items():
         if not name.startswith("_") and not hasattr(target, name):
             _add(target, name, partial(_bound, default))

@@ -79,7 +79,7 @@ class Naming:
                 name = f"{read(namespace) if between else DEFAULT_NAMESPACE}://{read(queue)}"
                 if native in self.spellings(name):
                     return name
-            except (ValueError, OMSRuntimeException):
+            except ValueError, OMSRuntimeException:
                 continue
         return None
 

@@ -14,7 +14,7 @@ import time
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from itertools import pairwise
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from openmessaging.drivers.interface import CORE_AND_CAPABILITIES, refuse
 from openmessaging.model.batch import encode_own
@@ -38,7 +38,6 @@ Outcome = Placement | OMSRuntimeException
 """The result of storing one batch."""
 _Waiting = tuple[list[OutgoingBatch], list[Done], list[float]]
 """Batches, their callbacks, and the loop's times since which their senders have been waiting."""
-Native = TypeVar("Native")
 LONG = 0.05
 """Seconds after which batches for other queues stop waiting for a slow `put`."""
 
@@ -163,7 +162,7 @@ class PartialDriver(DriverDefaults):
                     key, waiting = sendable.popitem()
                     await self._send(key, waiting)
                 else:
-                    await asyncio.gather(*map(self._send, sendable, sendable.values()))
+                    await asyncio.gather(*map(self._send, sendable, sendable.values(), strict=False))
                 if not self._submitted and not self._last:
                     # The senders that were just answered run first. Their next sends then need no new task, and go out
                     # in the same iteration.
@@ -353,7 +352,7 @@ bury = dead_letter
 """The name of `dead_letter` up to 0.2, for drivers that import it."""
 
 
-async def put_singly(
+async def put_singly[Native](
     batches: Sequence[OutgoingBatch],
     make: Callable[[OutgoingBatch, int], Awaitable[tuple[int, list[Native]]]],
     publish: Callable[[list[Native]], Awaitable[Sequence[OMSRuntimeException | None]]],

@@ -5,12 +5,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.system.supervisor import supervise
 
-T = TypeVar("T")
 INTERVAL = 1.0
 """Seconds between the polls of an idle client."""
 _SHORTEST = 0.02
@@ -118,7 +117,7 @@ class Watch:
         self._woken.set()
         self._timer: asyncio.TimerHandle | None = None
 
-    async def until(self, look: Callable[[], Awaitable[list[T]]], wait: float) -> list[T]:
+    async def until[T](self, look: Callable[[], Awaitable[list[T]]], wait: float) -> list[T]:
         """Call `look` whenever the queue may have new messages, until it finds some.
 
         Args:

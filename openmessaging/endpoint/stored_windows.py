@@ -49,6 +49,6 @@ def _checkpoint(batch: bytes) -> Checkpoint | None:
         return None
     try:
         found = _decode(decoded[2][0].data)
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
         return None
     return found if found.format in FORMATS and (found.layout.size or found.layout.gap) else None

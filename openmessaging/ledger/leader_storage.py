@@ -10,15 +10,13 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from math import inf
 from threading import get_ident
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, error
 from openmessaging.storage.interface import AppendHook, AppendResult, StoredEntry
 
 if TYPE_CHECKING:
     from openmessaging.ledger.replica import Replica
-
-T = TypeVar("T")
 
 
 class LeaderStorage:
@@ -121,7 +119,7 @@ class LeaderStorage:
         while (entry := self._in_term(lambda: next(entries, None))) is not None:
             yield entry
 
-    def _in_term(self, read: Callable[..., T], *arguments: object) -> T:
+    def _in_term[T](self, read: Callable[..., T], *arguments: object) -> T:
         """Call a read function, and raise if the term is over.
 
         The term changes before the log is truncated, so checking it after the read needs no lock.

@@ -16,7 +16,6 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from math import inf
 from random import Random
-from typing import TypeVar
 
 import msgspec
 from msgspec.structs import replace
@@ -43,7 +42,6 @@ SMALL_SYNC_BYTES = 16 << 10
 """Zeroing a segment ahead speeds up smaller syncs. For larger ones it costs more to write every byte twice."""
 _HEALING = "Check the disk. The leader refills this node by itself, once the others are a healthy majority"
 
-T = TypeVar("T")
 _log = logging.getLogger("openmessaging.ledger")
 
 
@@ -883,7 +881,7 @@ class Replica:
             step = "Check the cluster's status, and try again"
             raise error(Code.FLUSH_TO_DISK_TIMED_OUT, f"{successor} has not taken over", next_step=step)
 
-    def _request(self, request: Callable[[float], T], timeout: float) -> tuple[int, T]:
+    def _request[T](self, request: Callable[[float], T], timeout: float) -> tuple[int, T]:
         """Make a request of the core, and repeat it while it is refused temporarily. Return the term and the result."""
         deadline = self._now() + min(timeout, 5 * self.config.election_timeout)
         while True:

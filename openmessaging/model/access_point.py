@@ -414,7 +414,7 @@ def operation_timeout(attributes: Mapping[str, Any]) -> float:
     timeout_ms = attributes.get("OPERATION_TIMEOUT", DEFAULT_TIMEOUT_MS)
     try:
         seconds = float(timeout_ms) / 1000
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         seconds = 0.0
     if not seconds > 0:
         step = "Give a positive number of milliseconds"

@@ -26,7 +26,7 @@ from __future__ import annotations
 import logging
 import struct
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 import google_crc32c
 import msgspec
@@ -79,8 +79,7 @@ MAX_SHARED_BYTES = (1 << 16) - 1
 MAX_DECODED_BYTES = 256 << 20
 _HEX_BYTES = [f"{byte:02x}" for byte in range(256)]
 
-Kind = TypeVar("Kind")
-Decode = Callable[[bytes | memoryview], Kind]
+type Decode[Kind] = Callable[[bytes | memoryview], Kind]
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode_records = msgspec.msgpack.Decoder(list[Record]).decode
@@ -319,7 +318,7 @@ def decode_one(data: bytes) -> tuple[BatchHeader, dict[str, Any], list[Record]] 
         if len(records) != 1:
             return None
         return header, _decode_shared(data[_HEADER_BYTES:at]), records
-    except (struct.error, msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except struct.error, msgspec.DecodeError, UnicodeDecodeError, RecursionError:
         return None
 
 
@@ -342,7 +341,7 @@ class DecodedBatch(msgspec.Struct, gc=False):
         """Return the header, the shared headers and the records, with HOLE for removed messages. Raises as `read`."""
         return self.read(_decode_records, _decode_sparse, HOLE)
 
-    def read(
+    def read[Kind](
         self, records: Decode[list[Kind]], sparse: Decode[list[Kind | None]], hole: Kind
     ) -> tuple[BatchHeader, dict[str, Any], list[Kind]]:
         """Like `decoded`, but with the caller's decoders for the records, and `hole` for removed messages.

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
+from typing import TYPE_CHECKING, Any, overload
 
 import msgspec
 
@@ -21,7 +21,6 @@ from openmessaging.model.errors import Code, OMSMessageFormatException, bad_form
 if TYPE_CHECKING:
     from openmessaging.model.message import Message
 
-T = TypeVar("T")
 
 INT_MAX = (1 << 31) - 1
 LONG_MIN = -(1 << 63)
@@ -184,7 +183,7 @@ def _unknown(name: str) -> OMSMessageFormatException:
     return bad_format(name, "the standard has no header field of this name", next_step=step)
 
 
-class Attribute(Generic[T]):
+class Attribute[T]:
     """A header field as an attribute of a view: reads the field or its default, sets it through the message."""
 
     def __init__(self, name: str, default: T) -> None:

@@ -9,7 +9,7 @@ Source: specification 1.0.0, "message".
 from __future__ import annotations
 
 from functools import lru_cache
-from typing import Any, Protocol, TypeVar, overload
+from typing import Any, Protocol, overload
 
 import msgspec
 
@@ -26,7 +26,6 @@ from openmessaging.model.keys import partition_of_key as partition_of_key
 VERSION = "1.0.0"
 """Version of the standard that messages follow."""
 
-T = TypeVar("T")
 _JSON = JsonCodec()
 _decoder = lru_cache(maxsize=256)(_JSON.decoder)
 _SHOWN_BYTES = 40
@@ -128,7 +127,7 @@ class Message(msgspec.Struct, eq=False, gc=False):
     @overload
     def json(self) -> Any: ...
     @overload
-    def json(self, kind: type[T]) -> T: ...
+    def json[T](self, kind: type[T]) -> T: ...
     def json(self, kind: Any = Any) -> Any:
         """Parse the body as JSON.
 

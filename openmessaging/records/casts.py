@@ -45,7 +45,7 @@ def caster(name: str, truncate: bool) -> tuple[Schema, Callable[[Any], Any]]:
             result, exact = convert(value)
         except _Refused:
             raise
-        except (ValueError, TypeError, LookupError, AttributeError, ArithmeticError):
+        except ValueError, TypeError, LookupError, AttributeError, ArithmeticError:
             raise ValueError(f"this {type(value).__name__} is not a valid {name}, or is out of its range") from None
         if not exact and not truncate:
             raise ValueError(f"{name} would lose a part of this {type(value).__name__}. Set `truncate` to allow that")

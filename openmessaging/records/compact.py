@@ -28,7 +28,7 @@ def unpack(text: str) -> Any:
     """The inverse of `pack`. Raises ValueError."""
     try:
         return json.loads(zlib.decompressobj().decompress(b64decode(text[1:]), _MAX_BYTES) if text[:1] == "z" else text)
-    except (ValueError, TypeError, RecursionError, zlib.error):
+    except ValueError, TypeError, RecursionError, zlib.error:
         raise ValueError("a `connect.` property of the message is damaged") from None
 
 

@@ -113,7 +113,7 @@ def may_be_rounded(body: bytes, value: Any) -> bool:
         return False
     try:
         return msgspec.json.encode(value).translate(None, _NO_DIGITS) != body.translate(None, _NO_DIGITS)
-    except (UnicodeError, RecursionError):
+    except UnicodeError, RecursionError:
         return True
 
 

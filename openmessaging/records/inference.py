@@ -6,14 +6,12 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable
 from datetime import date, datetime, time
 from decimal import Decimal
-from typing import Any, TypeVar
+from typing import Any
 from uuid import UUID
 
 from msgspec.structs import replace
 
 from openmessaging.records.record import Field, FieldType, Schema
-
-T = TypeVar("T")
 
 PLAIN = {field_type: Schema(field_type) for field_type in FieldType}
 """The optional schema of each type, without any details."""
@@ -46,7 +44,7 @@ CLASS_TYPES = {
 _shared: dict[tuple[Any, ...], tuple[Schema, Schema]] = {}
 
 
-def per_schema(function: Callable[[Schema], T]) -> Callable[[Schema], T]:
+def per_schema[T](function: Callable[[Schema], T]) -> Callable[[Schema], T]:
     """Cache a function by the identity of its argument, because schemas have no hash."""
     cache: dict[int, tuple[Schema, T]] = {}
 
@@ -71,7 +69,9 @@ def with_fields(struct: Schema, fields: dict[str, Schema]) -> Schema:
     """A struct with other fields. The same arguments give the same object."""
     key = (id(struct), *fields, *map(id, fields.values()))
     return _share(
-        key, struct, lambda: replace(struct, fields=tuple(map(Field, fields, fields.values())), default_value=None)
+        key,
+        struct,
+        lambda: replace(struct, fields=tuple(map(Field, fields, fields.values(), strict=False)), default_value=None),
     )
 
 

@@ -30,7 +30,7 @@ def read_schema(text: str) -> Schema:
     """The schema of a text; the same text gives the same object. Raises ValueError."""
     try:
         return _full(unpack(text))
-    except (ValueError, TypeError, AttributeError, RecursionError):
+    except ValueError, TypeError, AttributeError, RecursionError:
         raise ValueError("the schema in the message's properties is damaged") from None
 
 
@@ -54,7 +54,9 @@ def _short(schema: Schema) -> Any:
 def _full(short: Any) -> Schema:
     if isinstance(short, dict):
         short = ["struct", {"fields": short}]
-    name, details = (short, {}) if isinstance(short, str) else short
+    elif isinstance(short, str):
+        short = [short, {}]
+    name, details = short
     details |= {part: _full(details[part]) for part in _PARTS if part in details}
     details["fields"] = tuple(Field(field, _full(part)) for field, part in details.get("fields", {}).items())
     if "default_value" in details:

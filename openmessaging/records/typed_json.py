@@ -79,7 +79,7 @@ def loads(body: bytes, types: str | None = None) -> Any:
     except (msgspec.DecodeError, ValueError, RecursionError) as cause:
         try:  # other producers write byte order marks and a bare NaN
             value = json.loads(body.decode("utf-8-sig"), parse_float=long_number)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             raise ValueError(str(cause)) from None
     return value if types is None else restore(value, types)
 
@@ -94,7 +94,7 @@ def restore(value: Any, types: str) -> Any:
     """Give parsed JSON the types of a description, in place. Raises ValueError."""
     try:
         return _restore(value, _parse_types(types))
-    except (ValueError, LookupError, TypeError, AttributeError, ArithmeticError, RecursionError, msgspec.DecodeError):
+    except ValueError, LookupError, TypeError, AttributeError, ArithmeticError, RecursionError, msgspec.DecodeError:
         raise ValueError(f"the JSON does not have the types that were sent with it, {types!s:.200}") from None
 
 

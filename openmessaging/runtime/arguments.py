@@ -4,14 +4,11 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterable, Mapping, Sequence
-from typing import TypeVar
 
 from openmessaging.model.arguments.conversion import WRONG, Limit, as_str, convert
 from openmessaging.model.driver.settings import Backoff
 from openmessaging.model.errors import OMSMessageFormatException, bad_argument, bad_format
 from openmessaging.model.message import Message, Record
-
-T = TypeVar("T")
 
 NO_BODY = object()
 """The default of `body` in `send(message)`; None is a mistake that is reported."""
@@ -58,7 +55,7 @@ def no_message(given: object) -> OMSMessageFormatException:
     return bad_format("message", f"expected a message, but got {type(given).__name__}", next_step=step)
 
 
-def either(field: str, given: T, alias: str, by_alias: T, default: object = None) -> T:
+def either[T](field: str, given: T, alias: str, by_alias: T, default: object = None) -> T:
     """The value of an argument that has two names. Raises `Code.BAD_PARAMETER` if they are given two values."""
     if by_alias == default:
         return given

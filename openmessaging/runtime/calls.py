@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections import Counter
 from collections.abc import Callable, Sequence
 from math import inf
@@ -10,7 +11,6 @@ from typing import Any
 
 from openmessaging.runtime.interceptor import logger
 from openmessaging.runtime.listener import ListenerContext
-from openmessaging.system.stacks import current_frames
 
 MAX_ABANDONED = 32
 """Calls that may still run after their cancellation, per queue. Beyond that no more are started."""
@@ -116,7 +116,7 @@ def _awaiting(coroutine: Any) -> list[FrameType]:
 def _stack(thread: int | None) -> list[FrameType]:
     """The frames of a thread, innermost first."""
     frames = []
-    frame = None if thread is None else current_frames().get(thread)
+    frame = None if thread is None else sys._current_frames().get(thread)
     while frame is not None:
         frames.append(frame)
         frame = frame.f_back

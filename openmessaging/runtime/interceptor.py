@@ -12,7 +12,7 @@ import logging
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, ExitStack, nullcontext
 from operator import attrgetter
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal
 
 import msgspec
 
@@ -20,7 +20,6 @@ from openmessaging.model.message import Message
 from openmessaging.runtime.failures import is_interrupt
 
 logger = logging.getLogger("openmessaging")
-I = TypeVar("I")  # noqa: E741 - the kind of interceptor
 PRE_SEND, POST_SEND, PRE_RECEIVE, POST_RECEIVE, ON_ERROR = map(
     attrgetter, ("pre_send", "post_send", "pre_receive", "post_receive", "on_error")
 )
@@ -119,7 +118,7 @@ def around(
     return stack
 
 
-def run_pre(interceptors: Sequence[I], hook: Callable[[I], Any], message: Message) -> InterceptContext:
+def run_pre[I](interceptors: Sequence[I], hook: Callable[[I], Any], message: Message) -> InterceptContext:
     """Run the `pre` hooks of a message in order; exceptions propagate."""
     context = InterceptContext()
     for interceptor in interceptors:
@@ -127,7 +126,7 @@ def run_pre(interceptors: Sequence[I], hook: Callable[[I], Any], message: Messag
     return context
 
 
-def run_post(interceptors: Sequence[I], hook: Callable[[I], Any], *arguments: Any) -> None:
+def run_post[I](interceptors: Sequence[I], hook: Callable[[I], Any], *arguments: Any) -> None:
     """Run the `post` or `on_error` hooks in reverse; exceptions are logged."""
     for interceptor in reversed(interceptors):
         try:

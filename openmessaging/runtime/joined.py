@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, cast
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 from openmessaging.drivers.postgresql.coroutines import InBackground, InTransaction, Locate, SqlCoroutine, Statement
 from openmessaging.drivers.postgresql.factory import PostgresFactory
@@ -21,8 +21,6 @@ if TYPE_CHECKING:
     from concurrent.futures import Future
 
     from openmessaging.drivers.postgresql.joined import JoinedDatabase
-
-T = TypeVar("T")
 
 
 class ProducerCall(NamedTuple):
@@ -41,7 +39,7 @@ def joined_database(access_point: AccessPoint, attributes: Mapping[str, Any]) ->
     return factory.join(access_point, attributes)
 
 
-def intercepted(
+def intercepted[T](
     interceptors: Sequence[ProducerInterceptor],
     messages: Sequence[Message],
     coroutine: SqlCoroutine[T],
@@ -67,7 +65,7 @@ def intercepted(
     return result
 
 
-def run_blocking(coroutine: SqlCoroutine[T], connection: object, call_producer: Callable[[ProducerCall], Any]) -> T:
+def run_blocking[T](coroutine: SqlCoroutine[T], connection: object, call_producer: Callable[[ProducerCall], Any]) -> T:
     """Run SQL statements on a blocking connection, and return the result. Raises as they and `executor_of` do."""
     executor = executor_of(connection, awaits=False)
 
@@ -96,7 +94,7 @@ def run_blocking(coroutine: SqlCoroutine[T], connection: object, call_producer: 
             resume = partial(coroutine.throw, failure)
 
 
-async def run_awaiting(
+async def run_awaiting[T](
     coroutine: SqlCoroutine[T], connection: object, call_producer: Callable[[ProducerCall], Awaitable[Any]]
 ) -> T:
     """Run SQL statements on an async connection. Otherwise as `run_blocking`."""

@@ -17,7 +17,7 @@ import threading
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from itertools import count, repeat
-from typing import Any, Protocol, TypeVar, overload
+from typing import Any, Protocol, overload
 
 import msgspec
 
@@ -39,7 +39,6 @@ _decode = msgspec.msgpack.Decoder(Record).decode
 _SAFE = bytes.maketrans(b"+/", b"-_")
 _encode = msgspec.msgpack.Encoder().encode
 
-M = TypeVar("M")
 Decoded = tuple[BatchHeader, dict[str, Any], Sequence[Record]]
 """The header, shared headers and records of a batch."""
 
@@ -204,7 +203,7 @@ class Lease:
         self._skipped: frozenset[int] = _NO_OFFSETS
         """The offsets below `_behind` that have not started."""
 
-    def decode(self, delivery: Delivery, kind: Callable[..., M], before: DeliveryOrigin | None = None) -> list[M]:
+    def decode[M](self, delivery: Delivery, kind: Callable[..., M], before: DeliveryOrigin | None = None) -> list[M]:
         """Decode the messages of a delivery under this lease. `kind` is the `ReceivedMessage` class of either API.
 
         For `before`, see `DeliveryOrigin`. Raises `ErrorKind.DAMAGED` for damaged bytes.
@@ -444,7 +443,7 @@ def leased(
     return found
 
 
-def leased_one(settler: Settler, delivery: Delivery, kind: Callable[..., M]) -> M | None:
+def leased_one[M](settler: Settler, delivery: Delivery, kind: Callable[..., M]) -> M | None:
     """Lease and decode a fetch that has one small message on its first delivery.
 
     This is the fast path of `leased`, `Lease.begin` and `Lease.decode`. If the message needs any further step before

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 import msgspec
 
@@ -68,10 +68,7 @@ class _HasRequirements(Protocol):
     _requirements: Requirements
 
 
-Point = TypeVar("Point", bound=_HasRequirements)
-
-
-def allow_schedules(access_point: Point) -> Point:
+def allow_schedules[Point: _HasRequirements](access_point: Point) -> Point:
     """Let an asyncio or blocking access point that is not open yet have schedules without `emulate=`, and return it."""
     access_point._requirements = msgspec.structs.replace(access_point._requirements, with_schedules=True)
     return access_point

@@ -11,7 +11,7 @@ import time
 from collections.abc import Awaitable, Callable, Sequence
 from functools import cached_property, partial
 from inspect import iscoroutinefunction
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import msgspec
 
@@ -34,7 +34,6 @@ from openmessaging.system.caller import Caller
 from openmessaging.system.loops import is_awaitable
 
 logger = logging.getLogger("openmessaging.driver")
-T = TypeVar("T")
 MARGIN = 0.25
 """Seconds allowed for closing an unresponsive connection."""
 GRACE = 0.5
@@ -302,7 +301,7 @@ class BoundedSubscription:
         await self._limit.end(self.inner.close)
 
 
-async def _as_caller(function: Callable[..., Awaitable[T]], *arguments: Any, **named: Any) -> T:
+async def _as_caller[T](function: Callable[..., Awaitable[T]], *arguments: Any, **named: Any) -> T:
     """Await a call that its caller times, and let the driver's retries know when it began."""
     clock = asyncio.get_running_loop().time
     with Caller(clock, clock()):

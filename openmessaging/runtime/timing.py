@@ -33,7 +33,7 @@ def ms_of(moment: datetime | float, field: str) -> int:
         at_ms: int = round((timestamp_of(moment) if isinstance(moment, datetime) else as_float(moment)) * 1000)
         if LONG_MIN < at_ms < LONG_MAX:
             return at_ms
-    except (TypeError, ValueError, OverflowError):
+    except TypeError, ValueError, OverflowError:
         pass
     step = "Give a datetime, or seconds since the epoch"
     raise bad_argument(f"{field}: {moment!r} is not a time", next_step=step, field=field)

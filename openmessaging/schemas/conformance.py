@@ -107,7 +107,8 @@ async def _scopes(probe: _Probe) -> None:
 
 async def _schema_by_id(probe: _Probe) -> None:
     await probe.create()
-    record = probe.avro("a") | {"name": "order", "comment": "The first", "serialization": "AVRO", "validator": "v"}
+    record = probe.avro("a")
+    record.update(name="order", comment="The first", serialization="AVRO", validator="v")
     made = (await probe.ask(_REGISTER, record, id=str))["id"]
     await probe.ask(f"GET /schemas/{made}", id=made, version=1, **record)
     await probe.ask(f"GET /schemas/{made}/subject", subject=probe.subject, version=1)

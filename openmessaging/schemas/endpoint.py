@@ -116,7 +116,7 @@ class Endpoint:
                 content = await response.read()
             try:
                 return Answer(response.status, response.content_type, msgspec.json.decode(content))
-            except (msgspec.DecodeError, UnicodeError):
+            except msgspec.DecodeError, UnicodeError:
                 return Answer(response.status, response.content_type, None)
 
         try:

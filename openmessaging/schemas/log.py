@@ -14,7 +14,7 @@ import uuid
 import zlib
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -29,7 +29,6 @@ from openmessaging.schemas.errors import ErrorCode, refusal
 from openmessaging.schemas.state import Change, State
 
 logger = logging.getLogger("openmessaging.schemas")
-T = TypeVar("T")
 
 NAMESPACE = "oms.system"
 QUEUE = f"{NAMESPACE}://schemas"
@@ -84,12 +83,12 @@ class ChangeLog:
                 self._offset, self._last = (messages[-1].offset or 0) + 1, messages[-1].data
             return self._state
 
-    async def compute(self, function: Callable[..., T], *arguments: Any) -> T:
+    async def compute[T](self, function: Callable[..., T], *arguments: Any) -> T:
         """Call a function that parses or compares schemas, outside the event loop."""
         async with self._computing:
             return await asyncio.to_thread(function, *arguments)
 
-    async def write(self, decide: Callable[[State], tuple[Change | None, T]]) -> tuple[State, T]:
+    async def write[T](self, decide: Callable[[State], tuple[Change | None, T]]) -> tuple[State, T]:
         """Store the change that `decide` makes of the current state; return the new state and its result."""
         async with self._writing:
             for _ in range(_ATTEMPTS):
@@ -150,7 +149,7 @@ def _replay(state: State, messages: list[Message]) -> tuple[State, list[str]]:
         SCHEMA_CHANGES.check_message(message.record, QUEUE)
         try:
             proposal = msgspec.json.decode(message.data, type=_Proposal)
-        except (msgspec.DecodeError, UnicodeError, RecursionError):
+        except msgspec.DecodeError, UnicodeError, RecursionError:
             proposal = None
         if proposal is None or proposal.checksum != proposal.computed_checksum():
             logger.warning("%s: the message at offset %s is not the registry's, and is skipped", QUEUE, message.offset)

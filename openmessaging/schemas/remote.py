@@ -5,7 +5,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import quote
 from weakref import WeakValueDictionary
 
@@ -27,8 +27,6 @@ from openmessaging.schemas.errors import ErrorCode, RegistryError, refusal
 from openmessaging.schemas.names import canonical
 from openmessaging.schemas.registry import SchemaCache
 from openmessaging.schemas.remote_contents import Reader
-
-T = TypeVar("T")
 
 _caches: WeakValueDictionary[tuple[str, str], SchemaCache] = WeakValueDictionary()
 """Shared by the open clients that have the same URL and credentials."""
@@ -121,7 +119,7 @@ class RemoteRegistry(ManagedRegistry):
             raise self._no_registry("a version lacks its subject, number or id")
         return Registered(found.subject, found.version, found.id, found.definition)
 
-    async def _call(self, kind: type[T], method: str, path: str, body: object = None) -> T:
+    async def _call[T](self, kind: type[T], method: str, path: str, body: object = None) -> T:
         status, _, document = await self._endpoint.request(method, path, body)
         if status == 200 and document is not None:
             try:

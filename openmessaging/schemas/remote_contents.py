@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Collection
 from itertools import islice
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import quote
 
 from openmessaging.model.errors import Code, OMSRuntimeException, error
@@ -15,8 +15,6 @@ from openmessaging.schemas.errors import ErrorCode, RegistryError
 from openmessaging.schemas.names import context_of
 from openmessaging.schemas.state import GLOBAL, MAX_ID, Settings
 from openmessaging.system.attempts import Attempts
-
-T = TypeVar("T")
 
 _AT_ONCE = 4
 _PATIENCE = 32.0
@@ -103,7 +101,7 @@ class Reader:
                 found.append(last := schema_id)
         return sorted(found)
 
-    async def _whole(self, kind: type[list[T]], path: str, page: list[T]) -> set[T]:
+    async def _whole[T](self, kind: type[list[T]], path: str, page: list[T]) -> set[T]:
         """A list with its further pages. A registry that knows no `offset` repeats the first."""
         items = set(page)
         while len(page) >= _SHORT:
@@ -180,7 +178,7 @@ class Reader:
         mode = await self._optional(dict[str, Any], f"/mode{segment}") or {}
         return Settings(compatibility, mode.get("mode"))
 
-    async def _optional(self, kind: type[T], path: str) -> T | None:
+    async def _optional[T](self, kind: type[T], path: str) -> T | None:
         try:
             return await self._patiently(kind, path)
         except RegistryError as failure:
@@ -188,7 +186,7 @@ class Reader:
                 return None
             raise
 
-    async def _if_offered(self, kind: type[T], path: str) -> T | None:
+    async def _if_offered[T](self, kind: type[T], path: str) -> T | None:
         """Ask for what not every registry has: None for any refusal, and for another kind of answer."""
         try:
             return await self._patiently(kind, path)
@@ -197,7 +195,7 @@ class Reader:
                 return None
             raise
 
-    async def _patiently(self, kind: type[T], path: str) -> T:
+    async def _patiently[T](self, kind: type[T], path: str) -> T:
         attempts = Attempts(_PATIENCE, first=0.25, longest=16.0)
         while True:
             try:

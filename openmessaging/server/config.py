@@ -11,7 +11,7 @@ import re
 import tomllib
 import types
 from collections.abc import Iterator, Mapping
-from typing import Annotated, Any, Literal, TypeVar, Union, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, Literal, Union, get_args, get_origin, get_type_hints
 
 import msgspec
 
@@ -26,7 +26,6 @@ from openmessaging.server.tracing import TracingSection
 
 PREFIX = "OMS_SERVE_"
 _MANUAL = "docs/reference/configuration.md"
-T = TypeVar("T")
 
 
 class StoreSection(StoreOptions, frozen=True, forbid_unknown_fields=True):
@@ -193,7 +192,7 @@ def join_address(where: tuple[str, int]) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
-def parse_toml(text: str, name: str, kind: type[T], manual: str = _MANUAL) -> T:
+def parse_toml[T](text: str, name: str, kind: type[T], manual: str = _MANUAL) -> T:
     """Parse the TOML text of the file `name` into the struct `kind`.
 
     Raises OMSRuntimeException (`Code.BAD_PARAMETER`), which names the line and the option.
@@ -266,7 +265,7 @@ def _read(value: str) -> Any:
     return value
 
 
-def _converted(document: dict[str, Any], kind: type[T], where: Any, manual: str = _MANUAL, *, strict: bool) -> T:
+def _converted[T](document: dict[str, Any], kind: type[T], where: Any, manual: str = _MANUAL, *, strict: bool) -> T:
     """Convert a document to the struct `kind`. In an error, `where(path)` says where the invalid option was set."""
     try:
         return msgspec.convert(document, kind, strict=strict)

@@ -10,6 +10,7 @@ import logging
 import select
 import socket
 import ssl
+import sys
 import threading
 import time
 from collections.abc import Callable, Iterable, Mapping
@@ -21,7 +22,6 @@ import msgspec
 
 from openmessaging.endpoint.timing import Timing
 from openmessaging.system import disk
-from openmessaging.system.stacks import current_frames
 from openmessaging.system.supervisor import SupervisedThread
 
 logger = logging.getLogger("openmessaging.server")
@@ -49,7 +49,7 @@ class DiskCalls:
 
     def __init__(
         self,
-        frames: Callable[[], Mapping[int, FrameType]] = current_frames,
+        frames: Callable[[], Mapping[int, FrameType]] = sys._current_frames,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self._frames = frames
@@ -59,7 +59,7 @@ class DiskCalls:
 
     def sample(self) -> None:
         """Sample all threads. Only stacks unchanged since the last sample are inspected: walking the frames of a
-        running thread can crash CPython 3.11."""
+        running thread races with it."""
         now = self._clock()
         before, self._threads = self._threads, {}
         for thread, top in self._frames().items():

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from openmessaging.endpoint.security import Action
 from openmessaging.endpoint.security.guard import Guard
@@ -26,8 +26,6 @@ from openmessaging.tasks.catalog import Catalog
 from openmessaging.tasks.client import JobClient
 from openmessaging.tasks.job import Job
 from openmessaging.wire.jobs import JobStatus
-
-T = TypeVar("T")
 
 _KEEP = 600.0
 """Seconds for which an unused catalog is kept at least, since it is costly to read again."""
@@ -98,7 +96,7 @@ class Jobs:
 
         return await self._on_job(driver, job_id, queue, group, cancel, (Action.SEND, CANCELLATIONS))
 
-    async def _on_job(
+    async def _on_job[T](
         self,
         driver: Driver,
         job_id: str,

@@ -14,7 +14,7 @@ import sys
 import traceback
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from openmessaging.simulation.disk import SimulatedDisk
 
@@ -33,10 +33,7 @@ class DiskSimulation(Simulation, Protocol):
     disk: SimulatedDisk
 
 
-Run = TypeVar("Run", bound=Simulation)
-
-
-def run_seed(make: Callable[[int], Run], seed: int) -> tuple[str, Run | None, BaseException | None]:
+def run_seed[Run: Simulation](make: Callable[[int], Run], seed: int) -> tuple[str, Run | None, BaseException | None]:
     """Run one seed. Return the trace hash, the run (None if its setup failed) and the failure, if any."""
     run = None
     try:

@@ -101,7 +101,7 @@ def read_manifest(disk: Disk, directory: str) -> Manifest | None:
         signed = msgspec.json.decode(text, type=_Signed)
         if signed.crc == google_crc32c.value(bytes(signed.manifest)):
             return msgspec.json.decode(signed.manifest, type=Manifest)
-    except (msgspec.DecodeError, LookupError, TypeError):
+    except msgspec.DecodeError, LookupError, TypeError:
         pass
     raise damage_error(
         f"the backup is damaged: {path} fails its checksum", next_step="Take another copy, or an older one"

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 from contextlib import closing
-from typing import TypeVar
 
 import google_crc32c
 import msgspec
@@ -21,8 +20,6 @@ STORE_ID = "id"
 RESTORED = "restored"
 """The empty file that marks a store which was restored from a backup and not opened since."""
 _CHECK_DISK = "Check the directory's permissions, the free space and the disk"
-
-Record = TypeVar("Record", bound=msgspec.Struct)
 
 
 def contents(disk: Disk, path: str) -> bytes:
@@ -58,7 +55,7 @@ def write_record(disk: Disk, path: str, record: msgspec.Struct) -> None:
     replace_whole(disk, path, [google_crc32c.value(data).to_bytes(4, "big"), data])
 
 
-def read_record(disk: Disk, path: str, kind: type[Record]) -> Record | None:
+def read_record[Record: msgspec.Struct](disk: Disk, path: str, kind: type[Record]) -> Record | None:
     """Read what `write_record` stored; None if the file is missing. What it returns is durable.
 
     Raises `Code.STORAGE_SERVICE_ERROR` for damage, `Code.UNSUPPORTED_VERSION` for fields of another release; OSError.

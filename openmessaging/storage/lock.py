@@ -93,7 +93,7 @@ def holder(directory: str) -> dict[str, Any] | None:
     try:
         with open(os.path.join(directory, LOCK), "rb") as file:
             said = json.loads(file.read(4096))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     return said if isinstance(said, dict) else None
 

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from datetime import datetime, timedelta
 from functools import cache, lru_cache
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
@@ -25,7 +25,6 @@ from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, err
 if TYPE_CHECKING:
     from msgspec.inspect import StructType, Type
 
-T = TypeVar("T")
 Note = Callable[[str], object]
 """A callback for each converted value. It gets a description such as "Trim.start is stored as float, not int"."""
 Settings = Mapping[type, tuple[str, type]]
@@ -44,7 +43,7 @@ def log_once(what: str) -> None:
     _LOG.warning("%s: an earlier release stored it unchecked, and it is converted as it is read", what)
 
 
-class Format(Generic[T]):
+class Format[T]:
     """The encoding of one type. `settings` applies to the items of a list."""
 
     def __init__(self, kind: type[T], settings: Settings | None = None) -> None:
@@ -141,7 +140,9 @@ def _same(given: Any, found: Any) -> bool:
         return type(given) is type(found) and _same(msgspec.structs.astuple(given), msgspec.structs.astuple(found))
 
     if isinstance(found, list | tuple):
-        return isinstance(given, list | tuple) and len(given) == len(found) and all(map(_same, given, found))
+        return (
+            isinstance(given, list | tuple) and len(given) == len(found) and all(map(_same, given, found, strict=False))
+        )
     if isinstance(found, dict):
         return isinstance(given, dict) and _same(list(given.items()), list(found.items()))
     if isinstance(found, float) and math.isnan(found):

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterator
-from typing import TypeVar
 
 from openmessaging.model.errors import OMSRuntimeException, bad_argument
 from openmessaging.storage.files import MEMBER
@@ -26,8 +25,7 @@ from openmessaging.storage.segment.format import (
 from openmessaging.storage.segment.writer import Segment
 from openmessaging.system.disk import Disk
 
-Part = TypeVar("Part")
-Explain = Callable[[bytes], list[Part]]
+type Explain[Part] = Callable[[bytes], list[Part]]
 """Returns the damaged parts of an entry's body; empty if the rest cannot be trusted."""
 
 
@@ -45,7 +43,7 @@ def check_repairable(directory: str, disk: Disk) -> None:
         raise bad_argument(reason, next_step=step)
 
 
-def repair(
+def repair[Part](
     directory: str, disk: Disk, explain: Explain[Part]
 ) -> tuple[list[tuple[Finding, list[Part]]], list[Finding]]:
     """Rewrite the CRC of partly damaged entries. The store must not be in use.
@@ -85,7 +83,7 @@ def _is_torn(segment: Segment, read: SegmentRead, gap: Gap) -> bool:
         return False
 
 
-def _explained(
+def _explained[Part](
     segment: Segment, read: SegmentRead, gap: Gap, explain: Explain[Part]
 ) -> Iterator[tuple[Finding, int, list[Part]]]:
     """The entries in a gap, each with the CRC that it should have, and its damaged parts."""

@@ -144,7 +144,7 @@ class RunFile:
     def read(self, at: int, count: int) -> list[Timer]:
         """Read timers starting at `at`."""
         dues, refs = self.columns(at, min(count, self.count - at))
-        return list(map(self._timer_of, dues, refs))
+        return list(map(self._timer_of, dues, refs, strict=False))
 
     def _timer_of(self, due_ms: int, ref: int) -> Timer:
         return due_ms, self.delayed_partitions[ref >> OFFSET_BITS], ref & OFFSET_MASK

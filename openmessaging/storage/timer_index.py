@@ -19,7 +19,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from heapq import heapify, heappop, heappush, heapreplace, nsmallest
 from itertools import count
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from openmessaging.storage.cache import OpenFiles
 from openmessaging.storage.files import failed
@@ -56,7 +56,6 @@ STEP = 500
 _PEEK = 50
 """The same for `next_ms`, which every receive calls."""
 
-T = TypeVar("T")
 Lock = contextlib.AbstractContextManager[object]
 _HELD: Lock = contextlib.nullcontext()
 
@@ -504,7 +503,7 @@ class TimerIndex:
             opened = self._opener(number)
             opened().write_at(0, [data])
             return RunFile(number, opened, 0 if first is None else RAW, data, first)
-        except (OSError, Damaged):
+        except OSError, Damaged:
             with lock:
                 self._gone.append(number)
             return None
@@ -527,7 +526,7 @@ class _NoDelayedPartitions:
         return False
 
 
-def _filter_in_steps(is_kept: Callable[[T], bool], items: list[T], lock: Lock) -> list[T]:
+def _filter_in_steps[T](is_kept: Callable[[T], bool], items: list[T], lock: Lock) -> list[T]:
     kept: list[T] = []
     for at in range(0, len(items), STEP):
         with lock:

@@ -53,7 +53,7 @@ def declared(kind: Any) -> Schema | None:
     """The schema of a dataclass, Struct or TypedDict; None for anything else."""
     try:
         info = inspect.type_info(kind)
-    except (TypeError, NameError):
+    except TypeError, NameError:
         return None
     schema = _declared(info, 0)
     return schema if schema.field_type == "struct" else None

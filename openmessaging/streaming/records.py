@@ -65,7 +65,7 @@ def opened(table: Any) -> Any:
             table = (table.reset_index(named) if named else table).reset_index(drop=True)
         reader = pa.RecordBatchReader.from_stream(table)
         if type(table).__name__ == "DuckDBPyRelation":
-            return read_as(reader, pa.schema(map(noting_integers, reader.schema, table.types)))
+            return read_as(reader, pa.schema(map(noting_integers, reader.schema, table.types, strict=False)))
         return reader
     except (ValueError, TypeError, pa.ArrowException) as cause:
         raise bad_argument(f"table: Arrow cannot read it: {cause}", next_step=step, field="table") from None
@@ -158,7 +158,7 @@ def _records(table: Any, key: str, decimals_as_numbers: bool, is_guess: _IsGuess
 
     has_raw_bodies = [*fields] == [BODY] and fields[BODY].type in _BINARY
     if has_raw_bodies:
-        return list(map(Record, [each or b"" for each in to_values(fields[BODY])], keys, own_properties))
+        return list(map(Record, [each or b"" for each in to_values(fields[BODY])], keys, own_properties, strict=False))
 
     unquoted = {each.name for each in table.schema if decimals_as_numbers or has_numbers(each)}
     integers = {name for name, column in fields.items() if name in exact and column.type == _WHOLE}
@@ -171,7 +171,7 @@ def _records(table: Any, key: str, decimals_as_numbers: bool, is_guess: _IsGuess
         if _has_type(column, is_guess)
     )
     schemas = _schemas(Schema(FieldType.STRUCT, typed_fields), bodies, _may_have_gaps(fields))
-    return list(map(Record, bodies, keys, _all_properties(own_properties, types, schemas)))
+    return list(map(Record, bodies, keys, _all_properties(own_properties, types, schemas), strict=False))
 
 
 def _simplified_columns(table: Any, exact: set[str]) -> dict[str, Any]:
@@ -308,7 +308,7 @@ def _bodies_by_column(
         texts = _texts(distinct)
         cells.append([texts[at] for at in pc.index_in(column, distinct).to_pylist()])
 
-    bodies = list(map(_encode, map(_row_class(tuple(fields)), *cells)))
+    bodies = list(map(_encode, map(_row_class(tuple(fields)), *cells, strict=False)))
     _, types = dumps(sample)
     return bodies, [types] * count
 

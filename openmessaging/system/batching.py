@@ -5,19 +5,15 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable
-from typing import Generic, TypeVar
 
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.system.loops import settle
-
-T = TypeVar("T")
-R = TypeVar("R")
 
 _MAX_BYTES = 1 << 20
 """A batch takes no further item that would make it larger than this."""
 
 
-class Batcher(Generic[T, R]):
+class Batcher[T, R]:
     """Makes one call at a time, with all the items that have come meanwhile.
 
     `call` returns a result for each item. If it raises an error that is no outage, it must have changed nothing.

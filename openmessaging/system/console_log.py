@@ -39,7 +39,7 @@ class ConsoleHandler(logging.StreamHandler[TextIO]):
         try:
             self.stream.write(f"{self._second[1]},{milliseconds:03} INFO {message}\n")
             self.stream.flush()
-        except (OSError, ValueError):
+        except OSError, ValueError:
             pass  # Logging must not raise, and with standard error gone there is nowhere to report this.
         finally:
             self.release()

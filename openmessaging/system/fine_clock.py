@@ -3,17 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import ctypes
 import os
-import struct
 import sys
 import time
 from collections.abc import Callable
 from contextlib import suppress
 
 SECOND = 1_000_000_000
-_ABSOLUTE = 1
-"""TFD_TIMER_ABSTIME."""
 
 
 class Clock:
@@ -56,19 +52,19 @@ class Timer:
 
 
 class _LinuxTimer(Timer):
-    """A timerfd, which `os` has only from Python 3.13 on."""
+    """A timerfd, which the kernel fires on time."""
 
     def __init__(self, clock: Clock, callback: Callable[[], None]) -> None:
         super().__init__(clock, callback)
-        self._libc = ctypes.CDLL(None, use_errno=True)
-        self._descriptor = self._libc.timerfd_create(time.CLOCK_MONOTONIC, os.O_NONBLOCK | os.O_CLOEXEC)
-        if self._descriptor < 0:
-            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+        self._descriptor = os.timerfd_create(time.CLOCK_MONOTONIC, flags=os.TFD_NONBLOCK)
         self._loop.add_reader(self._descriptor, self._expired)
 
     def set(self, at: int) -> None:
-        one_shot = struct.pack("4l", 0, 0, *divmod(max(1, at - self._clock.base), SECOND))
-        self._libc.timerfd_settime(self._descriptor, _ABSOLUTE, one_shot, None)
+        if self._descriptor < 0:
+            return
+
+        due = max(1, at - self._clock.base)  # 0 would switch the timer off
+        os.timerfd_settime_ns(self._descriptor, flags=os.TFD_TIMER_ABSTIME, initial=due)
 
     def _expired(self) -> None:
         with suppress(BlockingIOError):  # it was set again meanwhile

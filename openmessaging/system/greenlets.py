@@ -65,7 +65,7 @@ class PrivateLoop:
 
 
 def _swap_task(loop: asyncio.AbstractEventLoop | None, task: object) -> object:
-    """Replace the current task, which is kept per real thread since Python 3.14 and was kept per loop before."""
-    if sys.version_info >= (3, 14) and loop is not None:
+    """Replace the current task, which asyncio keeps per real thread."""
+    if loop is not None:
         return vars(asyncio.tasks)["_swap_current_task"](loop, task)
     return task

@@ -4,12 +4,9 @@ from __future__ import annotations
 
 import _thread
 from collections.abc import Callable
-from typing import Generic, TypeVar
-
-T = TypeVar("T")
 
 
-def run_uninterrupted(work: Callable[[], T]) -> T:
+def run_uninterrupted[T](work: Callable[[], T]) -> T:
     """Run `work` uninterrupted on its own thread and wait for it. Costs about 50 us.
 
     An exception that interrupts the caller is raised afterwards; one from `work` takes precedence.
@@ -34,7 +31,7 @@ def run_uninterrupted(work: Callable[[], T]) -> T:
     return task.result
 
 
-class _Task(Generic[T]):
+class _Task[T]:
     result: T
 
     def __init__(self, work: Callable[[], T]) -> None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
+import sys
 import sysconfig
 import threading
 from collections.abc import Callable
@@ -15,7 +16,7 @@ from time import monotonic
 from types import FrameType
 
 from openmessaging.system.fork import at_fork
-from openmessaging.system.stacks import current_frames, is_in_debugger
+from openmessaging.system.stacks import is_in_debugger
 from openmessaging.system.supervisor import SupervisedThread
 
 logger = logging.getLogger("openmessaging")
@@ -98,7 +99,7 @@ class _Watch:
         if now - beat.done < beat.interval * OVERDUE or not beat.loop.is_running():
             return
 
-        frame = current_frames().get(beat.thread)
+        frame = sys._current_frames().get(beat.thread)
         if self._logged.get(beat.loop, 0.0) < beat.last and not is_in_debugger(frame):
             self._logged[beat.loop] = now
             text = "the event loop has stalled for %.1f s, and nothing else is handled: something blocks it, %s"

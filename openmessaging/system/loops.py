@@ -10,11 +10,10 @@ import threading
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from concurrent.futures import CancelledError
 from contextlib import suppress
-from typing import Any, TypeGuard, TypeVar
+from typing import Any, TypeGuard
 
 from openmessaging.model.errors import unsupported
 
-T = TypeVar("T")
 _NETNAME_DELETED = 64
 """Windows' error for a connection that was reset."""
 
@@ -75,7 +74,7 @@ def keep_accepting() -> None:
     proactor.accept = lambda listener: loop.create_task(next_connection(listener))
 
 
-def block_on(loop: asyncio.AbstractEventLoop, coroutine: Coroutine[Any, Any, T]) -> T:
+def block_on[T](loop: asyncio.AbstractEventLoop, coroutine: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine in another thread's loop and return its result: a cheaper `run_coroutine_threadsafe`."""
     tasks: list[asyncio.Task[T]] = []
     running = threading.Lock()

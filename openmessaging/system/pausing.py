@@ -5,12 +5,10 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Awaitable
-from typing import TypeVar
 
 from openmessaging.system.loops import runs_here
 from openmessaging.system.threads import Job, start
 
-T = TypeVar("T")
 BUSY_ITERATIONS = 1_000
 """Iterations after which a loop that never becomes idle pauses all the same."""
 
@@ -42,13 +40,13 @@ class PausingLoop(asyncio.SelectorEventLoop):
         else:
             self.stop()
 
-    def run_until_complete(self, future: Awaitable[T]) -> T:  # type: ignore[override] # no generators
+    def run_until_complete[T](self, future: Awaitable[T]) -> T:
         """Run the loop and its jobs in turn, until a future is done."""
         task = asyncio.ensure_future(future, loop=self)
         task.add_done_callback(lambda _: self.stop())
         outer = asyncio._get_running_loop()
         view = None if outer is None else asyncio.current_task(outer)
-        if view is not None:  # since Python 3.14 a thread has one current task, whatever its loop
+        if view is not None:  # a thread has one current task, whatever its loop
             asyncio._leave_task(view.get_loop(), view)
         asyncio._set_running_loop(None)  # that of an async view waits meanwhile
         try:

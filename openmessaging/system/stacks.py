@@ -2,26 +2,7 @@
 
 from __future__ import annotations
 
-import gc
-import operator
-import sys
 from types import FrameType
-from typing import Any
-
-
-def current_frames() -> dict[int, FrameType]:
-    """The current frame of each thread, by its id. Use it instead of `sys._current_frames`.
-
-    Python 3.11 may collect garbage inside that call, while it holds the lock on its list of threads. The process then
-    freezes for good if a `threading.local` is freed, or if a finalizer lets a thread start or end.
-    """
-    if sys.version_info >= (3, 12) or not gc.isenabled():
-        return sys._current_frames()
-    # No bytecode runs between the three, so no other thread and no signal handler finds the collector off.
-    calls: tuple[Any, ...] = (gc.disable, sys._current_frames, gc.enable)
-    frames: dict[int, FrameType]
-    _, frames, _ = map(operator.call, calls)
-    return frames
 
 
 def is_in_debugger(frame: FrameType | None) -> bool:

@@ -14,11 +14,10 @@ import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine
 from contextvars import Context
-from typing import Any, TypeVar
+from typing import Any
 
 from openmessaging.system.fork import at_fork
 
-T = TypeVar("T")
 FailureHandler = Callable[[BaseException], object]
 
 _LOG = logging.getLogger("openmessaging")
@@ -55,7 +54,7 @@ def supervise(
     return asyncio.get_running_loop().create_task(running, name=name, context=context)
 
 
-def detach(name: str, work: Coroutine[Any, Any, T], *, context: Context | None = None) -> asyncio.Task[T]:
+def detach[T](name: str, work: Coroutine[Any, Any, T], *, context: Context | None = None) -> asyncio.Task[T]:
     """Start a short background task that nobody awaits. A failure is logged and counted, but not retried."""
     task = asyncio.get_running_loop().create_task(work, name=name, context=context)
     _detached.add(task)  # The loop holds its tasks only weakly.

@@ -10,13 +10,12 @@ import queue  # not its classes, which gevent may yet replace
 from collections.abc import Callable
 from contextvars import copy_context
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from openmessaging.system.fork import at_fork
 from openmessaging.system.loops import settle
 from openmessaging.system.supervisor import detach_thread
 
-T = TypeVar("T")
 Job = Callable[[], None]
 IDLE_TIMEOUT = 10.0
 """Seconds that a thread waits for another call before it ends."""
@@ -25,7 +24,7 @@ _idle: list[_Worker] = []
 """Changed only by atomic list operations: a lock could stay held forever in a forked child."""
 
 
-async def in_thread(function: Callable[..., T], /, *arguments: Any, **named: Any) -> T:
+async def in_thread[T](function: Callable[..., T], /, *arguments: Any, **named: Any) -> T:
     """Call a function in a thread. Concurrency is unlimited, so the caller must bound it.
 
     Cancellation does not stop the call. Running calls do not keep the process alive.
@@ -33,7 +32,7 @@ async def in_thread(function: Callable[..., T], /, *arguments: Any, **named: Any
     return await submit(start, partial(function, *arguments, **named))
 
 
-def submit(to: Callable[[Job], object], function: Callable[[], T]) -> asyncio.Future[T]:
+def submit[T](to: Callable[[Job], object], function: Callable[[], T]) -> asyncio.Future[T]:
     """Hand a call to a function that runs jobs, such as `start`, and return its future."""
     loop = asyncio.get_running_loop()
     future: asyncio.Future[T] = loop.create_future()
@@ -73,7 +72,7 @@ class _Worker:
             _idle.append(self)
 
 
-def _run(loop: asyncio.AbstractEventLoop, future: asyncio.Future[T], function: Callable[[], T]) -> None:
+def _run[T](loop: asyncio.AbstractEventLoop, future: asyncio.Future[T], function: Callable[[], T]) -> None:
     try:
         done: Callable[[], None] = partial(settle, future, function(), None)
     except StopIteration as failure:  # futures reject StopIteration

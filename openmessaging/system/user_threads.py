@@ -14,12 +14,10 @@ from concurrent.futures import Executor, Future
 from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from openmessaging.system.fork import exit_if_forked
 from openmessaging.system.threads import Job, start, submit
-
-T = TypeVar("T")
 
 
 class ThreadCall:
@@ -29,7 +27,7 @@ class ThreadCall:
     """The thread's identifier, once the call has begun."""
     running = True
 
-    def run(self, function: Callable[[], T]) -> T:
+    def run[T](self, function: Callable[[], T]) -> T:
         """Make the call. If the function forks, the child ends with it."""
         self.thread = threading.get_ident()
         if (tell := on_thread.get()) is not None:
@@ -56,7 +54,7 @@ around_call: ContextVar[Callable[[Callable[[], Any]], Any] | None] = ContextVar(
 """Set by a test kit that makes the calls itself, in whichever thread they run."""
 
 
-async def in_user_thread(function: Callable[[], T]) -> T:
+async def in_user_thread[T](function: Callable[[], T]) -> T:
     """Call a function in a thread. If the caller is cancelled, the call is added to `left_running`."""
     call = ThreadCall()
     if (around := around_call.get()) is not None:
@@ -94,7 +92,7 @@ class OneThread(Executor):
         self._calls: list[ThreadCall] = []
         self._closed = False
 
-    def submit(self, function: Callable[..., T], /, *arguments: Any, **named: Any) -> Future[T]:
+    def submit[T](self, function: Callable[..., T], /, *arguments: Any, **named: Any) -> Future[T]:
         """Queue a call. After `close`, as from a task that the listener left behind, each gets a thread of its own."""
         future: Future[T] = Future()
         call = ThreadCall()
@@ -131,7 +129,7 @@ class OneThread(Executor):
                 job()
 
 
-def _complete(future: Future[T], call: ThreadCall, function: Callable[[], T]) -> None:
+def _complete[T](future: Future[T], call: ThreadCall, function: Callable[[], T]) -> None:
     if not future.set_running_or_notify_cancel():
         call.running = False
         return

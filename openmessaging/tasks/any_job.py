@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from openmessaging.model.timing import Seconds, seconds
 from openmessaging.tasks.handle import JobHandle
 from openmessaging.tasks.job import Job
 from openmessaging.tasks.owner import ControlAction, TaskOwner
-
-T = TypeVar("T")
 
 
 class AnyJobHandle(JobHandle[Any]):
@@ -40,7 +38,7 @@ class AnyJobHandle(JobHandle[Any]):
         """See `JobHandle.acancel`."""
         return await self._app.cancel_job(self.id, queue=await self._find_queue(), group=self._group)
 
-    async def _control(self, action: ControlAction[T]) -> T | None:
+    async def _control[T](self, action: ControlAction[T]) -> T | None:
         return await self._app.control(self.id, await self._find_queue(), self._group, action)
 
     async def _find_queue(self) -> str | None:

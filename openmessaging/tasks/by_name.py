@@ -55,7 +55,7 @@ def request_by_name(call: NamedCall, queue: str, declaration: Declaration) -> En
     parameters = DeclaredParameters(declaration.parameters)
     try:
         return single_request(name, parameters, call.arguments, options, given)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         # The arguments yield no key. They may be meant for the next deploy, so it is for a worker to judge them.
         without_keys = replace(options, unique=given.get("unique", False), debounce=None, limit=None)
         return single_request(name, parameters, call.arguments, without_keys, given)

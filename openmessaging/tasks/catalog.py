@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from typing import Any, NamedTuple, Protocol, TypeVar
+from typing import Any, NamedTuple, Protocol
 
 import msgspec
 from msgspec.structs import replace
@@ -39,8 +39,6 @@ from openmessaging.tasks.job import PROGRESS, Job, decode_job, decode_value
 from openmessaging.tasks.options import KEEP_RESULTS
 from openmessaging.tasks.store.interface import JobFilter, JobQueue
 from openmessaging.tasks.store.queues import outline, require_support, stem_of
-
-T = TypeVar("T")
 
 _LOOK_AGAIN = 0.5
 """Seconds between two searches for the group of a job that waits for its first worker."""
@@ -367,7 +365,7 @@ def stands_for_workflow(job: JobRecord) -> bool:
     return place is not None and place.is_last
 
 
-async def _from_readable(queues: list[JobQueue], read: Callable[[JobQueue], Awaitable[T]]) -> dict[JobQueue, T]:
+async def _from_readable[T](queues: list[JobQueue], read: Callable[[JobQueue], Awaitable[T]]) -> dict[JobQueue, T]:
     """Read from each queue that the account may read. Raises OMSSecurityException if that is none of them."""
     found = {}
     refusals = []
@@ -417,7 +415,7 @@ class _AnyCodec(JsonCodec):
         def decode(body: bytes) -> Any:
             try:
                 return msgspec.json.decode(body)
-            except (msgspec.DecodeError, UnicodeDecodeError):
+            except msgspec.DecodeError, UnicodeDecodeError:
                 return body
 
         return decode

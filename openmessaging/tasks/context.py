@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextvars import ContextVar
-from typing import Any, Literal, NoReturn, TypeVar, overload
+from typing import Any, Literal, NoReturn, overload
 
 from openmessaging.model.jobs.call import job_id_of
 from openmessaging.model.message import Message, body_too_large
@@ -26,7 +26,6 @@ NO_NEW_CHECKPOINT = "the job was suspended without a new checkpoint. Call save_c
 _SHORTEST_POSTPONEMENT = 0.001
 """Without any delay, a postponed job would overtake those that are already waiting."""
 
-T = TypeVar("T")
 Operation = Literal["load_checkpoint", "save_checkpoint", "was_interrupted", "report_wait", "end_wait"]
 """What a job can ask of its worker."""
 
@@ -141,7 +140,7 @@ class JobContext:
     @overload
     def load_checkpoint(self, default: None = None) -> Any: ...
     @overload
-    def load_checkpoint(self, default: T) -> T: ...
+    def load_checkpoint[T](self, default: T) -> T: ...
     def load_checkpoint(self, default: Any = None) -> Any:
         """Return the value that this job last saved with `save_checkpoint`, in this run or an earlier one.
 
@@ -159,7 +158,7 @@ class JobContext:
     @overload
     async def aload_checkpoint(self, default: None = None) -> Any: ...
     @overload
-    async def aload_checkpoint(self, default: T) -> T: ...
+    async def aload_checkpoint[T](self, default: T) -> T: ...
     async def aload_checkpoint(self, default: Any = None) -> Any:
         """Return the job's checkpoint from asyncio. See `load_checkpoint`."""
         return self._decode_checkpoint(await self._link.acall("load_checkpoint"), default)

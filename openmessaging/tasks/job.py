@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from datetime import UTC, datetime
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import msgspec
 from msgspec.structs import asdict, astuple, replace
@@ -19,7 +19,6 @@ from openmessaging.tasks.arguments.annotations import converter
 from openmessaging.tasks.arguments.masking import read_masked
 from openmessaging.tasks.store.interface import JobQueue
 
-T = TypeVar("T")
 PROGRESS = JsonCodec()
 INSTEAD_OF_WAITING = (
     "Chain the tasks as steps, as in first.step().then(second), or give the awaited task its own queue and worker"
@@ -46,7 +45,7 @@ class Attempt(msgspec.Struct, frozen=True):
     """The formatted traceback of that exception."""
 
 
-class Job(msgspec.Struct, Generic[T], frozen=True):
+class Job[T](msgspec.Struct, frozen=True):
     """A snapshot of a job: its state, progress, result and attempts. `JobHandle.job` returns one.
 
     The snapshot does not change, so ask the handle again for newer values. Times are in UTC.
@@ -178,7 +177,7 @@ def _with_arguments(job: Job[Any], body: bytes) -> Job[Any]:
         call = read_call(body)
         args = tuple(map(values.read, call.args))
         kwargs = {name: values.read(data) for name, data in call.kwargs.items()}
-    except (ValueError, RecursionError):  # The job's error says so.
+    except ValueError, RecursionError:  # The job's error says so.
         return job
 
     job = replace(job, args=args, kwargs=kwargs, due_at=time_of(call.due_ms))
@@ -210,7 +209,7 @@ def time_of(ms: int | None) -> datetime | None:
 
     try:
         return datetime.fromtimestamp(ms / 1000, UTC)
-    except (ValueError, OverflowError, OSError):
+    except ValueError, OverflowError, OSError:
         return None
 
 
@@ -242,7 +241,7 @@ def decode_value(codec: Codec, value: EncodedValue, kind: Any = Any) -> Any:
     return plain if kind is Any else msgspec.convert(plain, kind)
 
 
-def result_of(job: Job[T], waited: float) -> T | None:
+def result_of[T](job: Job[T], waited: float) -> T | None:
     """The result of a job that was waited for. Raises as `App.job_result`."""
     match job.state:
         case JobState.DONE:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol
 
 from openmessaging.model.jobs.types import JobRecord, JobState
 from openmessaging.model.timing import Seconds
@@ -15,8 +15,6 @@ from openmessaging.tasks.workflows.outcome import WorkflowProgress
 
 if TYPE_CHECKING:
     from openmessaging.tasks.workflows.access import FoundJob
-
-T = TypeVar("T")
 
 
 class JobActions(Protocol):
@@ -33,7 +31,7 @@ class JobActions(Protocol):
     ) -> list[FoundJob]: ...
 
 
-ControlAction = Callable[[JobActions, JobRecord], Awaitable[T]]
+type ControlAction[T] = Callable[[JobActions, JobRecord], Awaitable[T]]
 """Something to do to a job, given the actions of its queue and its record."""
 
 
@@ -57,22 +55,22 @@ class TaskOwner(Protocol):
     def client(self) -> JobClient:
         """Return the client of this process's connection."""
 
-    def run_connected(self, call: Callable[[JobClient], Coroutine[Any, Any, T]]) -> Awaitable[T]:
+    def run_connected[T](self, call: Callable[[JobClient], Coroutine[Any, Any, T]]) -> Awaitable[T]:
         """Make a call in the event loop of that connection, which is opened if necessary."""
 
     async def record(self, job_id: str, queue: str) -> JobRecord:
         """Return what is stored about a job in one of the tasks' queues."""
 
-    async def control(self, job_id: str, queue: str | None, group: str | None, action: ControlAction[T]) -> T | None:
+    async def control[T](self, job_id: str, queue: str | None, group: str | None, action: ControlAction[T]) -> T | None:
         """Find a job as `job` does, and apply an action to it. Returns None if it is unknown."""
 
-    def await_job(self, find: Callable[..., Awaitable[T]], wait: float) -> Awaitable[T]:
+    def await_job[T](self, find: Callable[..., Awaitable[T]], wait: float) -> Awaitable[T]:
         """Call `find(wait=wait)`. A test kit lets its clock run meanwhile."""
 
-    def block(self, call: Callable[[], Awaitable[T]]) -> T:
+    def block[T](self, call: Callable[[], Awaitable[T]]) -> T:
         """Await a call from sync code."""
 
-    def result_of(self, job: Job[T], waited: float) -> T | None:
+    def result_of[T](self, job: Job[T], waited: float) -> T | None:
         """Return as `result_of`. Under a test kit, its error is caused by that of the job or of an earlier step."""
 
     def run_eagerly(self, request: EnqueueRequest) -> str | None:

@@ -156,7 +156,7 @@ class Chaos:
                 result = await self._in_turn(
                     delivery, handle, copies if isinstance(given, list) else copies[0], context
                 )
-            except (Interrupted, BaseExceptionGroup, Exception):  # its cleanup may wrap or replace the interruption
+            except Interrupted, BaseExceptionGroup, Exception:  # its cleanup may wrap or replace the interruption
                 if not _place(delivery):
                     raise
             if place := _place(delivery):

@@ -11,12 +11,11 @@ import sys
 import types
 from collections.abc import Awaitable, Callable, Generator, Iterator
 from functools import lru_cache, partial
-from typing import Any, TypeVar
+from typing import Any
 
 from openmessaging.runtime.listener import function_of
 from openmessaging.system.user_threads import around_call
 
-T = TypeVar("T")
 _CHANGES = ast.Assign | ast.AugAssign | ast.AnnAssign | ast.Delete
 
 
@@ -42,7 +41,7 @@ class Interruption:
         """The file and line before which the call was stopped."""
 
     @types.coroutine
-    def run(self, call: Callable[[], Awaitable[T]]) -> Generator[Any, Any, T]:
+    def run[T](self, call: Callable[[], Awaitable[T]]) -> Generator[Any, Any, T]:
         """Await a call. The trace is on only during its own steps, in the event loop and in a thread."""
         steps = self._with_threads(call)
         step: Callable[[], Any] = partial(steps.send, None)
@@ -56,14 +55,14 @@ class Interruption:
             except BaseException as thrown:
                 step = partial(steps.throw, thrown)
 
-    async def _with_threads(self, call: Callable[[], Awaitable[T]]) -> T:
+    async def _with_threads[T](self, call: Callable[[], Awaitable[T]]) -> T:
         token = around_call.set(self._traced)
         try:
             return await call()
         finally:
             around_call.reset(token)
 
-    def _traced(self, function: Callable[[], T]) -> T:
+    def _traced[T](self, function: Callable[[], T]) -> T:
         before = sys.gettrace()  # of a debugger, or of coverage
         sys.settrace(self._trace)
         try:
@@ -92,7 +91,7 @@ def _statements(code: types.CodeType) -> dict[int, int]:
         lines, first = inspect.getsourcelines(code)
         heading = ["if True:\n"] if lines[0][0].isspace() else []  # dedenting would fail on a text of several lines
         tree = ast.parse("".join([*heading, *lines]))
-    except (OSError, SyntaxError):
+    except OSError, SyntaxError:
         return {}
     ast.increment_lineno(tree, first - 1 - len(heading))
     return {

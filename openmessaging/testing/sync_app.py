@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
-from typing import Any, Self, TypeVar, Unpack
+from typing import Any, Self, Unpack
 
 from openmessaging.app.application import App
 from openmessaging.model.arguments.keywords import Properties, SendHeaders
@@ -19,8 +19,6 @@ from openmessaging.runtime.result import SendResult
 from openmessaging.system.pausing import PausingLoop
 from openmessaging.system.user_threads import stand_in
 from openmessaging.testing.app import Recording, TestApp
-
-T = TypeVar("T")
 
 
 class SyncTestApp(Recording):
@@ -85,13 +83,13 @@ class SyncTestApp(Recording):
             started.set_result(None)
             await self._over.wait()
 
-    async def _from_any_loop(self, run: Callable[[Any], Awaitable[T]], call: Any) -> T:
+    async def _from_any_loop[T](self, run: Callable[[Any], Awaitable[T]], call: Any) -> T:
         """Use the app's connection, also from the event loop that a web framework's test client makes for a view."""
         if self._loop.is_running():
             return await run(call)
         return self._loop.run_until_complete(self._from_any_loop(run, call))
 
-    def _await_job(self, find: Callable[..., Awaitable[T]], wait: float) -> Awaitable[T]:
+    def _await_job[T](self, find: Callable[..., Awaitable[T]], wait: float) -> Awaitable[T]:
         return self.app.running.run(lambda _: self._test._await_job(find, wait))
 
     def __exit__(self, *raised: object) -> None:

@@ -58,7 +58,7 @@ class VirtualTime:
     def timers(self) -> list[tuple[Context, float]]:
         """For each timer of the loop, the context variables of the code that set it and the seconds until it is due."""
         now = self._loop.time()
-        return [(each._context, each.when() - now) for each in self._timers()]  # type: ignore[attr-defined] # public in 3.12
+        return [(each.get_context(), each.when() - now) for each in self._timers()]
 
     def _timers(self) -> Iterator[asyncio.TimerHandle]:
         if self._moves_loop:

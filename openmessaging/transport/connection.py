@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import sys
 from abc import ABC, abstractmethod
 from os import write
 from time import monotonic
@@ -24,8 +23,6 @@ _PAUSES = (0, 0, 0, 0.001, 0.002, 0.005, 0.01)
 """Seconds between checks that the write buffer has drained."""
 SILENT_HEARTBEATS = 3
 """Number of heartbeat intervals without input after which the peer is considered dead."""
-_WRITELINES_PAUSES = not ((3, 12) <= sys.version_info < (3, 12, 9) or (3, 13) <= sys.version_info < (3, 13, 2))
-"""In the other versions, `writelines` buffers without limit for a peer that does not read (CVE-2024-12254)."""
 
 
 class FramedConnection(asyncio.Protocol, ABC):
@@ -182,7 +179,7 @@ class FramedConnection(asyncio.Protocol, ABC):
             self._later.clear()
         in_pieces, self._in_pieces = self._in_pieces, False
         if not self._transport.is_closing():
-            if in_pieces and _WRITELINES_PAUSES:
+            if in_pieces:
                 self._transport.writelines(out)
             else:
                 self._transport.write(out[0] if len(out) == 1 else b"".join(out))

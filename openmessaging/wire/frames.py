@@ -27,7 +27,7 @@ _LARGE_BYTES = 16 << 10
 class Kind:
     """Frame types. `spec/protocol.md` gives the sender and body of each.
 
-    Plain integers, because an enum member lookup takes 0.1 µs on Python 3.11 and each frame needs many.
+    Plain integers, because they are quicker than the members of an enum, and each frame needs many.
     """
 
     HELLO: Final = 1

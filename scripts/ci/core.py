@@ -42,7 +42,7 @@ CORE_TESTS = (
     "connectors/worker/test_standalone.py",
     "dashboard/test_mount.py",
     "demo/",
-    "django/",  # only with Django 6, which needs Python 3.12
+    "django/",
     "drivers/embedded/test_aio.py",
     "drivers/embedded/test_sharing_server.py",
     "drivers/emulation/test_driver.py",

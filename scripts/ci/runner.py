@@ -49,8 +49,6 @@ def run(suite: Suite, cases: Sequence[Case]) -> Outcome:
     commands = list(suite.commands)
     if not suite.commands_run_tests:
         commands += pytest_commands(suite, cases)
-    if "go" in needs:
-        commands = [f"scripts/with_go.sh env {command}" for command in commands]
 
     return worst(execute(command, log) for command in commands)
 

@@ -34,10 +34,8 @@ _KIT_IN_CI = (
 
 # These test code that has no bar for coverage, or that runs in other processes.
 _NOT_MEASURED = "benchmark chaos clients records releases rules streaming test_docs.py test_examples.py"
-# Measuring is nearly free from Python 3.12 on, and triples the time on 3.11.
-_MEASURE_COVERAGE = (
-    "COVERAGE_CORE=sysmon python -m tests.environments 3.13 -n 4 --cov -m 'not soak and not system' "
-    + " ".join(f"--ignore tests/{name}" for name in _NOT_MEASURED.split())
+_MEASURE_COVERAGE = "python -m tests.environments 3.14 -n 4 --cov -m 'not soak and not system' " + " ".join(
+    f"--ignore tests/{name}" for name in _NOT_MEASURED.split()
 )
 
 Tier = Literal["quick", "slow", "soak"]
@@ -96,7 +94,7 @@ CI = (
         commands=["make check site"],
         commands_run_tests=True,
     ),
-    Suite("wheel", "the wheel in an empty environment", commands=["python -m tests.installed 3.11"]),
+    Suite("wheel", "the wheel in an empty environment", commands=["python -m tests.installed 3.14"]),
     Suite(
         "core",
         "make test: the main tests of every package",
@@ -250,7 +248,7 @@ NIGHTLY = (
             f"python -m tests.environments lowest -n 3 {_QUICK}",
             f"python -m tests.environments newest -n 3 {_QUICK}",
             "python -m tests.environments extras",
-            "python -m tests.installed 3.11 3.12 3.13 3.14",
+            "python -m tests.installed 3.14 3.15 3.14 3.15",
             _MEASURE_COVERAGE,
             "go run github.com/rhysd/actionlint/cmd/actionlint@v1.7.12",
         ],
@@ -269,11 +267,6 @@ NIGHTLY = (
         "apps",
         "jobs, Django, the client library, the command line and the manual's programs",
         tests=[_tests()],
-        # Django 6 needs Python 3.12. In an older .venv its tests are not collected.
-        commands=[
-            "python -m tests.environments 3.13 tests/django tests/releases tests/test_docs.py -k django",
-            "python -m tests.environments 3.13 tests/django tests/drivers/django --system=postgresql --system=redis",
-        ],
         needs=["postgresql", "redis"],
     ),
 )

@@ -1,7 +1,7 @@
 """Codecs: values to bodies and back."""
 
 from dataclasses import dataclass, field
-from typing import Any, Generic, NamedTuple, TypedDict, TypeVar
+from typing import Any, NamedTuple, TypedDict, TypeVar
 
 import msgspec
 import pytest
@@ -101,7 +101,7 @@ class Price:
 
 
 @dataclass
-class Box(Generic[T]):
+class Box[T]:
     content: T
     sealed: bool = True
 
@@ -126,8 +126,8 @@ class Shelf(TypedDict):
 
 @dataclass
 class Tree:
-    children: list["Tree"] = field(default_factory=list)
-    parent: "Tree | None" = None
+    children: list[Tree] = field(default_factory=list)
+    parent: Tree | None = None
 
 
 @pytest.mark.parametrize("codec", CODECS, ids=lambda codec: codec.content_type)

@@ -34,7 +34,6 @@ def test_each_option_is_an_optional_keyword_parameter(method, declared):
 
 @pytest.mark.parametrize(("method", "option"), [(oms.App.task, "retry"), (Task.using, "job_id")])
 def test_the_options_of_tasks_are_shown_and_explained(method, option):
-    # Before Python 3.14, the type is in quotes.
     assert re.search(rf"\b{option}: [^:=]+ = \.\.\.", pydoc.render_doc(method, renderer=pydoc.plaintext))
 
     parameters = inspect.signature(method).parameters.values()

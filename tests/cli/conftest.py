@@ -92,7 +92,7 @@ class Oms:
         assert ErrorKind(found["kind"])
         return found
 
-    def popen(self, *arguments: str, **options: Any) -> "subprocess.Popen[str]":
+    def popen(self, *arguments: str, **options: Any) -> subprocess.Popen[str]:
         """Start as a process."""
         environment = {**os.environ, **self.env, "PYTHONPATH": str(ROOT), "PYTHONUNBUFFERED": ""}
         pipes: dict[str, Any] = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}

@@ -18,7 +18,7 @@ PRINTED = {
     "tour": "4 partitions\nduplicate: true\nbilled soup\nreviewed soup\ndelivered flour\ndelivered salt\n"
     "hello, Ada\nnot found: true\n",
 }
-COMPILER = (os.environ.get("CXX", "c++"), "-std=c++20", "-O0", f"-I{ROOT / 'clients' / 'cpp' / 'include'}")
+COMPILER = (os.environ.get("CXX", "c++"), "-std=c++23", "-O0", f"-I{ROOT / 'clients' / 'cpp' / 'include'}")
 CHECKED_LIBRARY = (
     BUILT / "cpp" / "check" / "libopenmessaging.a",
     *("-fsanitize=address,undefined", "-pthread", "-lssl", "-lcrypto", "-lzstd", "-llz4", "-lisal"),

@@ -2,6 +2,7 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -34,6 +35,17 @@ def test_settings_are_converted_by_their_annotations(monkeypatch):
     monkeypatch.setenv("SIZE", "5")
     step = Step(f"{__name__}:Writer", {"path": "a", "size": "${SIZE}", "sync": "no"})
     assert plugins.bind("sink", step) == Writer(Path("a"), 5, False)
+
+
+def annotated_for_type_checkers(record: Unimported, *, size: int, shape: Unimported, token: Secret):  # noqa: F821
+    return record
+
+
+def test_annotations_may_name_what_only_type_checkers_import():
+    settings = plugins.find("transform", f"{__name__}:annotated_for_type_checkers").settings
+
+    assert (settings["size"].annotation, settings["shape"].annotation) == (int, Any)
+    assert [name for name, setting in settings.items() if setting.secret] == ["token"]
 
 
 def test_lint_asks_the_constructor():

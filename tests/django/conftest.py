@@ -1,4 +1,4 @@
-"""These tests need Django 6: `python -m tests.environments 3.13 tests/django`."""
+"""These tests need Django 6, so they are left out where the lowest allowed dependencies are tried."""
 
 from importlib.util import find_spec
 

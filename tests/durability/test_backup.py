@@ -22,7 +22,7 @@ from tests.waiting import until
 DISK = SystemDisk()
 
 
-def backing_up(server: Serving, target: Path) -> "subprocess.Popen[str]":
+def backing_up(server: Serving, target: Path) -> subprocess.Popen[str]:
     program = [sys.executable, "-m", "openmessaging.cli", "backup", str(target), "--url", server.url, "--json"]
     return subprocess.Popen(program, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
 
@@ -43,7 +43,7 @@ class Load:
                 producer.send([producer.create_message("orders", b"%d" % (self.sent + each)) for each in range(20)])
                 self.sent += 20
 
-    def __enter__(self) -> "Load":
+    def __enter__(self) -> Load:
         self.thread.start()
         until(lambda: self.sent >= 400)
         return self
@@ -113,7 +113,7 @@ def test_one_that_is_killed_leaves_none_or_the_last(tmp_path: Path) -> None:
         assert process.wait(60) == 0, "the next one goes on"
 
 
-def until_growing(target: Path, process: "subprocess.Popen[str]") -> None:
+def until_growing(target: Path, process: subprocess.Popen[str]) -> None:
     """Return once a segment has been begun or has grown, or the backup is done."""
     before = grown(target)
     while grown(target) == before and process.poll() is None:

@@ -2,7 +2,7 @@
 
     python -m tests.environments lowest [PYTEST_ARGS ...]   the lowest allowed dependencies, on the oldest Python
     python -m tests.environments newest [PYTEST_ARGS ...]   the newest allowed ones, on the newest Python
-    python -m tests.environments 3.12 [PYTEST_ARGS ...]     requirements/dev.lock, on that Python
+    python -m tests.environments 3.15 [PYTEST_ARGS ...]     requirements/dev.lock, on that Python
     python -m tests.environments extras [EXTRA ...]         each extra alone, at its lowest versions; `none` is no extra
 
 Each environment is made anew in build/environments/NAME. It stays there, with its versions in requirements.txt, so that
@@ -31,7 +31,7 @@ from packaging.version import Version
 from tests.environments.trials import NO_EXTRA, TRIALS
 from tests.installed import ROOT, interpreter
 
-OLDEST_PYTHON, NEWEST_PYTHON = "3.11", "3.14"
+OLDEST_PYTHON, NEWEST_PYTHON = "3.14", "3.15"
 LOCK = ROOT / "requirements" / "dev.lock"
 UV = ROOT / ".venv" / "bin" / "uv"
 PYPROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())

@@ -37,7 +37,7 @@ class Replicas:
             for body in bodies:
                 log.append([body])
 
-    def start(self, nodes: str) -> "Replicas":
+    def start(self, nodes: str) -> Replicas:
         for node in nodes:
             self.running[node] = Replica(
                 self.config,

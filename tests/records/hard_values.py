@@ -61,7 +61,7 @@ def is_kept(sent, found):
     if isinstance(sent, dict):
         return sent.keys() == found.keys() and all(is_kept(sent[name], found[name]) for name in sent)
     if isinstance(sent, list):
-        return len(sent) == len(found) and all(map(is_kept, sent, found))
+        return len(sent) == len(found) and all(map(is_kept, sent, found, strict=False))
     if isinstance(sent, int | float | Decimal) and not isinstance(sent, bool):
         one, other = Decimal(str(sent)), Decimal(str(found))
         return (isinstance(sent, int) and sent == found) or one == other or (one.is_nan() and other.is_nan())

@@ -19,7 +19,7 @@ def parameters(value: Any) -> list[tuple[str, str, bool]] | None:
     """Name and kind of each parameter, and whether it is required. None for what is not called."""
     try:
         found = inspect.signature(value).parameters.values()
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return None
     return [(each.name, each.kind.name, each.default is each.empty and "VAR" not in each.kind.name) for each in found]
 

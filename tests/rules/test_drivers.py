@@ -30,6 +30,8 @@ TIMERS = {
 CHANGES_BY_IMPORT = """
 import contextlib, importlib, logging, os, sys
 
+WRITTEN_BY_PYTHON = ("__builtins__", "__annotations__", "__annotations_cache__", "__annotate_func__")
+
 def load(names):
     for name in names.split():
         with contextlib.suppress(ImportError):  # an optional client, or a name that is no module
@@ -43,7 +45,7 @@ def state():
             found[f"logger {name}"] = settings if any(settings) else None
     for title, owner in owners.items():
         for name, value in vars(owner).items():
-            if not issubclass(type(value), type(sys)) and name not in ("__builtins__", "__annotations__"):
+            if not issubclass(type(value), type(sys)) and name not in WRITTEN_BY_PYTHON:
                 found[f"{title}.{name}"] = [value, *value.values()] if type(value) is dict else [value]
     return found
 

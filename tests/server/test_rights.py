@@ -277,7 +277,7 @@ def test_the_table_of_the_manual(site, protocol, operation):
         try:
             getattr(site.clients[protocol, user], operation)(q)
             allowed.add(user)
-        except (Refused, OMSSecurityException):
+        except Refused, OMSSecurityException:
             pass
         if site.state(q) != before:
             changed.add(user)

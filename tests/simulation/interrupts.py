@@ -26,7 +26,6 @@ from openmessaging.broker.entry import decode
 from openmessaging.broker.store import open_memory
 from openmessaging.model.spi import OutgoingBatch
 from openmessaging.simulation.seeds import main
-from openmessaging.system.stacks import current_frames
 from tests.garbage import collector_paused
 from tests.simulation.broker import BrokerRun
 from tests.simulation.model import Consumers
@@ -126,7 +125,7 @@ class InterruptsRun(BrokerRun):
         try:
             return outcome.result(3 * self._hang_timeout)
         except TimeoutError:
-            frame = current_frames().get(thread.ident or 0)
+            frame = sys._current_frames().get(thread.ident or 0)
             raise AssertionError(f"it hangs:\n{''.join(traceback.format_stack(frame))}") from None
 
     def _actions(self) -> list[Callable[[], None]]:

@@ -43,7 +43,7 @@ class Shop:
         app.schedule("closing", echo.step("closing"), every=86_400)
 
     @contextmanager
-    def working(self) -> Iterator["Shop"]:
+    def working(self) -> Iterator[Shop]:
         loop = asyncio.new_event_loop()
         thread = Thread(target=loop.run_forever)
         thread.start()

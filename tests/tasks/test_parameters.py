@@ -31,8 +31,8 @@ class Colour(enum.Enum):
 class Upload:
     file: str | Path
     tries: int = 0
-    parent: "Upload | None" = None
-    owner: "ForTypeCheckers" = None  # noqa: F821
+    parent: Upload | None = None
+    owner: ForTypeCheckers = None  # noqa: F821
 
     def __post_init__(self):
         object.__setattr__(self, "tries", self.tries + 1)
@@ -171,7 +171,7 @@ class Patch(pydantic.BaseModel, extra="allow"):
     at: datetime | None = None
     anything: Any = None
     user: User | None = None
-    parts: "dict[int, list[Patch]]" = {}
+    parts: dict[int, list[Patch]] = {}
     secret: pydantic.SecretStr | None = None
     hidden: int = pydantic.Field(0, exclude=True)
     doubled: Annotated[int, pydantic.AfterValidator(lambda n: 2 * n)] = 1

@@ -43,7 +43,7 @@ def fits(value, kind) -> bool:
         case {"list": item}:
             return isinstance(value, list) and all(fits(each, item) for each in value)
         case {"tuple": kinds}:
-            return isinstance(value, list) and len(value) == len(kinds) and all(map(fits, value, kinds))
+            return isinstance(value, list) and len(value) == len(kinds) and all(map(fits, value, kinds, strict=False))
         case {"map": [key, item]}:
             return isinstance(value, dict) and all(fits(k, key) and fits(v, item) for k, v in value.items())
         case {"encoding": "array", "fields": fields}:
@@ -81,7 +81,7 @@ def as_old_as(then, now):
     if isinstance(then, dict) and isinstance(now, dict):
         return {name: as_old_as(then[name], each) for name, each in now.items() if name in then}
     if isinstance(then, list) and isinstance(now, list) and len(then) == len(now):
-        return list(map(as_old_as, then, now))
+        return list(map(as_old_as, then, now, strict=False))
     return now
 
 

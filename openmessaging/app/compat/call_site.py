@@ -18,17 +18,16 @@ from collections import ChainMap
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from functools import lru_cache, wraps
 from types import CodeType, FrameType, FunctionType, ModuleType
-from typing import Any, NamedTuple, TypeVar, cast
+from typing import Any, NamedTuple, cast
 
 from openmessaging.app.mistakes import logger, warn_once
 
-F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, Any]])
 _RUNNERS = (asyncio.run, asyncio.Runner.run, asyncio.create_task, asyncio.ensure_future, asyncio.wait_for)
 _RUNNER_NAMES = ("run_coroutine_threadsafe", "run_until_complete")
 """Runners that are known by their name, wherever they are taken from."""
 _MAX_HELPERS = 3
 """How many of the program's own functions a coroutine is followed through."""
-_PADDING = ("PUSH_NULL", "PRECALL", "EXTENDED_ARG", "NOP")
+_PADDING = ("PUSH_NULL", "EXTENDED_ARG", "NOP")
 _ATTRIBUTE = ("LOAD_ATTR", "LOAD_METHOD")
 _VARIABLE = ("FAST", "NAME", "GLOBAL", "DEREF")
 
@@ -53,16 +52,13 @@ class _Step(NamedTuple):
         return self.operation.startswith(tuple(f"{verb}_{kind}" for kind in _VARIABLE))
 
 
-def in_place_of(method: F, call: Callable[..., Any]) -> F:
+def in_place_of[F: Callable[..., Coroutine[Any, Any, Any]]](method: F, call: Callable[..., Any]) -> F:
     """Make a plain function pass for a coroutine function, since mocks and frameworks ask whether to await it."""
-    if sys.version_info >= (3, 12):
-        inspect.markcoroutinefunction(call)
-    else:  # the flag is all that `inspect` reads, and does not change how the code runs
-        call.__code__ = call.__code__.replace(co_flags=call.__code__.co_flags | inspect.CO_COROUTINE)
+    inspect.markcoroutinefunction(call)
     return cast(F, wraps(method)(call))
 
 
-def runs_if_discarded(method: F) -> F:
+def runs_if_discarded[F: Callable[..., Coroutine[Any, Any, Any]]](method: F) -> F:
     """Let a coroutine function run in an event loop of its own where none runs and its caller drops the result."""
 
     def call(*arguments: Any, **named: Any) -> Any:
@@ -121,7 +117,7 @@ def is_discarded(caller: FrameType | None) -> bool:
 def _after_call(code: CodeType, offset: int) -> str:
     """The instruction that takes the result of the call at an offset; empty if no call is there."""
     steps = list(dis.get_instructions(code))
-    running = [step for step in steps if step.offset <= offset][-1]  # in 3.11, maybe a PRECALL
+    running = [step for step in steps if step.offset <= offset][-1]
     names = [step.opname for step in steps if step.offset >= running.offset and step.opname not in _PADDING]
     return names[1] if len(names) > 1 and names[0].startswith("CALL") else ""
 
@@ -156,7 +152,7 @@ def _runs(callee: Callee, names: Mapping[str, Any], helpers: int) -> bool:
 def _callees_of_call(code: CodeType, offset: int) -> list[Callee]:
     """The functions whose first argument is the result of the call at an offset."""
     steps = _steps(code)
-    running = [step for step in dis.get_instructions(code) if step.offset <= offset][-1]  # in 3.11, maybe a PRECALL
+    running = [step for step in dis.get_instructions(code) if step.offset <= offset][-1]
     at = next((at for at, step in enumerate(steps) if step.offset >= running.offset), None)
     if at is None or not steps[at].operation.startswith("CALL"):
         return []

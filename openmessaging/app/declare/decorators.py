@@ -8,7 +8,7 @@ import math
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Literal, NoReturn, ParamSpec, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, Literal, NoReturn, Unpack, overload
 
 from msgspec.structs import replace
 
@@ -46,9 +46,6 @@ if TYPE_CHECKING:
     from openmessaging.app.declare.declared import Declared
 
 logger = logging.getLogger("openmessaging.app")
-F = TypeVar("F", bound=Callable[..., Any])
-P = ParamSpec("P")
-T = TypeVar("T")
 _CALLER = 2
 """The depth of the frame that calls a decorator, past that of `explains_keywords`."""
 
@@ -57,7 +54,7 @@ class Declarations(JobQueries, ScheduleMethods):
     """The declaring methods of `App` and `Module`."""
 
     @overload
-    def task(
+    def task[**P, T](
         self,
         function: Callable[P, T],
         /,
@@ -67,7 +64,7 @@ class Declarations(JobQueries, ScheduleMethods):
         **options: Unpack[TaskOptions],
     ) -> Task[P, T]: ...
     @overload
-    def task(
+    def task[**P, T](
         self,
         function: None = None,
         /,
@@ -171,7 +168,7 @@ class Declarations(JobQueries, ScheduleMethods):
         return decorate if function is None else decorate(function)
 
     @explains_keywords
-    def listener(
+    def listener[F: Callable[..., Any]](
         self,
         queue: str | Iterable[str],
         group: str | None = None,
@@ -276,7 +273,7 @@ class Declarations(JobQueries, ScheduleMethods):
         return self._decorator(add)
 
     @explains_keywords
-    def cron(
+    def cron[F: Callable[..., Any]](
         self,
         cron: str | None = None,
         *,
@@ -375,7 +372,7 @@ class Declarations(JobQueries, ScheduleMethods):
         return self._decorator(add)
 
     @explains_keywords
-    def service(
+    def service[F: Callable[..., Any]](
         self,
         queue: str,
         group: str | None = None,
@@ -439,7 +436,7 @@ class Declarations(JobQueries, ScheduleMethods):
         return self._decorator(add)
 
     @overload
-    def publisher(
+    def publisher[T](
         self, queue: str, kind: type[T], *, codec: Codec | None = None, description: str = ""
     ) -> Publisher[T]: ...
     @overload
@@ -545,7 +542,7 @@ class Declarations(JobQueries, ScheduleMethods):
         self._declare(add)
 
     @explains_keywords
-    def route(
+    def route[F: Callable[..., Any]](
         self,
         source: str,
         targets: str | Sequence[str],
@@ -610,7 +607,7 @@ class Declarations(JobQueries, ScheduleMethods):
         return self._decorator(add)
 
     @explains_keywords
-    def window(
+    def window[F: Callable[..., Any]](
         self,
         queue: str | Iterable[str],
         *,
@@ -705,7 +702,9 @@ class Declarations(JobQueries, ScheduleMethods):
         """Apply a declaration to the app, now or when there is one."""
         raise NotImplementedError
 
-    def _decorator(self, add: Callable[[Callable[..., Any], Declared], object]) -> Callable[[F], F]:
+    def _decorator[F: Callable[..., Any]](
+        self, add: Callable[[Callable[..., Any], Declared], object]
+    ) -> Callable[[F], F]:
         def add_in_time(function: Callable[..., Any], app: Declared) -> None:
             late.warn_if_running(app, name_of(function))
             add(function, app)
@@ -760,7 +759,8 @@ def _make_room(app: Declared, made: Listener | Service | TaskDefinition) -> None
     earlier = []
     group = _group_of(app, made)
     tasks = () if isinstance(made, TaskDefinition) else app.tasks.by_name.values()
-    for other in (*app.listeners, *app.services, *tasks):
+    others: list[Listener | Service | TaskDefinition] = [*app.listeners, *app.services, *tasks]
+    for other in others:
         shared = set(made.queues) & set(other.queues)
         is_rival = bool(shared) and group == _group_of(app, other)
         state = made.state if isinstance(made, Listener) else None

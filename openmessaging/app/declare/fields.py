@@ -174,7 +174,7 @@ def _object(codec: Codec, body: bytes) -> dict[Any, Any]:
     """The fields of a body; none if it is no object."""
     try:
         found = codec.decoder(Any)(body)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return {}
     return found if isinstance(found, dict) else {}
 

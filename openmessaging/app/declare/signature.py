@@ -11,9 +11,10 @@ from typing import Annotated, Any, Union, get_args, get_origin, get_type_hints
 
 import msgspec
 
+from openmessaging.model.arguments.signatures import signature_of
 from openmessaging.model.errors import OMSRuntimeException, bad_argument
 from openmessaging.runtime.listener import function_of, name_of
-from openmessaging.tasks.arguments.annotations import LAZILY, resolved
+from openmessaging.tasks.arguments.annotations import resolved
 
 
 class Depends(msgspec.Struct, frozen=True):
@@ -76,7 +77,7 @@ def signature(function: Callable[..., Any], names: Mapping[str, Any] | None = No
     """
     hints = _hints(function, names)
     found: list[Parameter] = []
-    for parameter in inspect.signature(function, **LAZILY).parameters.values():
+    for parameter in signature_of(function).parameters.values():
         if isinstance(function, partial) and parameter.name in function.keywords:
             continue
         if parameter.kind in (parameter.VAR_POSITIONAL, parameter.POSITIONAL_ONLY):
@@ -109,7 +110,7 @@ def bad(function: Callable[..., Any], parameter: str, what: str, step: str) -> O
 
 def _hints(function: Callable[..., Any], names: Mapping[str, Any] | None) -> dict[str, Any]:
     target: Any = function
-    # `inspect.signature` looks through the same wrappers. Python 3.14 counts a partial as a routine.
+    # `inspect.signature` looks through the same wrappers. Python counts a partial as a routine.
     if isinstance(target, partial) or not inspect.isroutine(target):
         target = function_of(inspect.unwrap(target.func if isinstance(target, partial) else target))
     if isinstance(target, type):
@@ -117,7 +118,7 @@ def _hints(function: Callable[..., Any], names: Mapping[str, Any] | None) -> dic
     with suppress(NameError):
         return get_type_hints(target, localns=dict(names) if names else None, include_extras=True)
     # Nothing is decoded as the return type, so only that may be unknown.
-    written = inspect.signature(target, **LAZILY)
+    written = signature_of(target)
     known = {**getattr(inspect.unwrap(target), "__globals__", {}), **(names or {})}
     annotated = {
         name: each.annotation for name, each in written.parameters.items() if each.annotation is not each.empty

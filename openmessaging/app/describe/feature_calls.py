@@ -89,7 +89,7 @@ def _modules_of(functions: Iterable[Callable[..., Any]]) -> Iterator[tuple[str, 
         try:
             module = sys.modules[name]
             file, tree = os.path.basename(inspect.getfile(module)), ast.parse(inspect.getsource(module))
-        except (KeyError, OSError, TypeError, SyntaxError):  # no source, or it was edited since
+        except KeyError, OSError, TypeError, SyntaxError:  # no source, or it was edited since
             continue
         yield name, file, tree
 

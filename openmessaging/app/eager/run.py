@@ -68,7 +68,7 @@ class EagerRun:
             raise cause_of(self._failure)
         return self._holder
 
-    def _attempts(self) -> Generator[EagerAttempt, None, None]:
+    def _attempts(self) -> Generator[EagerAttempt]:
         """Yield each attempt, which the caller makes before it asks for the next."""
         self._holder = self._admit()
         if self._holder is not None:

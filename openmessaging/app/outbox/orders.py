@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Awaitable, Callable
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from msgspec.structs import replace
@@ -21,7 +21,6 @@ from openmessaging.tasks.handle import JobHandle
 from openmessaging.tasks.request import EnqueueRequest
 from openmessaging.tasks.steps import Step, first_call_of, submission_of
 
-R = TypeVar("R")
 ORDERS = "/tasks (needs a relay after 0.3.0)"
 """The queue of such a row. It is no valid name, so an older relay logs it and leaves the row to a newer one."""
 
@@ -33,7 +32,7 @@ class _Body(msgspec.Struct, frozen=True):
     written_ms: int
 
 
-def written(step: Step[R]) -> tuple[bytes, dict[str, Any], JobHandle[R]]:
+def written[R](step: Step[R]) -> tuple[bytes, dict[str, Any], JobHandle[R]]:
     """The body and the properties of a step's row, and its handle. Raises TypeError, `ErrorKind.BAD_ARGUMENT`."""
     if not isinstance(step, Step):
         raise TypeError(f"an outbox takes task.step(…), not {shown(step)}")

@@ -14,7 +14,7 @@ import inspect
 import json
 import uuid
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from sqlalchemy import (
     BigInteger,
@@ -45,8 +45,6 @@ from openmessaging.tasks.steps import Step
 if TYPE_CHECKING:
     from sqlalchemy.ext.asyncio import AsyncEngine
     from sqlalchemy.orm import Session
-
-R = TypeVar("R")
 
 
 class SqlOutbox:
@@ -104,7 +102,7 @@ class SqlOutbox:
             body=encode(self._codec, value),
         )
 
-    def enqueue(self, connection: Connection | Session, step: Step[R]) -> JobHandle[R]:
+    def enqueue[R](self, connection: Connection | Session, step: Step[R]) -> JobHandle[R]:
         """Add a job to the outbox, in the current transaction.
 
         With asyncio, write `await session.run_sync(outbox.enqueue, step)`.

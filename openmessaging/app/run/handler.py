@@ -161,7 +161,7 @@ def with_rules(handle: Handler, of: Callee | TaskDefinition, app: Declared) -> H
     async def call(message: Any, context: ListenerContext) -> Any:
         try:
             return await handle(message, context)
-        except (Reject, Retry):
+        except Reject, Retry:
             raise
         except Exception as failure:
             return await apply_rules(rules, failure, message)

@@ -11,12 +11,11 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from openmessaging.system.user_threads import OneThread, stand_in
 
 logger = logging.getLogger("openmessaging.app")
-T = TypeVar("T")
 
 _POOL_CHECK_INTERVAL = 1.0
 _pool_checks: dict[str, tuple[float, int]] = {}
@@ -28,7 +27,7 @@ def is_in_use() -> bool:
     return "django.db" in sys.modules
 
 
-def with_fresh_connections(function: Callable[[], T]) -> T:
+def with_fresh_connections[T](function: Callable[[], T]) -> T:
     """Call a function between two renewals: the same as `fresh_connections`, but faster."""
     _check_pools()
     _renew()
@@ -93,7 +92,7 @@ def _connections() -> Any:
 def _pools_of(engine: str) -> Any:
     try:
         return sys.modules[f"django.db.backends.{engine}.base"].DatabaseWrapper._connection_pools
-    except (KeyError, AttributeError):  # It is not in use, or too old for pools.
+    except KeyError, AttributeError:  # It is not in use, or too old for pools.
         return {}
 
 

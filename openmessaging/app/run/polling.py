@@ -44,4 +44,4 @@ class QueuePoller:
             self._last_seen = None
             return True
 
-        return self._last_seen != before
+        return bool(self._last_seen != before)

@@ -85,7 +85,7 @@ async def _has_schedule(driver: Driver, queues: Collection[str], interval: float
         try:
             await outline(driver, full_name(STATE_QUEUE))  # This spares most workers from loading the scheduler.
             return any(schedule.queue in queues for schedule in await driver.list_schedules())
-        except (OMSDestinationException, OMSSecurityException):
+        except OMSDestinationException, OMSSecurityException:
             return False
         except OMSRuntimeException:  # The broker is away.
             await asyncio.sleep(interval)

@@ -39,7 +39,7 @@ async def _apply_rules(rules: Any, failure: Exception, request: Request) -> Any:
     """Apply the exception rules. `Reject` and `Retry` do not apply to requests, so they re-raise the original."""
     try:
         return await apply_rules(rules, failure, request)
-    except (Reject, Retry):
+    except Reject, Retry:
         raise failure from None
 
 

@@ -3,12 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Generic, TypeVar
-
-T = TypeVar("T")
 
 
-class Inbox(Generic[T]):
+class Inbox[T]:
     """The received messages that one consumer has yet to take. It belongs to the event loop's thread."""
 
     def __init__(self) -> None:

@@ -11,7 +11,7 @@ from functools import partial
 from importlib.metadata import version
 from itertools import groupby
 from queue import SimpleQueue
-from typing import Annotated, Any, Literal, TypeVar
+from typing import Annotated, Any, Literal
 
 from confluent_kafka import (
     Consumer,
@@ -49,7 +49,6 @@ from openmessaging.model.errors import Code, OMSRuntimeException, bad_argument, 
 from openmessaging.system.attempts import Attempts
 from openmessaging.system.threads import in_thread
 
-T = TypeVar("T")
 MAX_PRODUCERS = 8
 """The clients that a worker's producers share. Each has threads and connections of its own."""
 MAX_CONSUMERS = 400
@@ -302,7 +301,7 @@ def _check(key: str, kind: type[Producer | Consumer], settings: Mapping[str, Any
         raise bad_value(key, refusal.args[0].str(), "Correct it") from None
 
 
-async def _answer(future: Future[T]) -> T:
+async def _answer[T](future: Future[T]) -> T:
     try:
         return await asyncio.wrap_future(future)
     except KafkaException as failure:

@@ -126,7 +126,7 @@ def _is_known(place: str, name: str, value: str) -> bool:
         if re.search("No such configuration property|Java .* not supported", reason):
             return False
         raise bad_value(place, reason, "Give a value that librdkafka takes") from None
-    except (TypeError, ValueError, AttributeError):  # confluent-kafka's own, which take functions and objects
+    except TypeError, ValueError, AttributeError:  # confluent-kafka's own, which take functions and objects
         return False
     return True
 

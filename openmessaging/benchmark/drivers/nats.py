@@ -141,7 +141,7 @@ class NatsDriver(Driver):
         self.versions["nats-server"] = f"{told.major}.{told.minor}.{told.patch}"
         try:
             await connection.api("INFO")
-        except (NoResponders, ApiError):
+        except NoResponders, ApiError:
             raise no_jetstream(self._place[0].url) from None
 
     async def create_topic(self, topic: str, partitions: int) -> None:

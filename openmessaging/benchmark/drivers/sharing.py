@@ -7,12 +7,10 @@ from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from itertools import count
 from random import randrange
-from typing import Generic, TypeVar
 from zlib import crc32
 
 from openmessaging.benchmark.driver import Deliveries
 
-T = TypeVar("T")
 MAX_MEMBERS = 16
 """The consumers of a subscription that are active in one worker. They share one core, so more only add overhead."""
 MAX_READS = 400
@@ -28,7 +26,7 @@ class Outage:
         self._seconds = seconds
         self._deadline: float | None = None
 
-    async def wait(self, connect: Callable[[float], Awaitable[T]]) -> T:
+    async def wait[T](self, connect: Callable[[float], Awaitable[T]]) -> T:
         """Reconnect before the shared deadline. `connect` gets it as the loop's time, and tries at least once."""
         self._deadline = self._deadline or asyncio.get_running_loop().time() + self._seconds
         connection = await connect(self._deadline)
@@ -79,7 +77,7 @@ class Window:
         self._freed.set()
 
 
-class Pool(Generic[T]):
+class Pool[T]:
     """Clients that are opened as they are needed, and shared in turn once there are `most`."""
 
     def __init__(self, most: int, connect: Callable[[], Awaitable[T]]) -> None:

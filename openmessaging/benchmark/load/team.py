@@ -7,7 +7,7 @@ import math
 import time
 from collections.abc import Awaitable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -21,7 +21,6 @@ from openmessaging.benchmark.workload import FLAT_OUT, Workload
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.system.fine_clock import Clock
 
-T = TypeVar("T")
 CLOCK_READINGS = 16
 
 
@@ -183,11 +182,11 @@ def _part(limit: int, share: float) -> int:
     return max(1, round(limit * share)) if limit else 0
 
 
-def _assign(workers: Sequence[Worker], items: Sequence[T]) -> list[tuple[Worker, Sequence[T]]]:
+def _assign[T](workers: Sequence[Worker], items: Sequence[T]) -> list[tuple[Worker, Sequence[T]]]:
     return [(worker, items[at :: len(workers)]) for at, worker in enumerate(workers) if at < len(items)]
 
 
-async def _all(calls: Iterable[Awaitable[T]]) -> list[T]:
+async def _all[T](calls: Iterable[Awaitable[T]]) -> list[T]:
     """Await calls together. Raises the first error, once all have ended."""
     answers = []
     for answer in await asyncio.gather(*calls, return_exceptions=True):

@@ -9,7 +9,7 @@ import secrets
 import time
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from random import Random
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 import msgspec
 
@@ -25,7 +25,6 @@ from openmessaging.benchmark.workload import Workload
 from openmessaging.model.errors import Code, OMSRuntimeException, bad_argument, error
 from openmessaging.system.fine_clock import Clock
 
-T = TypeVar("T")
 CALL_SECONDS = 60.0
 """The time that a driver has for one call other than a send."""
 AT_ONCE = 16
@@ -267,7 +266,7 @@ def new_names(prefix: str, count: int) -> list[str]:
     return [f"{prefix}{run}-{number:07d}" for number in range(count)]
 
 
-async def _call(action: str, call: Awaitable[T]) -> T:
+async def _call[T](action: str, call: Awaitable[T]) -> T:
     """Await a call of a driver. Raises OMSRuntimeException, whatever the driver raised."""
     step = "Check that the system runs, and the driver's settings"
     try:
@@ -283,7 +282,7 @@ async def _call(action: str, call: Awaitable[T]) -> T:
         raise error(Code.SERVER_ERROR, f"the driver could not {action}: {described(cause)}", next_step=step) from cause
 
 
-async def _each(action: Callable[[T], Awaitable[object]], items: Iterable[T]) -> None:
+async def _each[T](action: Callable[[T], Awaitable[object]], items: Iterable[T]) -> None:
     """Call a function for each item, `AT_ONCE` at a time. Raises the first error, once the running calls have ended."""
     waiting, failures = iter(items), list[Exception]()
 

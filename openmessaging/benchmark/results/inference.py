@@ -117,7 +117,7 @@ def adjusted_p(groups: Sequence[Sequence[Pair]]) -> list[list[float]]:
     found = [[1.0] * len(group) for group in groups]
     for at, index in order:
         ts = dealt[at, index]
-        highest[at] = list(map(max, highest.get(at, ts), ts))
+        highest[at] = list(map(max, highest.get(at, ts), ts, strict=False))
         ranked[at] = sorted(highest[at])
         real = ts[0] * (1 - 1e-6)  # swapping the sides gives the same t, but for rounding
         found[at][index] = sum(1 - bisect_left(each, real) / len(each) for each in ranked.values())

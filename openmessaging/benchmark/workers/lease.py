@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from openmessaging.model.errors import Code, OMSRuntimeException, error
 
-T = TypeVar("T")
 SETUP_SECONDS = 1800.0
 """The lease timeout for the Java coordinator before the load starts, while other workers create clients."""
 
@@ -66,7 +65,7 @@ class Lease:
             why = f"its coordinator was silent for {seconds:g} s"
             self._timer = asyncio.get_running_loop().call_later(seconds, self.abandon, caller, why)
 
-    async def call(self, caller: Caller, work: Callable[[], Awaitable[T]], *, needs_run: bool = True) -> T:
+    async def call[T](self, caller: Caller, work: Callable[[], Awaitable[T]], *, needs_run: bool = True) -> T:
         """Do work that the end of the run cancels.
 
         Raises OMSRuntimeException (`Code.PRODUCER_ID_ALREADY_EXISTS`) if the run is not the caller's.

@@ -9,7 +9,7 @@ import os
 import secrets
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Any, Self, TypeVar, cast
+from typing import Any, Self, cast
 from urllib.parse import urlsplit
 
 import aiohttp
@@ -23,7 +23,6 @@ from openmessaging.benchmark.workers.lease import busy
 from openmessaging.benchmark.workload import Workload
 from openmessaging.model.errors import Code, OMSRuntimeException, bad_argument, error
 
-T = TypeVar("T")
 SILENCE_SECONDS = 30.0
 SLOW_SECONDS = 3600.0
 """The timeout for calls that wait for the broker, such as creating clients, while heartbeats succeed."""
@@ -152,7 +151,7 @@ class RemoteWorker:
             watch.cancel()
             await asyncio.wait([watch])
 
-    async def _ask(self, method: str, path: str, kind: type[T], body: object = None, *, slow: bool = False) -> T:
+    async def _ask[T](self, method: str, path: str, kind: type[T], body: object = None, *, slow: bool = False) -> T:
         answer = await self._call(method, path, body, slow=slow)
         try:
             return cast("T", protocol.decode(answer, kind))

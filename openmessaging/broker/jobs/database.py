@@ -12,7 +12,7 @@ import os
 from collections.abc import Iterable
 from hashlib import blake2b
 from itertools import chain
-from typing import Any, TypeVar
+from typing import Any
 from zlib import crc32
 
 import msgspec
@@ -22,7 +22,6 @@ from openmessaging.model.jobs.records import subject_of
 from openmessaging.model.jobs.types import Intervals, JobCount, JobState
 from openmessaging.system.fork import never_free_in_child
 
-T = TypeVar("T")
 LARGEST = (1 << 63) - 1
 """SQLite's largest integer."""
 
@@ -109,7 +108,7 @@ class Database:
             self.close()
             raise DatabaseError(failure) from failure
 
-    def checkpoint(self, kind: type[T]) -> T | None:
+    def checkpoint[T](self, kind: type[T]) -> T | None:
         """What the last commit has stored."""
         found: list[T] = self._rows(msgspec.json.Decoder(list[kind]), "SELECT data FROM checkpoint")  # type: ignore[valid-type]
         return found[0] if found else None
@@ -280,7 +279,7 @@ class Database:
         query = f"SELECT data FROM jobs INDEXED BY {index} WHERE owner = ? AND {condition}"
         return self._rows(_JOBS, query, owner, *arguments)
 
-    def _rows(self, decoder: msgspec.json.Decoder[list[T]], query: str, *arguments: object) -> list[T]:
+    def _rows[T](self, decoder: msgspec.json.Decoder[list[T]], query: str, *arguments: object) -> list[T]:
         items = self._value(f"SELECT group_concat(data) FROM ({query})", *arguments)
         try:
             return decoder.decode(f"[{items}]") if items else []

@@ -10,7 +10,7 @@ import os
 import threading
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 from zlib import crc32
 
 import msgspec
@@ -33,7 +33,6 @@ from openmessaging.system import SystemDisk
 if TYPE_CHECKING:
     from openmessaging.broker.runner import Runner
 
-T = TypeVar("T")
 _LOG = logging.getLogger("openmessaging.store")
 
 DIRECTORY = "jobs"
@@ -97,7 +96,7 @@ class JobIndex:
         """Whether `ask` would have to wait for a file or another thread."""
         return self.directory is not None and (self._database is None or self.lock.locked())
 
-    def ask(self, names: Sequence[tuple[str, str]], question: Callable[..., T], *, recheck: bool = False) -> T:
+    def ask[T](self, names: Sequence[tuple[str, str]], question: Callable[..., T], *, recheck: bool = False) -> T:
         """Call `question` with the index of each (queue, group), up to date and under the runner's lock.
 
         Counts and lists need `recheck`. Raises IndexBehind if one step was not enough: call again.

@@ -15,7 +15,6 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from operator import attrgetter
-from typing import TypeVar
 
 from openmessaging.broker.atomic.resends import ResendSearch
 from openmessaging.broker.engine import Engine
@@ -51,7 +50,6 @@ from openmessaging.model.spi import OutgoingBatch
 from openmessaging.system.loops import runs_here, settle
 from openmessaging.system.threads import in_thread
 
-T = TypeVar("T")
 _LOCK_PAUSE = 0.02
 """Seconds between two checks of a unique key that a sender of release 0.4.0 has locked."""
 _checkpoint_of = attrgetter("checkpoint")
@@ -276,7 +274,7 @@ class JobService:
         page = partial(keys.KeyIndex.list_keys, number=partition, subject=subject, after=after)
         return await self._query_keys(queue, page, recheck=True)
 
-    async def _query_keys(self, queue: str, question: Callable[[keys.KeyIndex], T], recheck: bool = False) -> T:
+    async def _query_keys[T](self, queue: str, question: Callable[[keys.KeyIndex], T], recheck: bool = False) -> T:
         """Call `question` with a queue's index by key."""
         name = (queue, keys.NO_GROUP)
         answer = await self._ask([name], question, recheck, partial(keys.require_index, self._runner.engine, queue))
@@ -323,7 +321,7 @@ class JobService:
         decide = partial(changes.enqueue, self._runner, batches, conditions)
         return await self._query_once_unlocked(queue, group, decide, others)
 
-    async def _query_once_unlocked(
+    async def _query_once_unlocked[T](
         self, queue: str, group: str, decide: Callable[..., T], others: Sequence[str] = ()
     ) -> T:
         """Call `_query_durably`, and repeat it while the unique key is locked."""
@@ -381,7 +379,7 @@ class JobService:
 
     # ---- waiting for the index and the disk --------------------------------------------------------------------------
 
-    async def _query_durably(
+    async def _query_durably[T](
         self,
         queue: str,
         group: str | None,
@@ -394,7 +392,7 @@ class JobService:
         await self._confirm()
         return answer
 
-    async def _query(
+    async def _query[T](
         self,
         queue: str,
         group: str | None,
@@ -411,7 +409,7 @@ class JobService:
         names = [(name, group or DEFAULT_GROUP) for name in (queue, *others)]
         return await self._ask(names, question, recheck, check)
 
-    async def _ask(
+    async def _ask[T](
         self, names: list[tuple[str, str]], question: Callable[..., T], recheck: bool, check: Callable[[], None]
     ) -> T:
         """Call `question` with some indexes, as soon as those have caught up. `check` may refuse before any is made.
@@ -434,7 +432,7 @@ class JobService:
                 await self._confirm()
             raise
 
-    def _query_in_thread(self, ask: Callable[[], T]) -> T:
+    def _query_in_thread[T](self, ask: Callable[[], T]) -> T:
         self._index.save_if_due(self._runner.clock.now_ms())
         answer = ask()
         with self._runner.lock:  # The caller, who would sync a change, may have been cancelled meanwhile.

@@ -184,7 +184,7 @@ def _times_of(message: Message) -> tuple[int, int]:
     try:
         due_ms = timing.due_ms(born_ms, headers) if headers.get("delayTime") else 0
         return _bounded(due_ms), _bounded(timing.expires_ms(born_ms, headers))
-    except (TypeError, ValueError, OverflowError):
+    except TypeError, ValueError, OverflowError:
         return 0, 0
 
 
@@ -200,7 +200,7 @@ def _deadline_of(message: Message, call: TaskCall) -> int:
 
     try:
         return _bounded(math.ceil(due_ms_of(message, call) + call.ttl * 1000))
-    except (TypeError, ValueError, OverflowError):
+    except TypeError, ValueError, OverflowError:
         return 0
 
 
@@ -212,7 +212,7 @@ def _timed_call(message: Message) -> TaskCall:
 
     try:
         return read_call(message.data)
-    except (msgspec.DecodeError, ValueError, RecursionError):
+    except msgspec.DecodeError, ValueError, RecursionError:
         return _NO_CALL
 
 

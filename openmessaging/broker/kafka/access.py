@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TypeVar
 
 from openmessaging.broker.engine import Engine
 from openmessaging.broker.entry import Entry, TopicOperation
@@ -12,8 +11,6 @@ from openmessaging.broker.runner import Runner
 from openmessaging.model.kafka.errors import Error, KafkaError
 from openmessaging.storage.log import Log
 from openmessaging.storage.segment.format import KAFKA_FORMAT
-
-T = TypeVar("T")
 
 
 class TopicAccess:
@@ -24,7 +21,7 @@ class TopicAccess:
         self.engine = runner.engine
         self._outdated_nodes = outdated_nodes
 
-    def look(self, look: Callable[[Engine], T]) -> T:
+    def look[T](self, look: Callable[[Engine], T]) -> T:
         """Return what a function finds under the store's lock. Unlike `Runner.read`, this waits for no other node."""
         with self.runner.lock:
             self.runner.tick_locked()

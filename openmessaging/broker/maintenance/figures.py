@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Iterator
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from openmessaging.broker.admin import describe_group, lag_of, read_holes
 from openmessaging.broker.group import Cursor, Group
@@ -15,8 +15,6 @@ from openmessaging.broker.runner import Runner
 from openmessaging.broker.state import Contents
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.spi import Delivery
-
-T = TypeVar("T")
 
 
 class StoreTotals(NamedTuple):
@@ -142,7 +140,7 @@ class StoreFigures:
         """Return the seconds since a store time."""
         return max(self._runner.clock.now_ms() - store_ms, 0) / 1000
 
-    def groups(self, record: Callable[[GroupCounts], T], others: T) -> Iterator[tuple[T, Backlog]]:
+    def groups[T](self, record: Callable[[GroupCounts], T], others: T) -> Iterator[tuple[T, Backlog]]:
         """Yield for each group, oldest first, what `record` returns for its counts, and its backlog.
 
         `record` runs under the store's lock, so it never sees a group after `deleting` has. The groups for which it

@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Generator
-from typing import TypeVar
 
 from openmessaging.broker.maintenance.gil_yield import GilYield
 
-T = TypeVar("T")
-Steps = Generator[int, None, T]
+type Steps[T] = Generator[int, None, T]
 """Work that yields the `cost` of what it has just done."""
 STEP_COST = 10_000
 

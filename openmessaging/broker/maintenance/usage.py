@@ -39,7 +39,7 @@ def partitions_in_snapshot(directory: str, disk: Disk) -> dict[int, tuple[str, i
     engine = replay_engine()
     try:
         _load_newest_snapshot(engine, directory, disk)
-    except (OMSRuntimeException, OSError):
+    except OMSRuntimeException, OSError:
         return {}
 
     return {each.id: (queue.name, each.number) for queue in engine.queues.values() for each in queue.partitions}

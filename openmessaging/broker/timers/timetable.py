@@ -268,6 +268,6 @@ def _cron(spec: ScheduleSpec, after_ms: int) -> Iterator[int]:
 def _zone(name: str) -> ZoneInfo:
     try:
         return ZoneInfo(name)
-    except (KeyError, ValueError, OSError):
+    except KeyError, ValueError, OSError:
         step = "Give a name such as Europe/Berlin; on Windows the package tzdata knows them"
         raise bad_argument(f"zone: {name!r} is not a time zone", next_step=step, field="zone") from None

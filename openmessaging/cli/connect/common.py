@@ -8,7 +8,7 @@ import logging
 import os
 import sys
 from collections import Counter
-from collections.abc import AsyncIterator, Iterable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any
@@ -17,7 +17,7 @@ import click
 import msgspec
 
 from openmessaging.cli.failure import FAILED, document
-from openmessaging.cli.options import Function, connection, store_options
+from openmessaging.cli.options import connection, store_options
 from openmessaging.cli.output import escape_controls
 from openmessaging.connectors.interface import ConnectException
 from openmessaging.connectors.plugins import explain
@@ -35,7 +35,7 @@ file_argument = click.argument("file", type=click.Path())
 files_argument = click.argument("files", metavar="FILE...", type=click.Path(), nargs=-1, required=True)
 
 
-def system_options(function: Function) -> Function:
+def system_options[Function: Callable[..., Any]](function: Function) -> Function:
     """`--url`, `--state` and `--json`."""
     about = "The system that stores pipelines and offsets. Default: --url.  [env: OMS_CONNECT_STATE]"
     return store_options(click.option("--state", envvar="OMS_CONNECT_STATE", metavar="URL", help=about)(function))
@@ -52,7 +52,7 @@ class Command(click.Command):
             with _logging():
                 result = super().invoke(ctx)
                 return asyncio.run(result) if inspect.iscoroutine(result) else result
-        except (click.ClickException, click.Abort, click.exceptions.Exit):
+        except click.ClickException, click.Abort, click.exceptions.Exit:
             raise
         except Exception as failure:
             if os.environ.get("OMS_DEBUG") or (isinstance(failure, OSError) and is_broken(failure)):

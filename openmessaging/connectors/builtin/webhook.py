@@ -165,7 +165,7 @@ class _Endpoint:
                     body += chunk
                     if len(body) > self.max_bytes:
                         raise web.HTTPRequestEntityTooLarge(self.max_bytes, request.content_length or len(body))
-        except (OSError, web.RequestPayloadError):
+        except OSError, web.RequestPayloadError:
             raise web.HTTPRequestTimeout(text="The body did not arrive completely\n") from None
         return bytes(body)
 

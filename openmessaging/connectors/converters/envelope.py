@@ -72,7 +72,7 @@ def unwrap(body: bytes) -> Record:
     """The data and schema in an envelope. Raises ValueError."""
     try:
         envelope = _decode(body)
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         raise ValueError(
             'the body is not {"schema": ..., "payload": ...}. For plain JSON, remove `envelope` from the converter'
         ) from None
@@ -168,7 +168,7 @@ def _write_present(schema: Schema, values: list[Any]) -> tuple[dict[str, Any], l
     if kind == "map":
         of_keys, keys = _write_groups(schema.key_schema, values)
         of_values, items = _write_groups(schema.value_schema, [value.values() for value in values])
-        pairs: Any = map(zip, keys, items)
+        pairs: Any = map(zip, keys, items, strict=False)
         container = dict if of_keys["type"] == "string" else list  # JSON objects have only strings as keys
         return {"keys": of_keys, "values": of_values}, list(map(container, pairs))
 

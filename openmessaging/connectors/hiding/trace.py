@@ -224,7 +224,7 @@ class Trace:
             if step.effect is Effect.KEYS and step.reads_columns:
                 run.chosen |= self._found_in(_call(step, replace(probe, key={})).key)
             return _call(step, probe)
-        except (ValueError, TypeError, LookupError):
+        except ValueError, TypeError, LookupError:
             is_route = step.effect is Effect.ROUTES
             return replace(probe, queue=None) if is_route else None
 
@@ -307,7 +307,7 @@ def will_apply(steps: Sequence[Step], step: Step, record: Record) -> bool | None
 
         try:
             made = earlier.transform(record) if earlier.applies(record) else record
-        except (ValueError, TypeError, LookupError):
+        except ValueError, TypeError, LookupError:
             if _may_change_outcome(earlier, step):
                 return None
             continue

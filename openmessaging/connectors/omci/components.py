@@ -8,13 +8,11 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from openmessaging.connectors.omci.contexts import ConnectorContext, Offsets, SinkTaskContext, SourceTaskContext
 from openmessaging.connectors.omci.data import ConnectRecord, Schema, SchemaAndValue
 from openmessaging.model.key_value import KeyValue
-
-T = TypeVar("T")
 
 
 class Component(ABC):
@@ -73,7 +71,7 @@ class SinkConnector(Connector):
     """
 
 
-class Task(Component, Generic[T]):
+class Task[T](Component):
     """Does one part of a connector's work. All of its methods are called in the same thread."""
 
     context: T
@@ -165,7 +163,7 @@ class Transform(Component):
         """Return the changed record, or None to drop it."""
 
 
-class Converter(ABC, Generic[T]):
+class Converter[T](ABC):
     """Converts between message bodies and values that have no schema."""
 
     @abstractmethod

@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
 from openmessaging.connectors.omci.errors import ConnectException
 from openmessaging.model.key_value import KeyValue
 from openmessaging.records.typed_json import as_text
-
-T = TypeVar("T")
 
 
 class Config(KeyValue):
@@ -35,7 +33,7 @@ class Config(KeyValue):
     get_short = get_int = get_long
     get_float = get_double
 
-    def _parsed(self, name: str, kind: type[T], default: T) -> T:
+    def _parsed[T](self, name: str, kind: type[T], default: T) -> T:
         try:
             return msgspec.convert(self[name], kind, strict=False) if name in self else default
         except msgspec.ValidationError:

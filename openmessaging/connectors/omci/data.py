@@ -6,7 +6,7 @@ import dataclasses
 from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import cached_property
-from typing import Any, Literal, NamedTuple, Self, TypeVar
+from typing import Any, Literal, NamedTuple, Self
 
 from msgspec.structs import asdict
 
@@ -16,7 +16,6 @@ from openmessaging.records import record as plain
 from openmessaging.records.inference import mismatch, per_schema
 from openmessaging.records.record import FieldType
 
-T = TypeVar("T")
 LOGICAL_NAMES = {
     kind: f"io.openmessaging.connector.api.data.logical.{kind.capitalize()}"
     for kind in (FieldType.DECIMAL, FieldType.DATE, FieldType.TIME, FieldType.TIMESTAMP)
@@ -183,7 +182,7 @@ class Struct:
         """The value of a field of type struct."""
         return self._typed(name, FieldType.STRUCT, Struct)
 
-    def _typed(self, name: str, wanted: FieldType, _: type[T]) -> T | None:
+    def _typed[T](self, name: str, wanted: FieldType, _: type[T]) -> T | None:
         found = self._field(name).schema.field_type
         if found is not wanted:
             raise invalid_data(f"the field {name} is {found}, not {wanted}")

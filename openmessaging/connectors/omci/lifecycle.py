@@ -30,7 +30,7 @@ def starting(component: type[Any]) -> Iterator[None]:
     """Turn errors into ConnectException, so that no record is blamed for them."""
     try:
         yield
-    except (interface.ConnectException, ConnectionError, TimeoutError):
+    except interface.ConnectException, ConnectionError, TimeoutError:
         raise
     except Exception as cause:
         raise ConnectException(f"{component.__name__} cannot start: {type(cause).__name__}: {cause}") from cause

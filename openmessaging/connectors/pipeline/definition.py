@@ -10,7 +10,7 @@ import re
 import zlib
 from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
-from typing import Annotated, Any, Literal, TypeVar, get_args
+from typing import Annotated, Any, Literal, get_args
 
 import msgspec
 
@@ -26,7 +26,6 @@ Stage = Literal["poll", "convert", "transform", "produce", "put"]
 Tolerance = Literal["none", "all"]
 Retries = Annotated[int, msgspec.Meta(ge=0)] | Literal["forever"]
 Tasks = Annotated[int, msgspec.Meta(ge=1, le=1024)]
-Section = TypeVar("Section", bound=msgspec.Struct)
 
 KEYS = ("name", "source", "transforms", "queue", "converter", "sink", "sinks", "errors", "tasks", "tests", "directory")
 NAME = r"[A-Za-z0-9][A-Za-z0-9_-]{0,63}"
@@ -344,7 +343,7 @@ class _Parser:
         stages = {stage: self.section(StageErrors, each, (*path, stage)) for stage, each in overrides.items()}
         return msgspec.structs.replace(self.section(Errors, given, ("errors",)), stages=stages)
 
-    def section(self, struct: type[Section], value: Any, path: Keys) -> Section:
+    def section[Section: msgspec.Struct](self, struct: type[Section], value: Any, path: Keys) -> Section:
         if value is None or value == {}:
             return struct()
         types = {field.name: field.type for field in msgspec.structs.fields(struct)}

@@ -12,7 +12,7 @@ import threading
 from collections import Counter
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import closing
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -26,7 +26,6 @@ from openmessaging.connectors.worker.adapters import Item, Sink, Source
 from openmessaging.records.record import Record
 from openmessaging.system.logs import escape_for_terminal
 
-T = TypeVar("T")
 RESTARTS = 10
 """The most offsets from which a source is resumed."""
 
@@ -227,7 +226,7 @@ def _require_same(expected: list[Record], got: list[Record], when: str, *, whole
     _require(len(got) == len(expected), f"{when}, the source yielded {len(got)} records instead of {len(expected)}")
 
 
-def _run(work: Coroutine[Any, Any, T], timeout: float, late: str) -> T:
+def _run[T](work: Coroutine[Any, Any, T], timeout: float, late: str) -> T:
     """Run a connector from its start to its stop, and check that it leaves nothing running."""
 
     async def main() -> T:

@@ -56,7 +56,8 @@ class PipelineTest:
         try:
             with patch.dict(os.environ, case.environment), Flow(self.pipeline, case.replacements()) as flow:
                 for index, given in enumerate(case.input):
-                    record = Record(**{"data": None, **copy.deepcopy(msgspec.to_builtins(given))})
+                    fields: dict[str, Any] = {"data": None, **copy.deepcopy(msgspec.to_builtins(given))}
+                    record = Record(**fields)
                     try:
                         records += flow.process(record).get(case.sink, [])
                     except ValueError as cause:

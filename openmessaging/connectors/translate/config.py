@@ -7,12 +7,11 @@ import re
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
-from typing import Any, TypeVar
+from typing import Any
 
 from openmessaging.connectors import secrets
 from openmessaging.connectors.translate.java import properties
 
-T = TypeVar("T")
 Settings = dict[str, Any]
 
 
@@ -127,7 +126,7 @@ class Config:
         """A positive number of milliseconds, in seconds."""
         return (self.positive(*names) or 0) / 1000 or None
 
-    def choice(self, name: str, choices: Mapping[str, T], default: T) -> T:
+    def choice[T](self, name: str, choices: Mapping[str, T], default: T) -> T:
         """The equivalent of a value, or of the last part of a class name. Any other is not carried over."""
         value = self.raw(name).rpartition(".")[2].lower()
         if value and value not in choices:

@@ -137,7 +137,7 @@ def _datagen(config: Config) -> Settings:
     if text := config.raw("schema.string"):
         try:
             source["schema"] = _generated(json.loads(text), config)
-        except (ValueError, LookupError, TypeError, AttributeError):
+        except ValueError, LookupError, TypeError, AttributeError:
             config.refuse("schema.string", "only records, arrays, enums, unions and primitive types are translated")
     key = config.text("schema.keyfield") if "schema" in source else ""
     transforms = [{"type": "map", "part": "key", "expression": f"data.{json.dumps(key)}"}] if key else []

@@ -12,14 +12,13 @@ from contextlib import suppress
 from contextvars import copy_context
 from queue import SimpleQueue
 from time import monotonic
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 import msgspec
 
 from openmessaging.connectors.interface import BadRecord, Checkpoint, ConnectException, Context
 from openmessaging.records.record import Record
 
-T = TypeVar("T")
 Item = Record | BadRecord | Checkpoint
 STOP_TIMEOUT = 10.0
 """Seconds that a source or sink gets to stop."""
@@ -244,7 +243,7 @@ class Sink:
             raise ConnectException("the sink is a generator, so it would write nothing. Remove its `yield`")
 
 
-async def in_thread(function: Callable[[], T]) -> T:
+async def in_thread[T](function: Callable[[], T]) -> T:
     """Call a function of a connector in a thread that a cancellation, or the end of the process, does not wait for."""
     thread = _Thread()
     try:

@@ -441,7 +441,7 @@ class Connect:
         for sink in pipeline.sinks:
             try:
                 result.lag[sink] = await queues.lag_of(self._mq, pipeline.queues, queues.group_of(pipeline, sink))
-            except (OMSSecurityException, OMSDestinationException):
+            except OMSSecurityException, OMSDestinationException:
                 result.lag[sink] = None
         return result
 
@@ -492,7 +492,7 @@ class Connect:
         for queue in await queues.expand(self._mq, pipeline.queues):
             try:
                 count += (await self._mq.resource_manager().describe_queue(queue)).partitions
-            except (OMSDestinationException, OMSUnsupportException):
+            except OMSDestinationException, OMSUnsupportException:
                 count += pipeline.tasks
         return count <= 1
 

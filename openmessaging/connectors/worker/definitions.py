@@ -86,7 +86,7 @@ async def check_sink(store: Store, pipeline: Pipeline, name: str) -> None:
     known = Definitions(store, f"{pipeline.name}/{name}").read()
     try:
         verdicts = await asyncio.to_thread(check_tables, pipeline, {name: known})
-    except (RetriableException, InvalidPipeline):
+    except RetriableException, InvalidPipeline:
         return
 
     if name in verdicts and verdicts[name].faults:

@@ -9,7 +9,6 @@ import random
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import TypeVar
 
 from openmessaging.connectors import plugins
 from openmessaging.connectors.converters import SchemaNeeded
@@ -21,7 +20,6 @@ from openmessaging.connectors.worker.status import State, TaskStatus
 from openmessaging.model.driver.settings import Backoff
 from openmessaging.model.errors import Code, OMSMessageFormatException, OMSRuntimeException
 
-T = TypeVar("T")
 logger = logging.getLogger("openmessaging.connect")
 _MAX_TEXT = 2_000
 _DISK_FAULTS = (errno.ENOSPC, errno.EROFS, errno.EACCES, errno.EIO, errno.EMFILE)
@@ -86,7 +84,7 @@ class ErrorHandler:
             self._waits = 0
             self.status.state, self.status.error = State.RUNNING, None
 
-    async def persist(self, call: Callable[[], Awaitable[T]]) -> T:
+    async def persist[T](self, call: Callable[[], Awaitable[T]]) -> T:
         """Repeat a call for as long as its system is down."""
         while True:
             try:
@@ -99,7 +97,7 @@ class ErrorHandler:
                 self.recovered()
                 return result
 
-    async def retry(self, stage: Stage, failure: Exception, call: Callable[[], T]) -> T:
+    async def retry[T](self, stage: Stage, failure: Exception, call: Callable[[], T]) -> T:
         """Repeat a call that has failed for one record. Raises RecordError, or the connector's ConnectException."""
         retried = 0
         while True:

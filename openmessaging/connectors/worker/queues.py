@@ -115,7 +115,7 @@ async def describe_group(mq: AccessPoint, queue: str, group: str) -> GroupInfo |
     """The state of a group; None if it is missing or the system does not tell."""
     try:
         return await mq.resource_manager().describe_group(queue, group)
-    except (OMSDestinationException, OMSUnsupportException):
+    except OMSDestinationException, OMSUnsupportException:
         return None
 
 

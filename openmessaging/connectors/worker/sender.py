@@ -74,7 +74,7 @@ class Sender:
         if queue not in self._partitions:
             try:
                 self._partitions[queue] = (await self._mq.resource_manager().describe_queue(queue)).partitions
-            except (OMSDestinationException, OMSUnsupportException):
+            except OMSDestinationException, OMSUnsupportException:
                 self._partitions[queue] = 1
         return self._partitions[queue]
 

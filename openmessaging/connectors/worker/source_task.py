@@ -334,7 +334,7 @@ class SourceTask(Task):
             truncate = replace(truncate, schema=None)  # only a row can show the columns
         try:
             return Chain(steps, copy_of(self.pipeline))(truncate)
-        except (TransformError, ConnectException):
+        except TransformError, ConnectException:
             return []
 
     async def _as_compacted(self, queue: str, record: Record) -> compacted.CompactedQueue | None:

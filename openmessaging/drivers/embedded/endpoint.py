@@ -93,7 +93,7 @@ def read_endpoint(directory: str) -> Address | None:
     try:
         with open(os.path.join(directory, ADDRESS_FILE), "rb") as file:
             return msgspec.json.decode(file.read(), type=Address)
-    except (OSError, msgspec.DecodeError):
+    except OSError, msgspec.DecodeError:
         return None
 
 

@@ -16,7 +16,7 @@ import threading
 from collections.abc import Callable
 from concurrent.futures import Future
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
@@ -49,7 +49,6 @@ _OWNER_MODULES = (
     "resource",
 )
 """Modules that are imported only when processes share a store."""
-T = TypeVar("T")
 
 
 class SharedStore:
@@ -313,7 +312,7 @@ def _forked(directory: str) -> OMSRuntimeException:
     return closed_error(f"{directory} was opened by the parent of this process, before the fork", next_step=step)
 
 
-async def _in_thread(work: Callable[[], T], undo: Callable[[T], object] = lambda _: None) -> T:
+async def _in_thread[T](work: Callable[[], T], undo: Callable[[T], object] = lambda _: None) -> T:
     """Run `work` in a new thread, since the loop's pool may be busy. On cancellation, `undo` gets the result."""
     result: Future[T] = Future()
 

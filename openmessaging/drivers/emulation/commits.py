@@ -14,7 +14,6 @@ import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TypeVar
 
 import msgspec
 
@@ -25,8 +24,6 @@ from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, err
 from openmessaging.model.spi import Capability, Driver, Durability, OutgoingBatch, Placement
 from openmessaging.system.attempts import Attempts
 from openmessaging.system.supervisor import detach, supervise
-
-T = TypeVar("T")
 
 CLAIM_MS = 10_000
 """The duration of a client's claim on a pending commit, after which another client may take it over."""
@@ -121,7 +118,7 @@ class Commits:
         if commit_id and view.get(self._key(commit_id)) is not None:
             raise _BusyError(commit_id)
 
-    async def update(self, decide: Callable[[View], T]) -> T:
+    async def update[T](self, decide: Callable[[View], T]) -> T:
         """As `SharedState.update`, for a decision that calls `require_sent`."""
         self.watch()
         while True:

@@ -18,7 +18,7 @@ import logging
 import secrets
 from collections.abc import Callable, Iterator, Sequence
 from itertools import count
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from openmessaging.drivers.checking import TIME_LIMIT
 from openmessaging.drivers.emulation.layer import outline
@@ -34,7 +34,6 @@ from openmessaging.system.attempts import Attempts
 from openmessaging.system.clock import SystemClock
 from openmessaging.system.supervisor import supervise
 
-T = TypeVar("T")
 logger = logging.getLogger("openmessaging.emulation")
 
 STATE_QUEUE = "oms-state"
@@ -167,7 +166,7 @@ class SharedState:
             await self.update(lambda _: None)
         return View(self._replica or replica or Replica(), self.now_ms())
 
-    async def update(self, decide: Callable[[View], T]) -> T:
+    async def update[T](self, decide: Callable[[View], T]) -> T:
         """Run `decide`, apply its writes atomically, and return its result. It is retried if what it read has changed.
 
         If it raises OMSRuntimeException, nothing is written, and the error is raised once its reads are confirmed.
@@ -227,7 +226,7 @@ class SharedState:
 
         try:
             info = await asyncio.wait_for(outline(self._logs, self.queue), TIME_LIMIT)
-        except (OMSRuntimeException, TimeoutError):  # It is missing, or the check says what else is wrong.
+        except OMSRuntimeException, TimeoutError:  # It is missing, or the check says what else is wrong.
             return await driver.check_uses([Use(self.queue, sends=True, settings=self._settings())])
 
         found = await driver.check_uses([Use(self.queue, sends=True)])  # Its settings are never changed.

@@ -11,11 +11,9 @@ from __future__ import annotations
 from bisect import bisect_left, insort
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
-from typing import Generic, TypeVar
 
 import msgspec
 
-M = TypeVar("M")
 Place = tuple[int, int]
 """A partition and an offset."""
 MAX_SHARED = 2_000
@@ -120,7 +118,7 @@ class _Partition:
         return PartitionProgress(end, unsettled[:MAX_SHARED], dict(sorted(self.deliveries.items())[:MAX_SHARED]))
 
 
-class Turns(Generic[M]):
+class Turns[M]:
     """The messages that one consumer holds, each either blocked behind its key or delivered to the application."""
 
     def __init__(self) -> None:

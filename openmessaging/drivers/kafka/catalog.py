@@ -7,7 +7,7 @@ import logging
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -24,7 +24,6 @@ logger = logging.getLogger("openmessaging.driver.kafka")
 SAY_IT = 'Name its partitioner: KAFKA_SETTINGS={"partitioner": "murmur2"} as Java has it, or "crc32c"'
 _PRIORITY = ".oms-priority-"
 """What follows a queue's name in the names of the side queues of its priorities."""
-T = TypeVar("T")
 
 
 class Catalog:
@@ -174,7 +173,7 @@ def unreadable(topic: Topic) -> str:
     return f"keys of {topic.native} are placed by CRC-32C, as in releases up to 0.2, because {cause}"
 
 
-def _shared(tasks: dict[str, asyncio.Task[T]], name: str, work: Callable[[], Awaitable[T]]) -> asyncio.Task[T]:
+def _shared[T](tasks: dict[str, asyncio.Task[T]], name: str, work: Callable[[], Awaitable[T]]) -> asyncio.Task[T]:
     def ended(task: asyncio.Task[T]) -> None:
         del tasks[name]
         task.cancelled() or task.exception()  # its callers may be gone

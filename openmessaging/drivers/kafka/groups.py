@@ -6,7 +6,7 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from confluent_kafka import KafkaError, KafkaException, TopicPartition
 from confluent_kafka.admin import OffsetSpec
@@ -33,7 +33,6 @@ from openmessaging.model.spi import GroupConfig, GroupInfo
 from openmessaging.system.attempts import Attempts
 from openmessaging.system.threads import in_thread
 
-T = TypeVar("T")
 GROUP_NAMING = Naming(".", forbidden=r"\x00")
 """Kafka allows any group id, but librdkafka truncates it at a NUL."""
 BROADCAST = "oms-broadcast-"
@@ -77,7 +76,7 @@ class Groups:
         self._outdated: set[str] = set()
         """The groups whose offsets this driver has set since `_queues` was last refreshed."""
 
-    async def _ask(
+    async def _ask[T](
         self, group: str, work: Callable[[Consumer], T], patience: float | None = None, *, stable: bool = False
     ) -> T:
         """Run `work` with a client for a group id, retrying while the coordinator is not ready."""

@@ -16,7 +16,7 @@ import zlib
 from collections.abc import Awaitable, Callable, Collection, Coroutine
 from concurrent.futures import CancelledError
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from confluent_kafka import KafkaError, KafkaException
 from msgspec.structs import replace
@@ -55,7 +55,6 @@ _EARLIER_MEMBERS = (
 )
 
 Send = Callable[[Topic, OutgoingBatch], Awaitable[Placement]]
-T = TypeVar("T")
 
 
 class Snapshots:
@@ -220,7 +219,7 @@ class Overflow:
     def _store_progress(self, partition: int, progress: Progress) -> Pointer:
         return self._wait_for(self._snapshots.store(self._queue, partition, encode_snapshot(progress)))
 
-    def _wait_for(self, work: Coroutine[Any, Any, T]) -> T:
+    def _wait_for[T](self, work: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine in the event loop, and return its result."""
         unanswered = KafkaError(KafkaError._TIMED_OUT, f"{self._queue} did not answer")
         if self._loop.is_closed():

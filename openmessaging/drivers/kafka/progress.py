@@ -120,7 +120,7 @@ def decode_metadata(offset: int, text: str | None) -> Progress:
         for entry in filter(None, made[1:].split(",")):
             at, number = entry.split(":")
             numbers.setdefault(int(at), []).append(int(number))
-    except (ValueError, zlib.error):
+    except ValueError, zlib.error:
         return Progress(offset)
 
     if pointer := numbers.pop(_POINTER, None):

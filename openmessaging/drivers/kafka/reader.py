@@ -6,7 +6,7 @@ import asyncio
 import time
 from collections.abc import Callable, Container, Sequence
 from threading import Event
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from confluent_kafka import KafkaError, KafkaException, TopicPartition
 
@@ -38,7 +38,6 @@ _STEPS_BACK = (1, 16, 256, 4096, 65_536, 1 << 62)
 """How far `read_before` looks back: offsets may be missing, after compaction and behind transactions."""
 _SAMPLE, _SAMPLE_EACH = 2_000, (10, 200)
 """The number of newest records sampled to detect a topic's partitioner: in total, and the range per partition."""
-T = TypeVar("T")
 Position = tuple[str, int, int]
 """Topic, partition and offset."""
 
@@ -225,14 +224,14 @@ class Reader:
             raise KafkaException(KafkaError(KafkaError._TIMED_OUT_QUEUE, "its newest records cannot be read"))
         return found
 
-    async def _run(self, work: Callable[[Client], T], position: Position | None = None) -> T:
+    async def _run[T](self, work: Callable[[Client], T], position: Position | None = None) -> T:
         try:
             async with self._room:
                 return await in_thread(self._work, work, position)
         except KafkaException as failure:
             raise blame_login(translate_error(failure), self._settings) from failure
 
-    def _work(self, work: Callable[[Client], T], position: Position | None) -> T:
+    def _work[T](self, work: Callable[[Client], T], position: Position | None) -> T:
         """Run `work` with a client that is already at the position, or else an idle or new one. Called in a thread."""
         idle = self._idle
         client = next((each for each in idle[:] if position is not None and each.position == position), None)
@@ -241,7 +240,7 @@ class Reader:
                 idle.remove(client)
             else:
                 client = idle.pop()
-        except (ValueError, IndexError):  # none, or another thread was quicker
+        except ValueError, IndexError:  # none, or another thread was quicker
             return self._work_with(Client(self._settings), work)
 
         try:
@@ -251,7 +250,7 @@ class Reader:
                 raise
         return self._work_with(Client(self._settings), work)
 
-    def _work_with(self, client: Client, work: Callable[[Client], T]) -> T:
+    def _work_with[T](self, client: Client, work: Callable[[Client], T]) -> T:
         """Run `work`, and then keep the client for later or close it."""
         idle = self._idle
         has_failed = True  # then it may have lost its cluster; see `contact.py`

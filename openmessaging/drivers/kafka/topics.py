@@ -9,7 +9,7 @@ import re
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from concurrent.futures import Future
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from confluent_kafka import OFFSET_INVALID, KafkaException, TopicCollection, TopicPartition
@@ -56,7 +56,6 @@ _REQUEST_TIMEOUT = 3.0
 """The timeout of one admin request before it is retried, in seconds."""
 _GLANCE = 1.0
 """The timeout of a request whose answer can be done without, in seconds."""
-T = TypeVar("T")
 
 
 class Topic(msgspec.Struct, frozen=True):
@@ -173,7 +172,8 @@ class Topics:
     async def _described(self, native: str) -> TopicDescription:
         async def ask(seconds: float) -> TopicDescription:
             options = {"request_timeout": seconds, "include_authorized_operations": True}
-            return await self.awaited(self.admin.describe_topics(TopicCollection([native]), **options)[native], native)
+            asked: Future[TopicDescription] = self.admin.describe_topics(TopicCollection([native]), **options)[native]
+            return await self.awaited(asked, native)
 
         return await self._retry(ask)
 
@@ -192,7 +192,7 @@ class Topics:
                 found.append(failure)
         return found
 
-    async def _retry(self, ask: Callable[[float], Awaitable[T]]) -> T:
+    async def _retry[T](self, ask: Callable[[float], Awaitable[T]]) -> T:
         """Run a read-only request, retrying while a topic is new or a broker has just started.
 
         Each retry refreshes the metadata, or the client would use stale partition leaders for 90 seconds.
@@ -208,7 +208,7 @@ class Topics:
                 await asyncio.wait([self._refresh()], timeout=left)
                 await attempts.pause()
 
-    async def awaited(self, future: Future[T], what: str, right: str = "") -> T:
+    async def awaited[T](self, future: Future[T], what: str, right: str = "") -> T:
         """Await a future of the admin client. Raises OMSRuntimeException; see `translate_error`."""
         try:
             return await asyncio.wrap_future(future)
@@ -250,9 +250,9 @@ class Topics:
         resource = ConfigResource(ResourceType.TOPIC, native)
 
         async def ask(seconds: float) -> dict[str, ConfigEntry]:
-            return await self.awaited(
-                self.admin.describe_configs([resource], request_timeout=seconds)[resource], native
-            )
+            futures = self.admin.describe_configs([resource], request_timeout=seconds)
+            asked: Future[dict[str, ConfigEntry]] = futures[resource]
+            return await self.awaited(asked, native)
 
         attempts = Attempts(_REQUEST_TIMEOUT, first=0.02, longest=0.05)
         while True:

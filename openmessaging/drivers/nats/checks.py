@@ -51,7 +51,7 @@ class Checks:
             answer = await self._connection.ask(_USER_INFO, timeout=READ_TIMEOUT)
             permissions = (parse_response(answer.data).get("data") or {}).get("permissions") or {}
             self._rights = permissions.get("publish") or {}
-        except (OMSSecurityException, ApiError, NoResponders):
+        except OMSSecurityException, ApiError, NoResponders:
             step = f"Allow {_USER_INFO}, which needs NATS 2.10"
             yield NotChecked.of("the user's permissions (the server does not show them)", step)
         finally:

@@ -11,7 +11,7 @@ import contextlib
 import math
 import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
@@ -52,7 +52,6 @@ _WRITE_BYTES = 128 << 10
 _RESPONSE = msgspec.json.Decoder(dict)
 FORBIDDEN = Incoming("", "", b"", None)
 """Takes the place of the reply to a message that the user may not publish."""
-T = TypeVar("T")
 
 
 class _Request(msgspec.Struct, eq=False):
@@ -283,7 +282,7 @@ class Connection:
             if not page.get(field) or len(found) >= page.get("total", 0):
                 return found
 
-    async def retry(self, about: str, act: Callable[[], Awaitable[T]]) -> T:
+    async def retry[T](self, about: str, act: Callable[[], Awaitable[T]]) -> T:
         """Retry an idempotent request until it gets a reply.
 
         Raises OMSRuntimeException, `Code.SERVICE_NOT_AVAILABLE` on a timeout.
@@ -320,7 +319,7 @@ class Connection:
         await self.on_disconnect()
 
 
-async def once_known(find: Callable[[], Awaitable[T]]) -> T:
+async def once_known[T](find: Callable[[], Awaitable[T]]) -> T:
     """Retry a lookup until a concurrently created stream or consumer is visible. A cluster reports "already exists"
     before a lookup finds it."""
     attempts = Attempts(REPLY_TIMEOUT, longest=PAUSE)

@@ -247,7 +247,7 @@ class Puller:
             return int((await self._connection.api(self._info, timeout=_MISSING_FOR))["delivered"]["stream_seq"])
         except ApiError as refusal:
             return GONE if refusal.code in (NO_STREAM, NO_CONSUMER) else None
-        except (ConnectionLost, NoResponders, OMSRuntimeException):
+        except ConnectionLost, NoResponders, OMSRuntimeException:
             return None
 
     async def _wait(self, until: float) -> None:

@@ -100,7 +100,7 @@ class Tails:
         except OMSRuntimeException:
             self._polled.add(stream.native)
             return None
-        except (ApiError, ConnectionLost, NoResponders):
+        except ApiError, ConnectionLost, NoResponders:
             return None
         puller = Puller(self._connection, stream.native, name, f"a reader of {stream.queue}")
         await puller.open()

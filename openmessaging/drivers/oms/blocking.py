@@ -122,7 +122,7 @@ class BlockingConnection:
             with suppress(BlockingIOError, ssl.SSLWantReadError):
                 while True:
                     self._read(self.sock)
-        except (OSError, ProtocolError):
+        except OSError, ProtocolError:
             self.close()
 
     def interrupt(self) -> None:

@@ -9,7 +9,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from time import monotonic
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -25,8 +25,6 @@ from openmessaging.system.threads import in_thread
 from openmessaging.wire import Kind, ProtocolError
 from openmessaging.wire.bodies import decode_body, send_pieces
 from openmessaging.wire.operations import operation
-
-T = TypeVar("T")
 
 RESERVED_FOR_SENDS = POOL_SIZE // 2
 """The connections of a pool that calls leave free, since a call may wait for a minute."""
@@ -106,7 +104,7 @@ class DirectSession:
             raise answer.error()
         return answer
 
-    def _run_in_loop(self, work: Coroutine[Any, Any, T]) -> T:
+    def _run_in_loop[T](self, work: Coroutine[Any, Any, T]) -> T:
         try:
             future = asyncio.run_coroutine_threadsafe(work, self.loop)
         except RuntimeError:
@@ -143,7 +141,7 @@ class DirectSession:
             assert link.pool is not None  # All connections of a channel are of one kind.
             try:
                 await in_thread(link.pool.fence, channel_id, self.deadline)
-            except (OSError, ProtocolError):
+            except OSError, ProtocolError:
                 await attempts.pause()
             else:
                 return

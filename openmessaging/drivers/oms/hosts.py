@@ -105,7 +105,7 @@ class Hosts:
         try:
             async with asyncio.timeout(self.timeout / len(self.listed)):
                 link = await self._dial(make, replace(self._first, admin=admin), *address)
-        except (OSError, OMSRuntimeException):
+        except OSError, OMSRuntimeException:
             self.binding.silent(address)
             raise
         self.binding.hear(address, link.welcome.cluster)

@@ -6,12 +6,11 @@ A SQL coroutine is a generator. It yields requests, and is sent each one's answe
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Generator
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from openmessaging.model.errors import OMSRuntimeException, bad_argument
 
-T = TypeVar("T")
-SqlCoroutine = Generator[Any, Any, T]
+type SqlCoroutine[T] = Generator[Any, Any, T]
 
 
 class Address(NamedTuple):

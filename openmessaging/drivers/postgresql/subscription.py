@@ -31,7 +31,7 @@ class PostgresSubscription(ForeignSubscription):
         self._sender = sender
 
     async def _write_dead_letters(self, messages: Sequence[Received], records: list[Record]) -> None:
-        await asyncio.gather(*map(self._move_to_dead_letters, messages, records))
+        await asyncio.gather(*map(self._move_to_dead_letters, messages, records, strict=False))
 
     async def _acknowledge_dead_letters(self, messages: Sequence[Received]) -> None:
         """Do nothing: the transaction that stored each dead letter has acknowledged its message."""

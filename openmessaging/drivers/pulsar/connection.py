@@ -11,7 +11,7 @@ import ssl
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import urlsplit
 
 import msgspec
@@ -38,7 +38,6 @@ _MAX_CONCURRENT = 8
 """The limit of concurrent blocking calls of each kind."""
 _LONGEST_CALL = CONNECT_TIMEOUT + REPLY_TIMEOUT
 """Seconds to wait for running client calls at shutdown or exit. They cannot be cancelled."""
-T = TypeVar("T")
 
 
 class Address(msgspec.Struct, frozen=True):
@@ -115,7 +114,7 @@ class Connection:
         except (TypeError, ValueError) as failure:
             raise bad_argument(f"pulsar-client: {failure}", next_step=CHECK_SETTINGS) from failure
 
-    async def call(self, function: Callable[..., T], *arguments: Any, **options: Any) -> T:
+    async def call[T](self, function: Callable[..., T], *arguments: Any, **options: Any) -> T:
         """Run an idempotent client call in a thread. It is repeated while its topic has no owner, and after a seek,
         when the broker does not know the consumer until it reconnects. Raises OMSRuntimeException."""
         outage = self._begin_retries()
@@ -223,7 +222,7 @@ class Connection:
         _wait_while(lambda: self in _running)  # a call that the shutdown overtakes never returns
         self.client.shutdown()
 
-    def _counted(self, call: Callable[[], T]) -> T:
+    def _counted[T](self, call: Callable[[], T]) -> T:
         _running.append(self)
         try:
             if self._closed:

@@ -300,7 +300,7 @@ async def _configuration(connection: Connection) -> dict[str, str]:
     """The brokers' settings; none if the account may not read them."""
     try:
         return dict(await connection.admin("GET", "brokers/configuration/runtime"))
-    except (OMSRuntimeException, TypeError, ValueError):
+    except OMSRuntimeException, TypeError, ValueError:
         return {}
 
 

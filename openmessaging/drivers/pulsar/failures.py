@@ -71,7 +71,7 @@ def refused(status: int, text: str) -> OMSRuntimeException:
     try:
         # An unexpected error comes with a banner and a Java stack trace for each broker that it passed.
         reason = str(json.loads(text)["reason"]).partition("\nStacktrace:")[0].rpartition("\nMessage: ")[2].strip()
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         reason = text[:200] if text and not text.startswith("<") else f"status {status}"
     codes = {
         400: Code.BAD_PARAMETER,

@@ -71,7 +71,7 @@ def checked(config: Mapping[str, Any]) -> dict[str, Any]:
 def _decoded(name: str, value: Any) -> Any:
     try:
         return json.loads(value if isinstance(value, str) else json.dumps(value))
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         if isinstance(value, str):
             return value
         raise bad_argument(f"pulsar: {name} is not JSON", next_step="Give plain values", field="pulsar") from None

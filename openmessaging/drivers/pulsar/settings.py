@@ -166,7 +166,7 @@ def _converted(name: str, value: Any, default: Any) -> Any:
             return choices[str(value).lower()]
         if kind is int:
             return int(value)
-    except (KeyError, TypeError, ValueError):
+    except KeyError, TypeError, ValueError:
         step = f"Give one of {', '.join(members)}" if choices else "Give a whole number"
         raise bad_argument(f"{name}: {value!r}", next_step=step, field=name.partition(".")[0]) from None
     return str(value) if name.endswith("_name") and value is not None else value

@@ -182,7 +182,7 @@ class Topics:
             try:
                 async with asyncio.timeout(REPLY_TIMEOUT):
                     found = await self._connection.admin("GET", f"{topic.admin()}/messageTTL?applied=true")
-            except (OMSRuntimeException, TimeoutError):
+            except OMSRuntimeException, TimeoutError:
                 found = policies.recorded(topic.properties).get("pulsar", {}).get("messageTTL", topic.ttl)
             topic.ttl, topic.ttl_seen_at = found if isinstance(found, int) else 0, self._loop.time()
         return topic.ttl

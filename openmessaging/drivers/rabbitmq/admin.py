@@ -208,7 +208,7 @@ class RabbitmqAdmin(PartialDriver):
         if name in self._outlines:
             try:
                 return await self._outlines[name].submit(name, 0)
-            except (OMSDestinationException, OMSUnsupportException):  # It was deleted, and perhaps made anew.
+            except OMSDestinationException, OMSUnsupportException:  # It was deleted, and perhaps made anew.
                 self._outlines.pop(name, None)
 
         info = await self.describe_queue(name)

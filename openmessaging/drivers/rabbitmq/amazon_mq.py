@@ -43,5 +43,5 @@ async def is_amazon_mq(servers: Servers, management: Management) -> bool:
     try:
         async with asyncio.timeout(POLICY_WAIT):
             return await management.get("operator-policies", _OPERATOR_POLICY) is not None
-    except (OMSRuntimeException, TimeoutError):
+    except OMSRuntimeException, TimeoutError:
         return False

@@ -100,7 +100,7 @@ def to_native(record: Record, now_ms: int, user: str = "", priorities: bool = Fa
 def _is_json(body: bytes) -> bool:
     try:
         _ANY_JSON.decode(body)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return False
     return True
 

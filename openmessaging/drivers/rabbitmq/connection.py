@@ -7,7 +7,7 @@ import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import asynccontextmanager, suppress
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from yarl import URL
 
@@ -22,7 +22,6 @@ from openmessaging.system.supervisor import detach
 CONNECT_TIMEOUT = 5.0
 """The connect timeout per host, in seconds."""
 _HEARTBEAT = 10
-T = TypeVar("T")
 _CLOSE_GRACE = 1.0
 """How long a call may take to raise its own error after its channel closed, in seconds."""
 _STREAMS_SINCE = (3, 9)
@@ -199,7 +198,7 @@ class Link:
 
         return detach("rabbitmq-channel-close", close())
 
-    async def call(
+    async def call[T](
         self, what: str, act: Callable[[Channel], Coroutine[Any, Any, T]], *, reads_streams: bool = False
     ) -> T:
         """Run `act` on a temporary channel, because a failed declaration closes its channel. Retries if the connection
@@ -229,7 +228,7 @@ class Link:
                     await connection.close()
 
 
-async def while_open(owner: Any, work: Awaitable[T]) -> T:
+async def while_open[T](owner: Any, work: Awaitable[T]) -> T:
     """Await an operation of a connection or channel (`owner`).
 
     Raises ConnectionError if `owner` closes meanwhile. aiormq would raise a bare Exception, or cancel the caller.

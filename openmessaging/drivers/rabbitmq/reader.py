@@ -12,7 +12,7 @@ from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from openmessaging.drivers.mapping import consecutive, packed
 from openmessaging.drivers.partial import check_partition
@@ -32,7 +32,6 @@ _MAX_PREFETCH = 1_000
 _MAX_LATENCY_MS = 500
 """The assumed maximum latency from producer to server, and from the exchange into the stream, in ms."""
 Start = int | str | datetime
-T = TypeVar("T")
 
 
 class Reader:
@@ -139,7 +138,9 @@ class Reader:
     ) -> Sequence[Message]:
         return await self._call(layout, partition, partial(_read_on, start=start, maximum=maximum, wait=wait))
 
-    async def _call(self, layout: Layout, partition: int, act: Callable[[Channel, str], Coroutine[Any, Any, T]]) -> T:
+    async def _call[T](
+        self, layout: Layout, partition: int, act: Callable[[Channel, str], Coroutine[Any, Any, T]]
+    ) -> T:
         """Call `act` with an open channel and the name of the stream that stores a partition."""
         check_partition(layout.name, partition, layout.partitions)
         if not layout.queues:

@@ -42,7 +42,7 @@ class BlockingNode:
                 self._connect(address)
             self.has_sent = True
             reply = self._exchange(command)
-        except (OSError, HiredisError, OMSRuntimeException):  # The last is of the account's key.
+        except OSError, HiredisError, OMSRuntimeException:  # The last is of the account's key.
             return None
         finally:
             if reply is None:  # also after Ctrl-C, which leaves a reply unread
@@ -55,7 +55,7 @@ class BlockingNode:
         self._socket.setblocking(False)
         try:
             self._socket.recv(1)
-        except (BlockingIOError, ssl.SSLWantReadError):
+        except BlockingIOError, ssl.SSLWantReadError:
             return False
         except OSError:
             return True

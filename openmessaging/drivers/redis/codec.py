@@ -62,7 +62,7 @@ def to_field_map(record: Record) -> list[Argument]:
     try:
         members = {name: bytes(raw) for name, raw in _read_object(record.data).items() if bytes(raw) != b"null"}
         values = {name: msgspec.json.decode(raw) if raw[:1] == b'"' else raw for name, raw in members.items()}
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         values = {}
     if not values or any(name.startswith(PREFIX) for name in values):
         raise _not_a_field_map()

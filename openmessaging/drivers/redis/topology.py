@@ -6,7 +6,7 @@ import asyncio
 import math
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import msgspec
 from redis.exceptions import NoPermissionError, ResponseError
@@ -28,7 +28,6 @@ _FRESH = 0.25
 """Seconds for which the result of a master lookup is reused for new connections."""
 _ASKED_AT_ONCE = 3
 """The number of a cluster's nodes that are asked for its slots."""
-T = TypeVar("T")
 _REPEAT_WITHIN = 300.0
 """Seconds for which a command without an answer is repeated. The scripts recognise a repetition for ten minutes."""
 
@@ -291,7 +290,7 @@ def announced(host: str, port: int, asked: Address) -> Address:
     return asked[0] if host in ("", "?") else host, port
 
 
-async def ask_all(
+async def ask_all[T](
     dialer: Dialer,
     addresses: Sequence[Address],
     question: Callable[[Node], Awaitable[T]],
@@ -335,7 +334,7 @@ async def ask_all(
     return answers
 
 
-async def _wait_for_the_rest(dialer: Dialer, tasks: Mapping[Address, asyncio.Future[T]], grace: float) -> None:
+async def _wait_for_the_rest[T](dialer: Dialer, tasks: Mapping[Address, asyncio.Future[T]], grace: float) -> None:
     if not grace:
         return
     await asyncio.wait(tasks.values(), timeout=_SILENT_GRACE)

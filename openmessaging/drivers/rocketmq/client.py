@@ -89,7 +89,7 @@ class Client:
             while (command := await telemetry.read()) is not grpc.aio.EOF:
                 if self._on_command is not None:
                     self._on_command(command)
-        except (grpc.RpcError, asyncio.InvalidStateError):
+        except grpc.RpcError, asyncio.InvalidStateError:
             pass  # the next use registers again
         finally:
             beating.cancel()

@@ -7,7 +7,7 @@ import secrets
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from openmessaging.drivers.retries import Retries
 from openmessaging.drivers.rocketmq.accounts import Account
@@ -22,7 +22,6 @@ _SERVER_ERROR_TIMEOUT = 8.0
 """Seconds for which server errors are retried. They seldom pass, unlike an outage."""
 _NOT_CONNECTED = "failed to connect to all addresses"
 """The words in which gRPC reports a call that it has not sent."""
-T = TypeVar("T")
 
 
 class Proxy:
@@ -125,7 +124,7 @@ class Proxy:
         reason = details or str(failure) or "no answer"
         return ConnectionLost(f"the proxy: {reason}", sent=_NOT_CONNECTED not in reason)
 
-    async def retry(self, about: str, act: Callable[[], Awaitable[T]], *, stores: bool = False) -> T:
+    async def retry[T](self, about: str, act: Callable[[], Awaitable[T]], *, stores: bool = False) -> T:
         """Retry a call until it gets a response. `stores`: whether it sends messages.
 
         Raises OMSRuntimeException. When the time is over, that is `Code.SERVICE_NOT_AVAILABLE`, or

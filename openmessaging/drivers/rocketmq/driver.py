@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -45,7 +45,6 @@ from openmessaging.model.spi import (
 _ROOM = 192 << 10
 """The bytes of a message reserved for its fields."""
 _MOST_PARTITIONS = 128
-T = TypeVar("T")
 BY_BROKERS = frozenset((Capability.ADMIN, Capability.BROWSE, Capability.SEEK, Capability.BROADCAST))
 """The capabilities that need a name server."""
 ALWAYS = frozenset(
@@ -311,7 +310,7 @@ class RocketmqDriver(PartialDriver):
             await self._proxy.close()
 
 
-def _needed(part: T | None) -> T:
+def _needed[T](part: T | None) -> T:
     if part is None:
         step = "Give the attribute name_server; to recall delayed messages, set the brokers' recallMessageEnable=true"
         raise unsupported("this call", next_step=step)

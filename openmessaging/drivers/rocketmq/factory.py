@@ -178,7 +178,7 @@ async def brokers_beside(proxy: Proxy, host: str, port: int) -> Brokers | None:
             await brokers.ask_all(_SETTINGS, {})
             # Each broker has a topic of its own name.
             await proxy.call("QueryRoute", "routes", proxy.route_request(next(iter(masters))))
-    except (TimeoutError, OMSRuntimeException, ProxyError, ConnectionLost):
+    except TimeoutError, OMSRuntimeException, ProxyError, ConnectionLost:
         brokers.close()
         return None
     return brokers

@@ -172,7 +172,7 @@ class Prepared:
         if self._senders:
             try:
                 await self._client.ensure_registered()
-            except (ConnectionLost, ProxyError):
+            except ConnectionLost, ProxyError:
                 return []
         doubts = self._doubts.get(producer, {})
         for_asker = [each for each in doubts if self._holders.get(each, asker) == asker]

@@ -13,7 +13,7 @@ import time
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from functools import partial
 from itertools import count
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -29,7 +29,6 @@ _TIMEOUT = 10.0
 _MASTERS_AGE = 5.0
 _NUMERIC_KEY = re.compile(rb"(?<=[{,])(-?\d+):")
 """Name servers answer with invalid JSON: its numeric keys are unquoted."""
-T = TypeVar("T")
 
 
 class Answer(msgspec.Struct):
@@ -186,7 +185,7 @@ class Brokers:
         """Send a request to an address."""
         return _checked(await self._patiently(lambda: self._exchange(address, code, fields, body)), ())
 
-    async def _patiently(self, ask: Callable[[], Awaitable[T]]) -> T:
+    async def _patiently[T](self, ask: Callable[[], Awaitable[T]]) -> T:
         outage = None if self.retries is None else self.retries.begin()
         while True:
             try:
@@ -278,7 +277,7 @@ class _Connection:
                     waiting.set_result(Answer(header["code"], remark, header.get("extFields") or {}, frame[end:]))
         except OSError as cause:
             self.drop(cause)
-        except (asyncio.IncompleteReadError, msgspec.MsgspecError):
+        except asyncio.IncompleteReadError, msgspec.MsgspecError:
             self.drop(ConnectionResetError("the connection was closed"))
 
     def _on_failure(self, failure: BaseException) -> None:
@@ -298,7 +297,7 @@ class _Connection:
             self._reader.cancel()
 
 
-async def together(work: Iterable[Awaitable[T]]) -> list[T]:
+async def together[T](work: Iterable[Awaitable[T]]) -> list[T]:
     """Run requests concurrently. If one fails, cancel the others."""
     tasks = [asyncio.ensure_future(each) for each in work]
     try:

@@ -90,7 +90,7 @@ class Topics:
         """A topic with its current route, or as it was if the proxy does not tell. None if the route is gone."""
         try:
             queues = await self._route(before.native)
-        except (ConnectionLost, ProxyError):
+        except ConnectionLost, ProxyError:
             return before
         if not queues:  # deleted, or its brokers are down
             if self._admin is None:

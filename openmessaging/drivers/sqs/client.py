@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from functools import cache
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from openmessaging.drivers.retries import Outage, Retries
 from openmessaging.drivers.sqs import limits
@@ -19,7 +19,6 @@ from openmessaging.drivers.sqs.url import is_aws
 from openmessaging.model.errors import Code, OMSRuntimeException, error, unless_missing
 from openmessaging.system.supervisor import detach_thread
 
-T = TypeVar("T")
 Entry = dict[str, Any]
 """An entry of a batch request, without its id."""
 Failures = list[OMSRuntimeException | None]
@@ -28,7 +27,7 @@ Failures = list[OMSRuntimeException | None]
 _LONGEST_PAUSE = 2.0
 
 
-def start_thread(work: Callable[..., T], *arguments: Any) -> Future[T]:
+def start_thread[T](work: Callable[..., T], *arguments: Any) -> Future[T]:
     """Call a function in a daemon thread of its own.
 
     A pool would let long polls starve other requests, and Python would wait for them before it exits.
@@ -47,12 +46,12 @@ def start_thread(work: Callable[..., T], *arguments: Any) -> Future[T]:
 
     try:
         detach_thread("sqs-request", run)
-    except RuntimeError:  # Python 3.12 starts no thread while it exits, when the last messages are flushed.
+    except RuntimeError:  # Python starts no thread while it exits, when the last messages are flushed.
         run()
     return future
 
 
-async def in_thread(work: Callable[..., T], *arguments: Any) -> T:
+async def in_thread[T](work: Callable[..., T], *arguments: Any) -> T:
     """Await a blocking function. If this is cancelled, the function still runs to its end."""
     return await asyncio.wrap_future(start_thread(work, *arguments))
 

@@ -8,7 +8,7 @@ import re
 import secrets
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from typing import Annotated, Any, Literal, TypeVar
+from typing import Annotated, Any, Literal
 
 import msgspec
 
@@ -19,7 +19,6 @@ from openmessaging.drivers.sqs.names import digest
 from openmessaging.model.batch import make_id
 from openmessaging.model.message import Record
 
-T = TypeVar("T")
 Attributes = dict[str, str | bytes]
 
 DEDUPLICATION_ID = "MessageDeduplicationId"
@@ -211,10 +210,10 @@ def _json_attribute(value: msgspec.Struct) -> dict[str, str]:
     return {"DataType": "String", "StringValue": text}
 
 
-def _pop_json(attributes: Attributes, name: str, kind: type[T]) -> T | None:
+def _pop_json[T](attributes: Attributes, name: str, kind: type[T]) -> T | None:
     try:
         value = msgspec.json.decode(attributes[name], type=kind)
-    except (KeyError, ValueError, msgspec.DecodeError, RecursionError):
+    except KeyError, ValueError, msgspec.DecodeError, RecursionError:
         return None
 
     del attributes[name]

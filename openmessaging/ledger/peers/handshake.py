@@ -8,7 +8,7 @@ import socket
 import time
 from collections.abc import Callable
 from ssl import SSLContext
-from typing import NoReturn, TypeVar
+from typing import NoReturn
 
 import msgspec
 
@@ -69,7 +69,6 @@ class Refusal(msgspec.Struct, tag="refusal"):
     reason: str
 
 
-Step = TypeVar("Step", Hello, Challenge, Proof)
 _decode = msgspec.msgpack.Decoder(Hello | Challenge | Proof | Refusal).decode
 
 
@@ -120,7 +119,9 @@ def _write(connection: socket.socket, step: msgspec.Struct) -> bytes:
     return payload
 
 
-def _read(connection: socket.socket, expected: type[Step], timeout: float) -> tuple[Step, bytes]:
+def _read[Step: (Hello, Challenge, Proof)](
+    connection: socket.socket, expected: type[Step], timeout: float
+) -> tuple[Step, bytes]:
     reader = FrameReader(_MAX_FRAME_BYTES)
     deadline = time.monotonic() + timeout
     while not (payloads := reader.feed(connection.recv(reader.missing))):

@@ -81,7 +81,7 @@ class Replies:
             if not done():  # the previous reader may have just delivered the reply
                 for key, _ in self._selector.select(seconds):
                     self._receive(*key.data)
-        except (OSError, ValueError):  # the selector is closed, or empty on Windows
+        except OSError, ValueError:  # the selector is closed, or empty on Windows
             time.sleep(seconds)
         finally:
             try:  # noqa: SIM105 - a call of `suppress` could itself be interrupted, and leave the lock held

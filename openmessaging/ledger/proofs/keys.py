@@ -6,7 +6,6 @@ import os
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import TypeVar
 
 from openmessaging.model.errors import bad_argument
 from openmessaging.system import ownership
@@ -20,8 +19,6 @@ except ImportError as missing:
     raise bad_argument("proofs need the package cryptography", next_step=_STEP) from missing
 
 __all__ = ["Ed25519PrivateKey", "Ed25519PublicKey", "create", "is_signed", "read_private", "read_public"]
-
-_Key = TypeVar("_Key")
 
 
 def create(path: str) -> str:
@@ -90,7 +87,7 @@ def is_signed(key: Ed25519PublicKey, data: bytes, signature: bytes) -> bool:
     return True
 
 
-def _read(path: str, parse: Callable[[bytes], _Key]) -> _Key | None:
+def _read[Key](path: str, parse: Callable[[bytes], Key]) -> Key | None:
     try:
         with ownership.explained(path):
             data = Path(path).read_bytes()

@@ -26,7 +26,7 @@ def root(hashes: Sequence[bytes]) -> bytes:
     """The root of the tree over leaf hashes."""
     while len(hashes) > 1:
         unpaired = hashes[len(hashes) & ~1 :]
-        hashes = [*map(node_hash, hashes[::2], hashes[1::2]), *unpaired]
+        hashes = [*map(node_hash, hashes[::2], hashes[1::2], strict=False), *unpaired]
     return hashes[0] if hashes else sha256().digest()
 
 

@@ -25,7 +25,6 @@ from typing import (
     Any,
     Literal,
     TypeAlias,
-    TypeVar,
     Union,
     get_args,
     get_origin,
@@ -41,8 +40,6 @@ from openmessaging.model.errors import OMSRuntimeException, bad_argument
 from openmessaging.model.formats.times import from_numpy_time
 from openmessaging.model.keys import key_of_bytes
 from openmessaging.model.passwords import hide_password
-
-T = TypeVar("T")
 
 WRONG: Any = object()
 """What a conversion returns for a value that has no plain meaning in its type."""
@@ -114,7 +111,7 @@ def as_number(value: object) -> Any:
         return number
     try:
         return float(number) if isinstance(number, Number) and not math.isnan(number) else WRONG  # type: ignore[arg-type]
-    except (TypeError, ValueError, OverflowError):
+    except TypeError, ValueError, OverflowError:
         return WRONG
 
 
@@ -158,7 +155,7 @@ def as_dict(value: Any) -> Any:
     """A dict of a mapping or of pairs, or `WRONG`."""
     try:
         return WRONG if isinstance(value, str | bytes) else dict(value)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return WRONG
 
 
@@ -231,7 +228,7 @@ def convert(value: object, declared: Any, name: str) -> Any:
     return _rule(declared)(value, name)
 
 
-def converting(target: T) -> T:
+def converting[T](target: T) -> T:
     """Make a function, or every public method of a class, `convert` its named arguments to their declared types.
 
     None stands for a default that is empty or zero. Annotations are evaluated when their argument is first given.
@@ -257,7 +254,7 @@ def converting(target: T) -> T:
         return rule(value, name)
 
     def call(*arguments: Any, **named: Any) -> Any:
-        converted = (*map(one, positional, arguments), *arguments[len(positional) :])
+        converted = (*map(one, positional, arguments, strict=False), *arguments[len(positional) :])
         return function(*converted, **{name: one(name, value) for name, value in named.items()})
 
     async def call_and_wait(*arguments: Any, **named: Any) -> Any:

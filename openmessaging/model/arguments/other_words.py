@@ -9,10 +9,8 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Collection, Mapping
 from functools import wraps
-from typing import Any, Literal, NoReturn, TypeAlias, TypeVar
+from typing import Any, Literal, NoReturn, TypeAlias
 
-T = TypeVar("T")
-F = TypeVar("F", bound=Callable[..., Any])
 Owner: TypeAlias = Literal["package", "app", "connection", "producer", "message", "result", "task", "step", "handle"]
 
 _ATTEMPTS = "max_retries retries max_tries max_attempts max_deliver max_delivery"
@@ -281,7 +279,7 @@ def check_keywords(function: Callable[..., Any], given: Collection[str]) -> None
                 raise unknown_keyword(call, word, known)
 
 
-def explains_keywords(function: F) -> F:
+def explains_keywords[F: Callable[..., Any]](function: F) -> F:
     """Decorate a plain function so that its error for an unknown keyword names ours. It adds a frame to the stack."""
 
     @wraps(function)
@@ -296,7 +294,7 @@ def explains_keywords(function: F) -> F:
     return call  # type: ignore[return-value]
 
 
-def explains_attributes(owner: Owner) -> Callable[[type[T]], type[T]]:
+def explains_attributes[T](owner: Owner) -> Callable[[type[T]], type[T]]:
     """Decorate a class so that its AttributeError for one of their words names ours.
 
     Each word becomes a descriptor, because a `__getattr__` would slow down every lookup on the class. The price is

@@ -1,13 +1,9 @@
-"""Shows the options behind `**options: Unpack[SomeTypedDict]` in `help()` and `inspect.signature`.
-
-Type checkers expand such a `TypedDict` by themselves, but Python does not.
-"""
+"""Reads the signatures of users' functions, and completes those of ours."""
 
 import inspect
+from annotationlib import Format
 from collections.abc import Callable
-from typing import Any, TypeVar
-
-F = TypeVar("F", bound=Callable[..., Any])
+from typing import Any
 
 
 class _NotGiven:
@@ -19,8 +15,18 @@ NOT_GIVEN = _NotGiven()
 """The default that a signature shows for an option. The function never receives it."""
 
 
-def shows_options(options: type) -> Callable[[F], F]:
+def signature_of(function: Callable[..., Any], *, follow_wrapped: bool = True) -> inspect.Signature:
+    """Return the signature of a user's function, whose annotations may name what only type checkers import.
+
+    Such a name becomes a `ForwardRef`, where `inspect.signature` raises NameError by default.
+    """
+    return inspect.signature(function, follow_wrapped=follow_wrapped, annotation_format=Format.FORWARDREF)
+
+
+def shows_options[F: Callable[..., Any]](options: type) -> Callable[[F], F]:
     """Decorate a function so that its signature lists the fields of a `TypedDict` as keyword parameters.
+
+    Type checkers expand `**options: Unpack[SomeTypedDict]` by themselves, but `help()` does not.
 
     The function is not wrapped, so its calls cost the same. It still receives the options in its `**` parameter,
     which stays at the end of the signature. A field that the function already names is skipped.

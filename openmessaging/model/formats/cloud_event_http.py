@@ -191,7 +191,7 @@ def _is_whole_json(data: bytes) -> bool:
         return False
     try:
         msgspec.json.decode(data)
-    except (msgspec.DecodeError, UnicodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeError, RecursionError:
         return False
     return True
 

@@ -24,7 +24,7 @@ def typed_body(body: bytes, properties: Mapping[str, Any], kind: Any) -> bytes:
     try:
         texts = msgspec.json.decode(body, type=dict[str, str])
         declared, others, required = _members(kind)
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         return body
     values: dict[str, Any] = {name: None for name in required if "null" in declared[name]}  # a null has no field
     for name, text in texts.items():

@@ -67,7 +67,7 @@ def reader(kind: Any) -> Callable[[Any], Any]:
         except ValueError as failure:
             try:  # a strict model takes dates, tuples and the like in their written form only from JSON
                 return made.validate_json(msgspec.json.encode(value), by_name=True)
-            except (ValueError, TypeError):
+            except ValueError, TypeError:
                 raise failure from None
 
     return hiding_input(read, kind)
@@ -160,7 +160,7 @@ def _check_times(python_dump: Any, make_json_dump: Callable[[], Any]) -> None:
     for time in filterfalse(is_exact_time, objects_in(python_dump)):
         try:
             text = to_json(make_json_dump())
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             raise inexact_time(time) from None
 
         with suppress(ValueError):  # Pydantic cannot write this time, so the model's serializer has.
@@ -212,11 +212,11 @@ def _unmasked(dumped: Any, source: Any) -> Any:
         is_masked = dumped in (str(source), MASK)  # otherwise the model has a serializer of its own
         return _revealed(source) if is_masked else dumped
     if isinstance(source, dict) and isinstance(dumped, dict) and len(source) == len(dumped):
-        return dict(zip(dumped, map(_unmasked, dumped.values(), source.values()), strict=True))
+        return dict(zip(dumped, map(_unmasked, dumped.values(), source.values(), strict=False), strict=True))
     if (
         isinstance(source, list | tuple | set | frozenset | deque)
         and isinstance(dumped, list)
         and len(source) == len(dumped)
     ):
-        return list(map(_unmasked, dumped, source))
+        return list(map(_unmasked, dumped, source, strict=False))
     return dumped

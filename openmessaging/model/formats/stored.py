@@ -73,7 +73,7 @@ def format_of_message(record: Record) -> int:
 def _format_of_document(document: bytes | str, decode: Callable[..., _Numbered]) -> int:
     try:
         return decode(document, type=_Numbered).format
-    except (ValueError, RecursionError):  # Format 1 may be a list, plain text, or a map with the user's names as keys.
+    except ValueError, RecursionError:  # Format 1 may be a list, plain text, or a map with the user's names as keys.
         return FIRST
 
 

@@ -191,7 +191,7 @@ def read_call_or_empty(body: bytes | None) -> TaskCall:
     """Decode a call. Returns an empty call if the body is missing or invalid."""
     try:
         return read_call(body or b"{}")
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return TaskCall()
 
 

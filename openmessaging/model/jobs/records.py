@@ -212,7 +212,7 @@ def unique_locks_of(body: bytes) -> list[str]:
     """Return the keys of the unique locks that a job's call names, or none if it cannot be read."""
     try:
         return [key for key in read_call(body).notes if key.startswith("unique:")]
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return []
 
 
@@ -228,7 +228,7 @@ def report_of(record: Record) -> Report | None:
     """Return the report in a record, or None for a message that something else has sent to the queue."""
     try:
         return _read_report((record.properties or {})[PROPERTY])
-    except (KeyError, TypeError, msgspec.DecodeError, UnicodeError, RecursionError):
+    except KeyError, TypeError, msgspec.DecodeError, UnicodeError, RecursionError:
         return None
 
 

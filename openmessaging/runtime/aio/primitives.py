@@ -15,7 +15,7 @@ from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
 from math import inf
-from typing import Any, NoReturn, TypeVar, cast
+from typing import Any, NoReturn, cast
 
 from openmessaging.model.errors import Code, OMSRuntimeException, OMSTimeOutException, closed_error, error
 from openmessaging.model.spi import Delivery
@@ -29,8 +29,6 @@ from openmessaging.runtime.packer import MAY_BE_STORED
 from openmessaging.system import supervisor
 from openmessaging.system.loops import is_awaitable
 
-T = TypeVar("T")
-
 IDLE_WAIT = 3600.0
 """The longest time in seconds that a single fetch waits. Closing the consumer interrupts the wait."""
 AWAITS = True
@@ -39,7 +37,7 @@ AWAITS = True
 sleep = asyncio.sleep
 
 
-class Future(asyncio.Future[T]):
+class Future[T](asyncio.Future[T]):
     """The pending result of `Producer.send_async`. It is an `asyncio.Future` that also has the standard's methods."""
 
     def is_done(self) -> bool:
@@ -363,7 +361,7 @@ async def call(function: Callable[..., Any], *arguments: Any) -> Any:
 
 
 @types.coroutine
-def isolated(function: Callable[..., Coroutine[Any, Any, T]], *arguments: Any) -> Generator[Any, Any, T]:
+def isolated[T](function: Callable[..., Coroutine[Any, Any, T]], *arguments: Any) -> Generator[Any, Any, T]:
     """Await a coroutine function in a copy of the context variables, as a task would, at a fraction of its cost."""
     run = copy_context().run
     coroutine = function(*arguments)
@@ -393,7 +391,7 @@ async def settled(value: Any) -> Any:
     return await value if is_awaitable(value) else value
 
 
-def when_ready(value: T | Awaitable[T], done: Callable[[T], object]) -> None:
+def when_ready[T](value: T | Awaitable[T], done: Callable[[T], object]) -> None:
     """Call `done` with a value, or with an awaitable's result unless it fails."""
 
     def on_done(future: asyncio.Future[T]) -> None:
@@ -406,7 +404,7 @@ def when_ready(value: T | Awaitable[T], done: Callable[[T], object]) -> None:
         done(cast(T, value))
 
 
-async def call_within(timeout: float, function: Callable[..., Awaitable[T]], *arguments: Any) -> T:
+async def call_within[T](timeout: float, function: Callable[..., Awaitable[T]], *arguments: Any) -> T:
     """Await a send, and raise OMSTimeOutException if it takes more than `timeout` seconds."""
     try:
         async with asyncio.timeout(timeout):
@@ -437,7 +435,7 @@ _reporting: set[asyncio.Task[Any]] = set()
 """Strong references: the event loop keeps only weak ones to its tasks."""
 
 
-def report(
+def report[T](
     done: Callable[[T | None, BaseException | None], object],
     function: Callable[..., Coroutine[Any, Any, T]],
     *arguments: Any,
@@ -466,13 +464,13 @@ async def finalize(cleanup: Callable[[], object]) -> None:
         logger.debug("cleanup after a receive loop failed: %s", failure)
 
 
-def with_usage_errors(messages: AsyncIterator[T]) -> AsyncIterator[T]:
+def with_usage_errors[T](messages: AsyncIterator[T]) -> AsyncIterator[T]:
     """Wrap an async generator so that `await` and a plain `for` say what to write instead."""
-    return _Messages(cast("AsyncGenerator[T, None]", messages))
+    return _Messages(cast("AsyncGenerator[T]", messages))
 
 
-class _Messages(AsyncIterator[T]):
-    def __init__(self, messages: AsyncGenerator[T, None]) -> None:
+class _Messages[T](AsyncIterator[T]):
+    def __init__(self, messages: AsyncGenerator[T]) -> None:
         self._messages = messages
         self.aclose = messages.aclose
 

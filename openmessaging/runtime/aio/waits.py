@@ -8,19 +8,18 @@ import contextvars
 import inspect
 import types
 from collections.abc import AsyncIterator, Callable, Coroutine, Generator
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from openmessaging.runtime.aio.primitives import Interruptible
 from openmessaging.system.supervisor import detach, report_failure
 
-T = TypeVar("T")
 _enter: Callable[..., None] | None = getattr(asyncio, "_enter_task", None)
 _leave: Callable[..., None] | None = getattr(asyncio, "_leave_task", None)
 YIELD_EVERY = 16
 """Yield to the event loop after this many replies that needed no wait."""
 
 
-class Slot(Generic[T]):
+class Slot[T]:
     """A lightweight future for one waiter. A second value, or one that comes after the wait, is refused.
 
     `take` and `fail` implement `openmessaging.runtime.rpc.Call`, through which a pending call is handed its outcome.
@@ -181,7 +180,7 @@ class Worker:
         # Run the job until it ends or first suspends.
         try:
             awaited = self._context.run(coroutine.send, None)
-        except (StopIteration, asyncio.CancelledError):
+        except StopIteration, asyncio.CancelledError:
             self._on_idle(self)
         except Exception as failure:  # The caller has reserved this worker, and would never free it.
             report_failure("client-work", failure)
@@ -220,7 +219,7 @@ class _Suspended(NamedTuple):
 
 
 @types.coroutine
-def _resume(job: _Suspended, cancellation: BaseException | None) -> Generator[Any, Any, None]:
+def _resume(job: _Suspended, cancellation: BaseException | None) -> Generator[Any, Any]:
     """Continue a coroutine that `Worker.give` has started. A `cancellation` is raised at the `await` where it waits."""
     # This is `await coroutine` written out. A real `await` cannot take over here: the job has already yielded
     # `awaited` to `Worker.give`, and the task must get that future before the job may continue.
@@ -243,7 +242,7 @@ def _resume(job: _Suspended, cancellation: BaseException | None) -> Generator[An
         return
 
 
-def in_scope(function: Callable[[T], object]) -> Callable[[T], object]:
+def in_scope[T](function: Callable[[T], object]) -> Callable[[T], object]:
     """Wrap a function so that it runs in the current event loop, whichever thread calls it.
 
     The name does not mention the loop because the blocking runtime, which has none, uses the same name.
@@ -275,7 +274,7 @@ async def end_stream(stream: Any) -> None:
     await stream.aclose()
 
 
-async def _walk(items: Generator[Any, None, None]) -> AsyncIterator[Any]:
+async def _walk(items: Generator[Any]) -> AsyncIterator[Any]:
     with contextlib.closing(items):
         for item in items:
             yield item

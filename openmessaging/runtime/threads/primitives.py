@@ -14,7 +14,7 @@ from contextvars import ContextVar, copy_context
 from functools import partial
 from math import inf
 from types import MethodType
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NoReturn
 
 from openmessaging.model.blocking_spi import BlockingDriver as Driver
 from openmessaging.model.blocking_spi import BlockingSubscription as Subscription
@@ -54,7 +54,6 @@ __all__ = [
     "sleep",
 ]
 
-T = TypeVar("T")
 logger = logging.getLogger("openmessaging")
 
 IDLE_WAIT = 0.5
@@ -71,7 +70,7 @@ in_callback = ContextVar("in_callback", default=False)
 """Whether this thread runs a future's callback. It may then be the thread that completes other futures."""
 
 
-class Future(concurrent.futures.Future[T]):
+class Future[T](concurrent.futures.Future[T]):
     """The pending result of `Producer.send_async`.
 
     It is a `concurrent.futures.Future` that also has the standard's methods, and can be awaited. As in asyncio, an
@@ -375,27 +374,27 @@ class Fetcher:
         self._interrupted = True
 
 
-def call(function: Callable[..., T], *arguments: Any) -> T:
+def call[T](function: Callable[..., T], *arguments: Any) -> T:
     """Call a function."""
     return function(*arguments)
 
 
-def isolated(function: Callable[..., T], *arguments: Any) -> T:
+def isolated[T](function: Callable[..., T], *arguments: Any) -> T:
     """Call a function in a copy of the context variables."""
     return copy_context().run(function, *arguments)
 
 
-def settled(value: T) -> T:
+def settled[T](value: T) -> T:
     """Return the value."""
     return value
 
 
-def when_ready(value: T, done: Callable[[T], object]) -> None:
+def when_ready[T](value: T, done: Callable[[T], object]) -> None:
     """Call `done` with the value."""
     done(value)
 
 
-def call_within(timeout: float, function: Callable[..., T], *arguments: Any) -> T:
+def call_within[T](timeout: float, function: Callable[..., T], *arguments: Any) -> T:
     """Call a send function. A bridged driver raises OMSTimeOutException after `timeout` seconds; one that runs in the
     caller's thread has no limit.
     """
@@ -405,7 +404,7 @@ def call_within(timeout: float, function: Callable[..., T], *arguments: Any) -> 
     return function(*arguments)
 
 
-def call_by(deadline: float, function: Callable[..., T], *arguments: Any) -> T:
+def call_by[T](deadline: float, function: Callable[..., T], *arguments: Any) -> T:
     """Call a function whose waits for a bridged driver or a `Lock` raise Overdue at `deadline`, a monotonic time."""
     if deadline == inf:
         return function(*arguments)
@@ -416,7 +415,7 @@ def call_by(deadline: float, function: Callable[..., T], *arguments: Any) -> T:
         thread_deadline.reset(token)
 
 
-def report(
+def report[T](
     done: Callable[[T | None, BaseException | None], object], function: Callable[..., T], *arguments: Any
 ) -> None:
     """Call a function and then `done` with what it returned or raised."""
@@ -452,7 +451,7 @@ def finalize(cleanup: Callable[[], object]) -> None:
         done.acquire(timeout=CLEANUP_WAIT)
 
 
-def with_usage_errors(messages: Iterator[T]) -> Iterator[T]:
+def with_usage_errors[T](messages: Iterator[T]) -> Iterator[T]:
     """Return the generator: only the asyncio API needs a wrapper."""
     return messages
 

@@ -4,16 +4,15 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Generator
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from openmessaging.runtime.threads.primitives import Interruptible, Task
 
-T = TypeVar("T")
 YIELD_EVERY = 16
 """A worker yields to other threads after this many requests."""
 
 
-class Slot(Generic[T]):
+class Slot[T]:
     """A lightweight future for one waiter. A second value, or one that comes after the wait, is refused."""
 
     __slots__ = ("_come", "_open", "_value")
@@ -87,12 +86,12 @@ class Worker:
         self._come.release()
 
 
-def in_scope(function: Callable[[T], object]) -> Callable[[T], object]:
+def in_scope[T](function: Callable[[T], object]) -> Callable[[T], object]:
     """Return the function unchanged: any thread may run it."""
     return function
 
 
-def as_stream(result: Any) -> Generator[Any, None, None] | None:
+def as_stream(result: Any) -> Generator[Any] | None:
     """Return a handler's result if it is a generator, otherwise None."""
     return result if isinstance(result, Generator) else None
 

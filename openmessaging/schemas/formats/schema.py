@@ -103,7 +103,7 @@ class Schema(ABC):
             return []
         try:
             return list(dict.fromkeys(islice(self._compare(writer, Budget()), MAX_FINDINGS)))
-        except (TooComplex, RecursionError):
+        except TooComplex, RecursionError:
             text = "the schemas have too many alternatives or levels to compare. Simplify them, or use the mode NONE"
             return [Incompatibility("$", "too-complex", text)]
 

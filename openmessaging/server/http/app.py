@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import time
 from collections.abc import AsyncGenerator, Coroutine, Iterable
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from openmessaging.endpoint.exposition import Family
 from openmessaging.endpoint.security import Identity
@@ -34,7 +34,6 @@ if TYPE_CHECKING:
     from openmessaging.server.http.callbacks.manager import Callbacks
     from openmessaging.server.http.listener import HttpListener
 
-T = TypeVar("T")
 
 FORWARD = "x-oms-forward"
 """With this header set to `true`, a follower also forwards what it could answer itself, if there is a leader."""
@@ -230,7 +229,7 @@ class Application:
         throttle.take(deliveries)
         return deliveries
 
-    async def long_poll(self, waiting: Coroutine[Any, Any, list[T]]) -> list[T]:
+    async def long_poll[T](self, waiting: Coroutine[Any, Any, list[T]]) -> list[T]:
         """Await `waiting`; return an empty list if the server stops first."""
         task = asyncio.current_task()
         assert task is not None

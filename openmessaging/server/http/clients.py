@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 from collections import OrderedDict
 from collections.abc import Callable, Coroutine
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -22,8 +22,6 @@ from openmessaging.runtime.aio.requesting.requester import Requester
 from openmessaging.runtime.packer import Packer
 from openmessaging.runtime.requirements import NOTHING
 from openmessaging.system.supervisor import detach
-
-T = TypeVar("T")
 
 _PACKERS = 1000
 _LONGEST_CALL = 60.0
@@ -55,7 +53,7 @@ class RequestAccessPoint(AccessPoint):
         return self._driver
 
 
-class _Cached(msgspec.Struct, Generic[T], eq=False):
+class _Cached[T](msgspec.Struct, eq=False):
     value: T
     used: float = 0.0
 

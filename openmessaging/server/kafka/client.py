@@ -25,7 +25,7 @@ from openmessaging.server.kafka import brokers
 from openmessaging.server.kafka import messages as m
 from openmessaging.server.kafka.addressees import TO_ANY_BROKER
 from openmessaging.server.kafka.codec import Message
-from openmessaging.server.kafka.coordinator import AnyGroup, Coordinator, G
+from openmessaging.server.kafka.coordinator import AnyGroup, Coordinator
 from openmessaging.server.kafka.fetch_session import FetchSession
 from openmessaging.server.kafka.frames import Request
 from openmessaging.server.kafka.names import group_name
@@ -219,7 +219,7 @@ class Client:
         self.needs_confirmation |= not self.topics.change(queue, decide, dry=dry)
         self.has_written = True
 
-    def changing_group(self, group_id: str, kind: type[G]) -> AbstractContextManager[G]:
+    def changing_group[G: AnyGroup](self, group_id: str, kind: type[G]) -> AbstractContextManager[G]:
         """Change a group's members. The answer waits until the change is stored."""
         self.needs_confirmation = True
         return self.coordinator.changing(group_id, kind)

@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from functools import cache
 from itertools import starmap
 from operator import itemgetter
-from typing import Any, NamedTuple, TypeVar, get_args
+from typing import Any, NamedTuple, get_args
 
 import msgspec
 
@@ -59,9 +59,6 @@ class Api(NamedTuple):
     flexible_since: int
 
 
-M = TypeVar("M", bound=Message)
-
-
 class Reader:
     """A position in a frame. Its methods raise ValueError for malformed bytes."""
 
@@ -70,7 +67,7 @@ class Reader:
     def __init__(self, data: bytes, at: int = 0) -> None:
         self.data, self.at, self.items = data, at, 0
 
-    def message(self, kind: type[M], version: int, flexible: bool) -> M:
+    def message[M: Message](self, kind: type[M], version: int, flexible: bool) -> M:
         """Read a message."""
         try:
             found: M = _struct_reader(kind, version, flexible)(self)

@@ -11,7 +11,6 @@ import logging
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from math import inf
-from typing import TypeVar
 
 from openmessaging.broker.entry import Entry, MarkGroup, PutMembers
 from openmessaging.broker.group import Group
@@ -29,7 +28,6 @@ logger = logging.getLogger("openmessaging.server")
 CONSUMER = "consumer"
 """The protocol type of consumers. Others, such as Connect's workers, use groups too."""
 AnyGroup = ClassicGroup | ConsumerGroup
-G = TypeVar("G", bound=AnyGroup)
 _KINDS: dict[str, type[AnyGroup]] = {each.kind: each for each in (ClassicGroup, ConsumerGroup, ShareGroup)}
 
 
@@ -54,7 +52,7 @@ class Coordinator:
         """A group of any type, to look at; an empty one if it is unknown."""
         return self.groups.get(group_id) or ClassicGroup()
 
-    def typed(self, group_id: str, kind: type[G]) -> G:
+    def typed[G: AnyGroup](self, group_id: str, kind: type[G]) -> G:
         """Get or create a group of a given type. Raises KafkaError while its members use another protocol."""
         group = self.groups.get(group_id) or kind()
         if not isinstance(group, kind) or group.kind != kind.kind:
@@ -105,7 +103,7 @@ class Coordinator:
             raise KafkaError(refusal, reason)
 
     @contextmanager
-    def changing(self, group_id: str, kind: type[G]) -> Iterator[G]:
+    def changing[G: AnyGroup](self, group_id: str, kind: type[G]) -> Iterator[G]:
         """A group whose members may change. The changes are stored, and it is forgotten once it has no members."""
         group_name(group_id)  # refuses an id that is too long, before anything changes
         group, queues = self.typed(group_id, kind), self.subscribed(group_id)

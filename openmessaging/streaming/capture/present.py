@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -16,7 +16,6 @@ from openmessaging.streaming.capture.changes import absent, change_of
 from openmessaging.streaming.capture.edits import decoded, may_leave_out, rewritten, version_of
 from openmessaging.streaming.chunks import Chunk
 
-_T = TypeVar("_T")
 _LEFT_OUT = Unknown("its last change leaves it out, and no earlier one is kept")
 
 
@@ -93,7 +92,7 @@ def completed(
     return data
 
 
-def inherited(origins: Mapping[str, _T], earlier: Record, later: Record) -> Mapping[str, _T]:
+def inherited[T](origins: Mapping[str, T], earlier: Record, later: Record) -> Mapping[str, T]:
     """Return the origins of a change by the names that its columns have in a later change."""
     return _renamed(origins, _migrations_of(earlier), _migrations_of(later))
 
@@ -105,7 +104,7 @@ def former_names(earlier: str | None, later: str | None) -> dict[str, str | None
     return {name: None if origin.added_by else origin.name for name, origin in traced.items()}
 
 
-def _in_present(columns: Mapping[str, _T], record: Record, alterations: Alterations) -> Mapping[str, _T]:
+def _in_present[T](columns: Mapping[str, T], record: Record, alterations: Alterations) -> Mapping[str, T]:
     """Return those of some columns of a change that the table still has, by their present names."""
     if alterations.present is None:
         return columns
@@ -114,7 +113,7 @@ def _in_present(columns: Mapping[str, _T], record: Record, alterations: Alterati
     return {name: value for name, value in renamed.items() if name in alterations.columns}
 
 
-def _renamed(columns: Mapping[str, _T], earlier: str | None, later: str | None) -> Mapping[str, _T]:
+def _renamed[T](columns: Mapping[str, T], earlier: str | None, later: str | None) -> Mapping[str, T]:
     if not columns or earlier == later:
         return columns
 

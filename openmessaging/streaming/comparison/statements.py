@@ -63,7 +63,7 @@ class SourceComparisons:
 
         try:
             sql, warnings = self._rewritten(sql, rules, parameters)
-        except (Unsupported, RecursionError):
+        except Unsupported, RecursionError:
             warnings = [rule.warning(_SIMPLIFY) for rule in _mentioned(sql, rules)]
 
         for warning in warnings:

@@ -154,7 +154,7 @@ def _parts(name: str) -> tuple[str, str]:
 def _settings(text: str) -> dict[str, Any]:
     """The settings of the source that concern reading a file: those in a YAML mapping, and the others' defaults."""
     declared = Plugin("source", "file", read_files).settings
-    values = {name: declared[name].default for name in _SETTINGS} | {"columns": {}}
+    values: dict[str, Any] = {name: declared[name].default for name in _SETTINGS} | {"columns": {}}
     if not text:
         return values
     import yaml

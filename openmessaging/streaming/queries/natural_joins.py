@@ -49,7 +49,7 @@ def joining_on_fields(database: Any, sql: str, parameters: Mapping[str, Any]) ->
         try:
             left = _columns(database, join["left"], ctes, parameters)
             right = _columns(database, join["right"], ctes, parameters)
-        except (duckdb.BinderException, duckdb.CatalogException):
+        except duckdb.BinderException, duckdb.CatalogException:
             # A side that refers to an outer or recursive query cannot be described by itself.
             _log.warning(_NOT_REWRITTEN)
             continue
@@ -70,7 +70,7 @@ def _result_names(database: Any, query: str, parameters: Mapping[str, Any]) -> l
     """Return the names of a query's results, or none if it is faulty. Running it will then report the fault."""
     try:
         return [name for name, _ in describe(database, query, parameters)]
-    except (duckdb.BinderException, duckdb.CatalogException):
+    except duckdb.BinderException, duckdb.CatalogException:
         return []
 
 

@@ -31,13 +31,13 @@ def arrow_reader(relation: Any, rows: int = 1_000_000, select: Callable[[str], A
     """
     kinds, names = relation.types, relation.columns
     places = [f"#{number}" for number in range(1, len(names) + 1)]
-    columns = list(map(_column, places, names, kinds))
+    columns = list(map(_column, places, names, kinds, strict=False))
     if select or columns != places:
         named = (f"{column} as {quoted(name)}" for column, name in zip(columns, names, strict=True))
         relation = (select or relation.project)(", ".join(named))
     with relation.to_arrow_reader(rows) as reader:  # while a result is open, its database runs no other query
-        fields = reader.schema if columns == places else map(_with_numbers, reader.schema, kinds)
-        yield read_as(reader, pa.schema(map(noting_integers, fields, kinds)))
+        fields = reader.schema if columns == places else map(_with_numbers, reader.schema, kinds, strict=False)
+        yield read_as(reader, pa.schema(map(noting_integers, fields, kinds, strict=False)))
 
 
 def _column(place: str, name: str, kind: Any) -> str:
@@ -89,9 +89,9 @@ def _with_numbers(field: Any, kind: Any) -> Any:
     """A field with decimals for the numbers that were exported as text. Arrow cannot cast those in a union."""
     own, parts = field.type, [part for _, part in _parts(kind)]
     if kind.id == "map":
-        return field.with_type(pa.map_(*map(_with_numbers, (own.key_field, own.item_field), parts)))
+        return field.with_type(pa.map_(*map(_with_numbers, (own.key_field, own.item_field), parts, strict=False)))
     if pa.types.is_list(own):
         return field.with_type(pa.list_(_with_numbers(own.value_field, parts[0])))
     if pa.types.is_struct(own) and parts:
-        return field.with_type(pa.struct(map(_with_numbers, own, parts)))
+        return field.with_type(pa.struct(map(_with_numbers, own, parts, strict=False)))
     return field.with_type(_WIDE.get(kind.id, own))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 import math
 import re
 from collections.abc import Callable, Iterable, Mapping
@@ -12,6 +11,7 @@ import duckdb
 import msgspec
 
 from openmessaging.model.arguments.conversion import shown
+from openmessaging.model.arguments.signatures import signature_of
 from openmessaging.model.destination import check_name, full_name
 from openmessaging.model.errors import OMSRuntimeException, bad_argument
 from openmessaging.model.formats.window_checkpoint import PREFIX, Layout
@@ -90,7 +90,7 @@ class Definition(msgspec.Struct, eq=False):
             raise _wrong("sql", "a window has a query or a function, not both", "Leave out sql=, or the @")
         names = (*self.queues, *self.tables)
         try:
-            inspect.signature(function).bind(*names)
+            signature_of(function).bind(*names)
         except TypeError:
             text = f"the function of {self.name} must take {len(names)} Arrow table(s): {', '.join(names)}"
             raise _wrong("function", text, "Give it one parameter for each") from None
@@ -211,7 +211,7 @@ def _length(field: str, given: Any) -> tuple[int | None, _Unit]:
 def _zone(given: str) -> str:
     try:
         zone_of(given)
-    except (KeyError, ValueError, OSError, TypeError):
+    except KeyError, ValueError, OSError, TypeError:
         step = 'Give a name such as "Europe/Berlin". If the system has no zones, install tzdata'
         raise _wrong("timezone", f"{shown(given)} is not a time zone", step) from None
     return _text("timezone", given)

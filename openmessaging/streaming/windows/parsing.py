@@ -158,7 +158,7 @@ class Parser:
         own = len(self.schema) - len(self._bodies.fields)
         old = [each.combine_chunks() for each in table.columns[:-own]]
         old += [pa.nulls(len(table))] * (len(self.schema) - table.num_columns)
-        arrays = map(widened, old, self.schema.types)
+        arrays = map(widened, old, self.schema.types, strict=False)
         return pa.Table.from_arrays([*arrays, *table.columns[-own:]], schema=self.schema)
 
     def check(self) -> None:

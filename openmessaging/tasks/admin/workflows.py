@@ -30,7 +30,7 @@ async def workflow_progress(catalog: Catalog, queue: JobQueue, job: JobRecord) -
     control = await catalog.client.control(queue)
     try:
         return await control.progress(job)
-    except (OMSSecurityException, OMSUnsupportException):  # The job itself can still be shown.
+    except OMSSecurityException, OMSUnsupportException:  # The job itself can still be shown.
         return None
 
 

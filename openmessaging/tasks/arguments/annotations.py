@@ -9,6 +9,7 @@ from __future__ import annotations
 import inspect
 import re
 import sys
+from annotationlib import Format, get_annotations
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import fields, is_dataclass
@@ -32,12 +33,6 @@ Convert = Callable[[Any], Any]
 """Returns a value as one of a type, or raises ValueError."""
 _SCALARS = (str, int, float, bytes, NoneType, date, time, timedelta, Decimal, UUID, Enum)
 _COLLECTIONS = (list, tuple, set, frozenset)
-LAZILY: dict[str, Any] = {}
-"""The arguments with which `inspect.signature` does not fail on an unknown name."""
-if sys.version_info >= (3, 14):
-    import annotationlib
-
-    LAZILY = {"annotation_format": annotationlib.Format.FORWARDREF}
 
 
 def resolved(annotation: Any, names: Mapping[str, Any]) -> Any:
@@ -53,7 +48,7 @@ def resolved(annotation: Any, names: Mapping[str, Any]) -> Any:
             if not failure.name or failure.name in unknown:
                 return Any
             unknown[failure.name] = Any
-        except (TypeError, AttributeError, SyntaxError):
+        except TypeError, AttributeError, SyntaxError:
             return Any
 
 
@@ -222,8 +217,7 @@ def _field_converters(kind: type) -> dict[str, Convert]:
     found = {}
     for base in reversed(kind.__mro__):
         names = {**getattr(sys.modules.get(base.__module__), "__dict__", {}), base.__name__: base}
-        how: dict[str, Any] = {"format": LAZILY["annotation_format"]} if LAZILY else {}
-        for name, annotation in inspect.get_annotations(base, **how).items():
+        for name, annotation in get_annotations(base, format=Format.FORWARDREF).items():
             found[name] = converter(resolved(annotation, names))
     return found
 

@@ -18,7 +18,7 @@ def argument_texts(body: bytes) -> list[str] | None:
         call = read_call(body)
         positional = [_text(data, call.secret_args.get(index)) for index, data in enumerate(call.args)]
         named = [f"{name}={_text(data, call.secret_kwargs.get(name))}" for name, data in call.kwargs.items()]
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     return positional + named
 

@@ -75,7 +75,7 @@ def read_masked(data: bytes | msgspec.Raw, paths: SecretPaths) -> Any:
                 node = node[step]
             node[last] = MASK
         return values.read(msgspec.json.encode(document))
-    except (LookupError, TypeError, ValueError):
+    except LookupError, TypeError, ValueError:
         return MASK
 
 

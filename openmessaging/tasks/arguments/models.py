@@ -61,7 +61,7 @@ def reader(kind: Any) -> Callable[[Any], Any]:
         except (ValueError, TypeError, AttributeError) as failure:
             try:  # for strict models, and validators that expect text
                 made = adapter.validate_json(to_json(data), by_name=True)
-            except (ValueError, TypeError, AttributeError):
+            except ValueError, TypeError, AttributeError:
                 raise failure from None
         _restore(data, made)
         return made

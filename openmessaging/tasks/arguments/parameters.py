@@ -14,12 +14,13 @@ from typing import Any, NamedTuple
 from msgspec import Raw, json
 
 from openmessaging.model.arguments.conversion import from_numpy, is_numpy_scalar, with_article
+from openmessaging.model.arguments.signatures import signature_of
 from openmessaging.model.formats.pydantic_types import is_pydantic
 from openmessaging.model.formats.secrets import names_secret
 from openmessaging.model.jobs.call import SecretPaths, TaskCall, read_call
 from openmessaging.runtime.listener import Retry, function_of, name_of
 from openmessaging.tasks.arguments import models, values
-from openmessaging.tasks.arguments.annotations import LAZILY, Convert, converter, resolved
+from openmessaging.tasks.arguments.annotations import Convert, converter, resolved
 from openmessaging.tasks.arguments.masking import WHOLE_VALUE, find_secrets
 
 
@@ -47,7 +48,7 @@ class Parameters:
     def __init__(self, function: Callable[..., Any], names: Mapping[str, Any]) -> None:
         self._function = function
         self._names = names
-        self._signature = inspect.signature(function, **LAZILY)
+        self._signature = signature_of(function)
         self._places = lru_cache(64)(self._bind)
         self.check_forwarded: Callable[[TaskCall], object] | None = None
         """For a function that passes its arguments on to another, raises TypeError if they do not fit that one."""
@@ -112,7 +113,9 @@ class Parameters:
     def read(self, call: TaskCall) -> Arguments:
         """Decode arguments. Raises TypeError if they do not fit the parameters, ValueError for a wrong value."""
         count = len(call.args)
-        found = list(map(self._read, self._places(count, *call.kwargs), (*call.args, *call.kwargs.values())))
+        found = list(
+            map(self._read, self._places(count, *call.kwargs), (*call.args, *call.kwargs.values()), strict=False)
+        )
         return Arguments(tuple(found[:count]), dict(zip(call.kwargs, found[count:], strict=True)))
 
     def bind(self, call: TaskCall) -> inspect.BoundArguments:
@@ -136,7 +139,7 @@ class Parameters:
         """A result as the annotated type, or else as it is: the work is done, whatever the annotation says."""
         try:
             return self._converters["return"](value)
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             return value
 
     def write_result(self, value: Any) -> TaskResult:
@@ -261,7 +264,7 @@ def describe_change(sent: Any, arrived: Any, *, needs_class: bool = True, in_mod
     are_sequences = isinstance(sent, list | tuple | deque) and isinstance(arrived, list | tuple | deque)
     if are_sequences and len(sent) == len(arrived):
         compare = partial(describe_change, needs_class=needs_class, in_model=in_model or is_validated)
-        return next(filter(None, map(compare, sent, arrived)), "")
+        return next(filter(None, map(compare, sent, arrived, strict=False)), "")
 
     if in_model and _differs(sent, arrived):
         return "its value would change"

@@ -7,7 +7,7 @@ import time
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import ExitStack
 from functools import cache, cached_property, partial, wraps
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from msgspec.structs import replace
 
@@ -68,7 +68,6 @@ if TYPE_CHECKING:
     from openmessaging.runtime.aio.consuming.message import ReceivedMessage
     from openmessaging.runtime.aio.producing.producer import Producer
 
-F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, Any]])
 
 _ASK_AGAIN = 10.0
 """Seconds after which a broker that lacked the operations is asked again. It may have been upgraded meanwhile."""
@@ -101,7 +100,7 @@ def _emulated_store(access_point: AccessPoint, driver: Driver, producer: Produce
     return EmulatedJobStore(access_point, driver, producer)
 
 
-def _emulated_on_old_brokers(method: F) -> F:
+def _emulated_on_old_brokers[F: Callable[..., Coroutine[Any, Any, Any]]](method: F) -> F:
     """Make a method fall back to the emulation on a broker before 0.5.0, which stores jobs in the same way.
 
     That cannot be decided once, because the owner of a directory and the leader of a cluster change during an upgrade.

@@ -72,7 +72,7 @@ class QueueSubscription:
         has_limits = any(limits.values())
         try:
             await self._declare(limits)
-        except (OMSUnsupportException, OMSSecurityException):
+        except OMSUnsupportException, OMSSecurityException:
             if has_limits:
                 raise
 

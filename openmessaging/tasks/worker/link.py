@@ -8,7 +8,7 @@ import threading
 from collections.abc import Awaitable, Callable
 from contextvars import Context
 from functools import cached_property, partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from openmessaging.model.errors import OMSUnsupportException
 from openmessaging.model.jobs.types import AttemptRecord, ClaimStatus, JobHeartbeat
@@ -20,8 +20,6 @@ from openmessaging.tasks.worker.history import earlier_runs, has_interruption
 
 if TYPE_CHECKING:
     from openmessaging.tasks.worker.services import WorkerServices
-
-T = TypeVar("T")
 
 
 class ExecutionLink(WorkerLink):
@@ -139,7 +137,7 @@ class ExecutionLink(WorkerLink):
     def _checkpoint_lock(self) -> asyncio.Lock:
         return asyncio.Lock()
 
-    async def _ask_store(self, method: Callable[..., Awaitable[T]], *arguments: Any) -> T:
+    async def _ask_store[T](self, method: Callable[..., Awaitable[T]], *arguments: Any) -> T:
         """Call the store, and wait through an outage for as long as the execution goes on."""
         execution = self._execution
 

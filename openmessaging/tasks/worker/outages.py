@@ -6,7 +6,7 @@ import asyncio
 import logging
 import time
 from collections.abc import Awaitable, Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from openmessaging.model.errors import ErrorKind, OMSRuntimeException
 from openmessaging.runtime.aio.consuming.reception import is_outage
@@ -14,7 +14,6 @@ from openmessaging.tasks.store.interface import JobQueue
 
 logger = logging.getLogger("openmessaging.app")
 
-T = TypeVar("T")
 
 _PASSING = (ErrorKind.DISK_FULL, ErrorKind.BUSY, ErrorKind.QUOTA_EXCEEDED)
 
@@ -29,7 +28,7 @@ class Outages:
         self._reason = ""
         self._since = 0.0
 
-    async def retry(self, call: Callable[..., Awaitable[T]], *arguments: Any) -> T:
+    async def retry[T](self, call: Callable[..., Awaitable[T]], *arguments: Any) -> T:
         """Repeat a call until the store is able to answer it. Any error other than an outage is raised."""
         has_waited = False
         try:

@@ -127,7 +127,7 @@ class Screening:
         try:
             async with asyncio.timeout(_LOOKUP_TIMEOUT):
                 runs = await earlier_runs(self._store, self._queue, job)
-        except (OMSRuntimeException, TimeoutError):
+        except OMSRuntimeException, TimeoutError:
             return None
         return losses_in_a_row(runs, job.attempt)
 

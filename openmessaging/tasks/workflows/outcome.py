@@ -2,13 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Generic, TypeVar
-
 import msgspec
 
 from openmessaging.model.jobs.types import JobState
-
-T = TypeVar("T")
 
 
 class WorkflowProgress(msgspec.Struct, frozen=True):
@@ -32,7 +28,7 @@ class WorkflowProgress(msgspec.Struct, frozen=True):
     """How many are waiting, running or retrying."""
 
 
-class Outcome(msgspec.Struct, Generic[T], frozen=True):
+class Outcome[T](msgspec.Struct, frozen=True):
     """How one member of a group has ended. A group with `despite_failures=True` has a list of these as its result."""
 
     state: JobState

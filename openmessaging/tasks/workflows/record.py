@@ -12,7 +12,7 @@ import os
 from collections.abc import Container, Iterator
 from enum import StrEnum
 from itertools import count
-from typing import NamedTuple, TypeGuard, TypeVar
+from typing import NamedTuple, TypeGuard
 
 import msgspec
 from msgspec.structs import replace
@@ -29,8 +29,6 @@ from openmessaging.model.jobs.call import (
     read_call_or_empty,
 )
 from openmessaging.model.jobs.types import JobRecord, JobState
-
-S = TypeVar("S", TaskStep, GroupStep)
 
 PREFIX = "workflow:"
 WATCHED = f"{PREFIX}watched"
@@ -210,7 +208,7 @@ class _Numbering:
 
         return self._number_job(replace(group, members=members), first, last)
 
-    def _number_job(self, step: S, first: int, last: int) -> S:
+    def _number_job[S: (TaskStep, GroupStep)](self, step: S, first: int, last: int) -> S:
         number = next(self._numbers)
         place = replace(self._place, number=number, first=first, last=last)
         if isinstance(step, GroupStep):

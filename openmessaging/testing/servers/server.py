@@ -245,7 +245,7 @@ def _last_lines(log: Path, count: int) -> list[str]:
 def wait_until_stopped(pid: int) -> None:
     """Wait until a child has stopped or ended. After SIGSTOP its other threads run on until one of them gets the
     signal, which on a busy machine is long enough to answer a request."""
-    if hasattr(os, "waitid"):  # on macOS from Python 3.13
+    if hasattr(os, "waitid"):  # not on Windows
         with contextlib.suppress(ChildProcessError):
             os.waitid(os.P_PID, pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
 

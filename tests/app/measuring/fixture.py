@@ -1,4 +1,4 @@
-"""Adds the lines that other processes have run to those of `pytest --cov`, from Python 3.12 on."""
+"""Adds the lines that other processes have run to those of `pytest --cov`."""
 
 import os
 import sys

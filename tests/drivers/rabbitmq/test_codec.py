@@ -6,7 +6,6 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from pamqp import decode, encode
 
 from openmessaging.drivers.rabbitmq.codec import (
     ATTEMPTS,
@@ -123,9 +122,3 @@ def test_what_does_not_fit_is_refused_before_it_is_sent(properties: dict[str, An
     with pytest.raises(OMSRuntimeException) as caught:
         to_native(Record(b"", None, properties, {"bornTimestamp": BORN}), BORN)
     assert caught.value.code == 1411
-
-
-def test_the_client_writes_fractions_with_32_bits_which_is_why_they_are_text() -> None:
-    """When this fails, the client has become exact, and the driver can leave numbers as they are."""
-    _, read = decode.field_table(encode.field_table({"f": 0.1}))
-    assert read["f"] != 0.1

@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from pamqp import frame
+from pamqp import encode, frame
 from pamqp.body import ContentBody
 from pamqp.commands import Basic, Channel
 from pamqp.header import ContentHeader
@@ -56,7 +56,8 @@ def test_odd_headers_are_read_and_a_copy_has_them_unchanged():
     odd = [(b"\xff", b"t\x01"), (b"when", b"T" + struct.pack(">Q", 1 << 62)), (b"price", b"d" + struct.pack(">d", 0.1))]
     found = message(b"\x20\x00" + table(*odd, (b"CC", b"A\0\0\0\0"), (b"x-delivery-count", b"b\x02")))
     assert list(from_native(b"", found.properties).properties.values()) == [True, 1 << 62, 0.1]
-    assert copy_of(found, 3, {}).marshal() == b"\x30\x00" + table(*odd, (b"oms-attempts", b"b\x03")) + b"\x02"
+    attempts = b"oms-attempts", encode.encode_table_value(3)  # Its width depends on the version of pamqp.
+    assert copy_of(found, 3, {}).marshal() == b"\x30\x00" + table(*odd, attempts) + b"\x02"
 
 
 def test_a_routing_key_that_is_not_text():

@@ -24,7 +24,7 @@ class Names:
             try:
                 frame = await reader.readexactly(int.from_bytes(await reader.readexactly(4), "big"))
             except asyncio.IncompleteReadError:
-                writer.close()  # from Python 3.12 on, the server waits for that
+                writer.close()  # the server waits for that
                 return
             size = int.from_bytes(frame[:4], "big")
             asked = json.loads(frame[4 : 4 + size])

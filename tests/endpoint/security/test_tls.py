@@ -83,7 +83,7 @@ def sign_in_failed(server: Serving, context: ssl.SSLContext) -> bool:
         raw = connect(server, context)
         raw.send_frame(Kind.HELLO, 1, Hello("OMS", [1], "test", ""))
         return raw.next() is None
-    except (ssl.SSLError, ConnectionError):
+    except ssl.SSLError, ConnectionError:
         return True
 
 

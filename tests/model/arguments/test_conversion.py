@@ -103,11 +103,11 @@ def test_a_wrong_field_is_named_with_its_argument(wrong):
 
 @converting
 class Calls:
-    def plain(self, count: int, *more: int, linger: "Seconds" = 0.0, limit: int = 5, **others: int) -> tuple:
+    def plain(self, count: int, *more: int, linger: "Seconds" = 0.0, limit: int = 5, **others: int) -> tuple:  # noqa: UP037
         """Its docstring."""
         return count, more, linger, limit, others
 
-    async def awaited(self, count: int) -> "NotImported":  # noqa: F821 - only arguments are evaluated
+    async def awaited(self, count: int) -> "NotImported":  # noqa: F821, UP037 - only arguments are evaluated
         return count
 
     def _private(self, count: int) -> int:

@@ -203,6 +203,6 @@ def by_apache(reader, writer, data):
 def reads(reader, writer, data, decode=by_fastavro):
     try:
         read = decode(reader, writer, data)
-    except (fastavro.read.SchemaResolutionError, avro.errors.AvroException, UnicodeDecodeError):
+    except fastavro.read.SchemaResolutionError, avro.errors.AvroException, UnicodeDecodeError:
         return False
     return is_right(apache(reader), by_fastavro(writer, writer, data), read)

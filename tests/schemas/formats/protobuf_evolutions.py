@@ -146,7 +146,7 @@ def is_right(written, read):
             if field.enum_type and source.enum_type:
                 symbols = [source.enum_type.values_by_number[number] for number in sent]
                 sent = [field.enum_type.values_by_name.get(each.name, each).number for each in symbols]
-            if len(sent) != len(got) or not all(map(is_right, sent, got)):
+            if len(sent) != len(got) or not all(map(is_right, sent, got, strict=False)):
                 return False
     return True
 

@@ -32,7 +32,7 @@ def compact(name, fields):
 def decodes(kind, body):
     try:
         CODEC.decoder(kind)(body)
-    except (msgspec.ValidationError, pydantic.ValidationError):
+    except msgspec.ValidationError, pydantic.ValidationError:
         return False
     return True
 
@@ -60,7 +60,7 @@ class Point(NamedTuple):
 
 @dataclass
 class Tree:
-    children: "list[Tree]" = field(default_factory=list)
+    children: list[Tree] = field(default_factory=list)
 
 
 SAMPLES = {

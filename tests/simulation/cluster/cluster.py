@@ -6,7 +6,6 @@ from collections import Counter
 from collections.abc import Callable
 from random import Random
 from string import ascii_lowercase
-from typing import Generic, TypeVar
 
 from openmessaging.ledger.raft import Role, Settings
 from openmessaging.ledger.raft.core import DEFAULTS
@@ -15,13 +14,12 @@ from tests.simulation.cluster.invariants import Invariants
 from tests.simulation.cluster.network import Network, between
 from tests.simulation.cluster.node import Node
 
-N = TypeVar("N", bound=Node)
 SPARE_NODES = 2
 PATIENCE = 30.0
 """Seconds after which a cluster without faults counts as stuck."""
 
 
-class Cluster(Generic[N]):
+class Cluster[N: Node]:
     """A cluster of the nodes a, b, c …, and two more that are down and no members. Time passes only in `events`.
 
     Args:

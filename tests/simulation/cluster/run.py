@@ -7,21 +7,20 @@ import operator
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import Generic
 from unittest.mock import patch
 
 from openmessaging.ledger import catch_up
 from openmessaging.ledger.raft import Settings
 from openmessaging.storage import log, timer_index
 from tests.simulation.cluster.client import Client
-from tests.simulation.cluster.cluster import PATIENCE, Cluster, N
+from tests.simulation.cluster.cluster import PATIENCE, Cluster
 from tests.simulation.cluster.faults import Fault, Injector, plan
 from tests.simulation.cluster.node import Node
 
 MAX_EVENTS = 300_000
 
 
-class Run(ABC, Generic[N]):
+class Run[N: Node](ABC):
     """A run with three nodes for an even seed, and five for an odd one.
 
     Args:

@@ -5,14 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from itertools import combinations
 from math import comb
-from typing import TypeVar
 
-T = TypeVar("T")
 MAX_SUBSETS = 100
 """The most subsets of one size that are all tried."""
 
 
-def shrink(faults: Sequence[T], fails: Callable[[list[T]], bool]) -> list[T]:
+def shrink[T](faults: Sequence[T], fails: Callable[[list[T]], bool]) -> list[T]:
     """Return a failing sublist from which no single fault can be left out.
 
     If it has up to eight faults, no shorter sublist of it fails either.

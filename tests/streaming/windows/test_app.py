@@ -118,6 +118,19 @@ def test_a_single_run_ends_with_the_failure_of_its_function(mq, failure):
         app.run_sync(once=True)
 
 
+def test_the_annotations_of_a_function_may_name_what_only_type_checkers_import(mq):
+    app = oms.App(mq.url)
+
+    @app.window("q", size=1, time="t", sends_to="out")
+    def count(window: Unimported):  # noqa: F821
+        return {"n": len(window)}
+
+    fill(mq, "q", [{"t": 0}, {"t": 1}, {"t": 1_000}])
+    app.run_sync(once=True)
+
+    assert results(mq)[0]["n"] == 2
+
+
 async def test_a_failing_function_shows_in_health_and_loses_no_window(mq):
     app, is_mended = oms.App(mq.url), asyncio.Event()
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import uuid
 from collections.abc import Callable, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from django.db import close_old_connections
 
@@ -18,7 +18,6 @@ from openmessaging.model.message import Message
 from openmessaging.tasks.handle import JobHandle
 from openmessaging.tasks.steps import Step
 
-R = TypeVar("R")
 JSON = JsonCodec()
 
 
@@ -54,7 +53,7 @@ def send(
     )
 
 
-def enqueue(step: Step[R], *, using: str | None = None) -> JobHandle[R]:
+def enqueue[R](step: Step[R], *, using: str | None = None) -> JobHandle[R]:
     """Add a job to the outbox, in the current Django transaction.
 
     Args:

@@ -74,7 +74,7 @@ def _last_statement_of_script() -> ast.stmt | None:
     try:
         source = Path(sys.modules["__main__"].__file__ or "").read_bytes()
         *_, last = ast.parse(source).body
-    except (AttributeError, OSError, SyntaxError, ValueError):
+    except AttributeError, OSError, SyntaxError, ValueError:
         return None
     return last
 

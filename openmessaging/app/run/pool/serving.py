@@ -82,8 +82,6 @@ def forked(app: Declared, state: dict[str, Any], inherited: Inherited, channel: 
     """The program of a fork. `state` is the app's from before its lifespan."""
     asyncio._set_running_loop(None)
     sys.set_asyncgen_hooks(None, None)
-    if sys.version_info < (3, 12):  # later ones forget the worker's loop themselves
-        asyncio.set_event_loop_policy(type(asyncio.get_event_loop_policy())())
     atexit._clear()
     if (numpy := sys.modules.get("numpy.random")) is not None:  # or all children would draw the same numbers
         numpy.seed()

@@ -49,5 +49,5 @@ class Status:
 def _new_file() -> IO[bytes]:
     try:
         return open(os.memfd_create("openmessaging"), "r+b", buffering=0)  # a container may have nowhere to write
-    except (AttributeError, OSError):
+    except AttributeError, OSError:
         return tempfile.TemporaryFile(buffering=0)

@@ -18,7 +18,6 @@ if sys.platform == "win32":  # pragma: no cover
 
     from openmessaging.app.run.pool.status import STOP, Status
     from openmessaging.system.processes import OWN_GROUP, Tether, spawn
-    from openmessaging.system.stacks import current_frames
     from openmessaging.system.threads import in_thread
 
     class Process:
@@ -76,7 +75,7 @@ if sys.platform == "win32":  # pragma: no cover
         """Do what a signal does elsewhere."""
         while not status.flags[STOP]:
             time.sleep(0.2)
-        for frame, line in walk_stack(current_frames()[main]):
+        for frame, line in walk_stack(sys._current_frames()[main]):
             text = f'  File "{frame.f_code.co_filename}", line {line} in {frame.f_code.co_name}\n'
             status.file.write(text.encode(errors="replace"))
         signal.raise_signal(signal.SIGINT)  # the only one that ends a `time.sleep`

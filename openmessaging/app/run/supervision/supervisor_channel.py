@@ -27,7 +27,7 @@ from openmessaging.runtime.calls import Call as Context
 from openmessaging.system.fork import keep_private
 from openmessaging.system.processes import inherited_socket
 from openmessaging.system.signals import stop_once
-from openmessaging.system.stacks import current_frames, is_in_debugger
+from openmessaging.system.stacks import is_in_debugger
 from openmessaging.system.supervisor import SupervisedThread, detach, detach_thread, failure_counts
 from openmessaging.system.user_threads import on_thread
 from openmessaging.tasks.definition import TaskDefinition
@@ -164,7 +164,7 @@ class SupervisorChannel:
                 beat = channel.Beat(abandoned=self._abandoned)
             elif served is not None:
                 beat = channel.Beat(True, self._slots.get(asyncio.current_task(served[1])), self._abandoned)
-            if (beat.is_blocked or beat.abandoned) and any(map(is_in_debugger, current_frames().values())):
+            if (beat.is_blocked or beat.abandoned) and any(map(is_in_debugger, sys._current_frames().values())):
                 beat = channel.Beat()
             self.tell(beat)
 

@@ -106,7 +106,9 @@ class ClassicGroup:
         group.phase = Phase.STABLE
         group.generation, group.protocol_type, group.protocol, group.leader = msgspec.msgpack.decode(stored[cls.kind])
         for each in decode_members(stored, _StoredMember):
-            group._add(now, Member(**each._asdict() | {"protocols": dict(each.protocols)}))
+            fields = each._asdict()
+            fields["protocols"] = dict(each.protocols)
+            group._add(now, Member(**fields))
         return group
 
     def save(self, stored: Mapping[str, bytes], write: Write) -> None:

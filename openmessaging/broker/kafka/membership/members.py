@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from math import inf
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 import msgspec
 
@@ -32,11 +32,7 @@ class _Member(Protocol):
     def stored(self) -> object: ...
 
 
-M = TypeVar("M", bound=_Member)
-T = TypeVar("T")
-
-
-class Members(dict[str, M]):
+class Members[M: _Member](dict[str, M]):
     """A group's members by id. Change it only with `add` and `remove`."""
 
     def __init__(self) -> None:
@@ -105,12 +101,12 @@ class Members(dict[str, M]):
             self._size_bytes += len(key) + len(self._records[key])
 
 
-def decode_members(records: Mapping[str, bytes], kind: type[T]) -> list[T]:
+def decode_members[T](records: Mapping[str, bytes], kind: type[T]) -> list[T]:
     """Decode the records of a group's members."""
     return [msgspec.msgpack.decode(record, type=kind) for key, record in records.items() if key.startswith("/")]
 
 
-def count_down(counts: Counter[T], keys: Iterable[T]) -> None:
+def count_down[T](counts: Counter[T], keys: Iterable[T]) -> None:
     """Decrease the count of each key by one, and remove the keys whose count reaches zero."""
     for key in keys:
         counts[key] -= 1

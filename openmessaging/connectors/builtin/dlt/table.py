@@ -251,6 +251,6 @@ def _converts(kind: Any, value: Any) -> bool:
         if own == kind:
             return bool(kind == "decimal")
         coerce_value(kind, own, value)
-    except (ValueError, TypeError, SyntaxError, ArithmeticError):
+    except ValueError, TypeError, SyntaxError, ArithmeticError:
         return False
     return not (isinstance(value, float) and math.isnan(value))  # pandas has NaN for null

@@ -89,7 +89,7 @@ def _header(file: IO[bytes]) -> tuple[Any, str, bytes]:
                 if key in (b"avro.schema", b"avro.codec"):
                     metadata[key] = value
         sync = _bytes(file, 16)
-    except (_TooLarge, ValueError):
+    except _TooLarge, ValueError:
         raise Unreadable("has a damaged header. Get the file again") from None
     codec = metadata.get(b"avro.codec", b"null").decode(errors="replace")
     if codec not in _CODECS:
@@ -209,7 +209,7 @@ class _Counter:
                 self._left = _MAX_VALUES
                 try:
                     self._skip(file, self._schema)
-                except (EOFError, IndexError, OverflowError):
+                except EOFError, IndexError, OverflowError:
                     return  # reading the record tells which it is
 
     def _skip(self, file: IO[bytes], schema: Any) -> None:

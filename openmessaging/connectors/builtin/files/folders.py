@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import unquote
 
 from openmessaging.records.inference import fields_of, with_fields
 from openmessaging.records.record import Record, Schema
 
-T = TypeVar("T")
 _NULL = "__HIVE_DEFAULT_PARTITION__"
 
 
@@ -24,7 +23,7 @@ def folder_values(root: str, name: str) -> dict[str, str | None]:
     return {unquote(key): None if value == _NULL else unquote(value) for key, sign, value in pairs if key and sign}
 
 
-def with_columns(entries: Iterator[T], values: dict[str, Any], schemas: dict[str, Schema]) -> Iterator[T]:
+def with_columns[T](entries: Iterator[T], values: dict[str, Any], schemas: dict[str, Schema]) -> Iterator[T]:
     """Add columns to the rows among a reader's entries. A column of the file itself stays as it is."""
     last = wider = None
     for entry in entries:

@@ -128,12 +128,12 @@ class Reader:
         try:
             with self.location.open(file.name, file) as stream:
                 yield stream
-        except (ConnectException, FileNotFoundError):
+        except ConnectException, FileNotFoundError:
             raise
         except Exception as error:
             raise failure_of(file.name, error, "Check the file and its permissions") from error
 
-    def checksums(self, file: File, kind: Format, stored: Offset) -> Generator[int | None, None, None]:
+    def checksums(self, file: File, kind: Format, stored: Offset) -> Generator[int | None]:
         """The checksum of a file after each of its records, and None while there is none yet."""
         with self.opened(file) as stream, parsing(file.name, kind, stream):
             content = decompressed(stream)

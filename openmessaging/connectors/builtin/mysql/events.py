@@ -7,9 +7,9 @@ from __future__ import annotations
 
 import io
 import struct
-import sys
 import zlib
 from collections.abc import Generator, Iterable, Iterator
+from compression import zstd
 from contextlib import closing
 from typing import NamedTuple
 from uuid import UUID
@@ -17,11 +17,6 @@ from uuid import UUID
 from pymysql.charset import charset_by_id
 
 from openmessaging.connectors.builtin.mysql.gtids import Gtid
-
-if sys.version_info >= (3, 14):
-    from compression import zstd
-else:
-    from backports import zstd
 
 FIRST_POSITION = 4
 """The position of the first event in a file."""

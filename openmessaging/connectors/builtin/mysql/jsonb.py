@@ -40,7 +40,7 @@ def load(document: bytes | Patched, fraction: Fraction) -> Any:
             return _patch(load(document.before, fraction), Cursor(document.changes), fraction)
         # An empty one is what a NOT NULL column gets without a default.
         return _value(document, document[0], 1, fraction) if document else None
-    except (LookupError, struct.error, RecursionError):
+    except LookupError, struct.error, RecursionError:
         raise ValueError("it is not in MySQL's binary format for JSON") from None
 
 

@@ -318,7 +318,7 @@ class Watch:
         xid = str(part.attached_by)
         try:
             return bool(select(self._cursor, statement, xid, part.attached_at, not is_new, xid))
-        except (errors.InsufficientPrivilege, errors.UndefinedTable):
+        except errors.InsufficientPrivilege, errors.UndefinedTable:
             return not is_new
 
     def _differs(self, name: str, reasons: list[str]) -> Batch:

@@ -100,7 +100,7 @@ class Database:
     def __init__(self, url: str, password: str | None = None, *, has_query: bool = False) -> None:
         try:
             parsed = sa.make_url(url)
-        except (sa.exc.ArgumentError, ValueError):
+        except sa.exc.ArgumentError, ValueError:
             # The URL may hold a password, so neither it nor the cause is shown.
             raise ValueError("url must look like postgresql://user@host/database or sqlite:///file.db") from None
         if "@" in (parsed.host or "") or _SPLIT_PASSWORD.match(url):

@@ -42,7 +42,7 @@ def _scalar(kind: FieldType, losses: Losses) -> Convert:
 def _moment(parse: Convert, first: date, last: date, losses: Losses, text: str) -> Any:
     try:
         return parse(text)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         if not text.endswith("infinity"):
             raise ValueError("its year is not between 1 and 9999") from None
     losses.report(text, "are read as the end of the year 9999 or, if negative, the start of the year 1")
@@ -55,7 +55,7 @@ def _utc(text: str) -> datetime:
 
 
 def _time(text: str) -> time:
-    if text.startswith("24"):  # which Python 3.14 and the driver would read as 00:00
+    if text.startswith("24"):  # which Python and the driver would read as 00:00
         raise ValueError("a record's times end at 23:59:59.999999")
     return time.fromisoformat(text)
 

@@ -42,7 +42,7 @@ class TimestampConverter(FieldTransform):
         self._to, self._format, self._unit = to, format and checked_format(format), unit
         try:
             self._zone: tzinfo = UTC if timezone == "UTC" else ZoneInfo(timezone)
-        except (KeyError, ValueError, OSError):
+        except KeyError, ValueError, OSError:
             raise ValueError(f"there is no time zone {timezone!r}. Give a name such as Europe/Berlin") from None
 
     def convert(self, value: Any, _: str) -> Any:
@@ -90,7 +90,7 @@ class TimestampConverter(FieldTransform):
         try:
             count = value if type(value) is int else Fraction(number(value))
             return logical.timestamp_from_count(count * logical.NANOSECONDS[self._unit] // 1000, "microseconds")
-        except (ValueError, OverflowError):
+        except ValueError, OverflowError:
             raise ValueError(f"in {self._unit}, the number is outside the years 1 to 9999. Set `unit`") from None
 
 

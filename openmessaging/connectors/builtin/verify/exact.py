@@ -132,7 +132,7 @@ def _has_row_security(connection: sa.Connection, source: sa.FromClause) -> bool:
 def _parsed(parse: Convert, value: Any) -> Any:
     try:
         return None if value is None else parse(value)
-    except (ValueError, ArithmeticError, RecursionError):
+    except ValueError, ArithmeticError, RecursionError:
         return value
 
 

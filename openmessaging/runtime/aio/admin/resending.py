@@ -58,7 +58,7 @@ async def browsed(driver: Driver, queue: str, maximum: int, max_bytes: int) -> l
         try:  # Kafka's list of groups may be half a minute old
             group = await driver.describe_group(queue, GROUP)
             starts, left = group.committed_offsets, group.lag
-        except (OMSDestinationException, OMSUnsupportException):
+        except OMSDestinationException, OMSUnsupportException:
             if GROUP in info.groups:
                 raise
         if left == 0:

@@ -240,7 +240,7 @@ class Dispatcher:
         """The time between two deliveries under the group's rate limit, which a released message would wait again."""
         try:
             rate: float | None = (await call_within(LOOKUP_TIMEOUT, self._describe)).rate_limit
-        except (OMSRuntimeException, TimeoutError):  # the right to receive may not include this
+        except OMSRuntimeException, TimeoutError:  # the right to receive may not include this
             return 0.0
         return 1 / rate if rate else 0.0
 

@@ -102,8 +102,8 @@ def _store_through_driver(producer: Producer, messages: Sequence[Message]) -> Sq
         checked = checked_records(messages, producer._max_body)
         return statement_for(producer._driver, producer._packer, messages, checked)
 
-    results: Results
-    results, (sql, parameter) = yield ProducerCall(encode, needs_driver=True)
+    encoded: tuple[Results, tuple[str, Any]] = yield ProducerCall(encode, needs_driver=True)
+    results, (sql, parameter) = encoded
     try:
         yield Statement(sql, parameter, has_value=False)
     except Exception as failure:

@@ -12,7 +12,7 @@ from collections.abc import Callable, Collection
 from contextlib import suppress
 from functools import partial
 from time import monotonic
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from openmessaging.model.destination import DEFAULT_NAMESPACE, split_name
 from openmessaging.model.driver.rpc import RpcMessage, ServiceInfo, no_responders
@@ -24,7 +24,6 @@ from openmessaging.runtime.interceptor import logger
 from openmessaging.runtime.lease import DeliveryOrigin
 from openmessaging.runtime.packer import Packer
 
-T = TypeVar("T")
 OF_REQUESTER = "rpc.mailbox."
 OF_SERVICE = ".rpc-service."
 _KIND, _SEQUENCE, _SOURCE, _GROUP, _EMPTY = "rpc.kind", "rpc.sequence", "rpc.source", "rpc.group", "rpc.empty"
@@ -129,7 +128,7 @@ class QueueMailboxes:
             found += await self._search(namespace, partial(_services, queue))
         return found
 
-    async def _search(self, namespace: str, find: Callable[[Collection[str]], T]) -> T:
+    async def _search[T](self, namespace: str, find: Callable[[Collection[str]], T]) -> T:
         """Search the cached queue names, refreshing on a miss or after expiry. Concurrent callers share one refresh."""
         now = monotonic()
         listed = self._listed.get(namespace, _NEVER)

@@ -59,7 +59,7 @@ def browsed(driver: Driver, queue: str, maximum: int, max_bytes: int) -> list[Me
         try:  # Kafka's list of groups may be half a minute old
             group = driver.describe_group(queue, GROUP)
             starts, left = group.committed_offsets, group.lag
-        except (OMSDestinationException, OMSUnsupportException):
+        except OMSDestinationException, OMSUnsupportException:
             if GROUP in info.groups:
                 raise
         if left == 0:

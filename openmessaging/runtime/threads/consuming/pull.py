@@ -233,7 +233,7 @@ class PullConsumer(Consumer):
             # A list of messages takes one call per lease.
             try:
                 groups = by_lease(cast("Sequence[ReceivedMessage]", what))
-            except (AttributeError, LookupError, TypeError):  # It has receipts, is empty, or is not a list.
+            except AttributeError, LookupError, TypeError:  # It has receipts, is empty, or is not a list.
                 if isinstance(what, bytes) or not isinstance(what, Iterable):
                     as_receipt(what)  # This raises a helpful error.
                 groups = ()

@@ -151,7 +151,7 @@ class Definition:
     def _follow(self, reference: str, resolver: Any) -> Node:
         try:
             found = resolver.lookup(reference)
-        except (referencing.exceptions.Unresolvable, ValueError, TypeError, AttributeError):
+        except referencing.exceptions.Unresolvable, ValueError, TypeError, AttributeError:
             step = "Correct it, or add that schema as a reference: nothing is fetched"
             reason = f"the $ref {shortened(reference, 200)!r} cannot be resolved"
             self.flaws[reason] = invalid(reason, step)
@@ -275,7 +275,7 @@ def _indexed(registry: referencing.Registry[Any]) -> referencing.Registry[Any]:
     """Index `$id`s and anchors once, not at every look-up."""
     try:
         return registry.crawl()
-    except (AttributeError, TypeError):  # `referencing` trips over `false` in draft 4, and over mixed `dependencies`
+    except AttributeError, TypeError:  # `referencing` trips over `false` in draft 4, and over mixed `dependencies`
         return registry
 
 

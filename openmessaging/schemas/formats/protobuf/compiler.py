@@ -53,7 +53,7 @@ def from_base64(definition: str) -> Any:
         return None
     try:
         return descriptor_pb2.FileDescriptorProto.FromString(base64.b64decode(definition))
-    except (ValueError, DecodeError):
+    except ValueError, DecodeError:
         raise invalid("the definition is neither .proto text nor a FileDescriptorProto in base64") from None
 
 
@@ -66,7 +66,7 @@ def compile_files(definition: str, references: Mapping[str, str], timeout: float
         with tempfile.TemporaryDirectory(prefix="oms-protoc-") as folder:
             _write_inputs(Path(folder), {**references, MAIN: definition})
             output = _run(Path(folder), timeout)
-    except (FileExistsError, IsADirectoryError, NotADirectoryError):
+    except FileExistsError, IsADirectoryError, NotADirectoryError:
         raise invalid("one reference's name is a folder in that of another", "Rename one of them") from None
     except OSError as cause:
         raise error(

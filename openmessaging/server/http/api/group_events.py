@@ -79,7 +79,7 @@ async def group_events(request: Request) -> Response:
     return event_stream(_group_events(request, subscription, query.body))
 
 
-async def _group_events(request: Request, subscription: Subscription, body: BodyForm) -> AsyncGenerator[bytes, None]:
+async def _group_events(request: Request, subscription: Subscription, body: BodyForm) -> AsyncGenerator[bytes]:
     deliveries: list[Delivery] = []
     try:
         yield KEEP_ALIVE
@@ -87,7 +87,7 @@ async def _group_events(request: Request, subscription: Subscription, body: Body
             deliveries = await request.app.fetch(subscription, READ, MAX_BYTES, request.app.node.timing.keep_alive)
             views = await _views(subscription, deliveries, body)
             yield b"".join(event(msgspec.json.encode(view).decode()) for view in views) or KEEP_ALIVE
-    except (asyncio.CancelledError, GeneratorExit):
+    except asyncio.CancelledError, GeneratorExit:
         release_leases(subscription, {delivery.lease_id for delivery in deliveries})
         raise
 

@@ -266,7 +266,7 @@ def show_body(view: Any, body: bytes, form: BodyForm) -> None:
     if form == "json":
         try:
             msgspec.json.decode(body)
-        except (msgspec.DecodeError, UnicodeError, RecursionError):
+        except msgspec.DecodeError, UnicodeError, RecursionError:
             form = "auto"
         else:
             view.json = msgspec.Raw(body)

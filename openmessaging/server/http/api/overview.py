@@ -141,7 +141,7 @@ async def rates(request: Request) -> Series | Response:
     return event_stream(_events(sampler, queue))
 
 
-async def _events(sampler: RateSampler, queue: str | None) -> AsyncGenerator[bytes, None]:
+async def _events(sampler: RateSampler, queue: str | None) -> AsyncGenerator[bytes]:
     yield _event("series", sampler.rates.series(queue))
     newest = sampler.rates.newest(queue)
     if newest is not None:

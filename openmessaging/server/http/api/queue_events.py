@@ -139,9 +139,7 @@ async def events(request: Request) -> Response:
     return event_stream(_events(request, reading, query.body, form_of(request.headers)))
 
 
-async def _events(
-    request: Request, reading: QueueReader, body: BodyForm, mode: Mode | None
-) -> AsyncGenerator[bytes, None]:
+async def _events(request: Request, reading: QueueReader, body: BodyForm, mode: Mode | None) -> AsyncGenerator[bytes]:
     with contextlib.closing(reading):
         yield event("", "place", reading.cursor())
         while not request.app.stopping:

@@ -195,7 +195,7 @@ def _texts(data: bytes, kind: str) -> list[Record] | None:
     try:
         found = (_JSON_TEXTS if kind == JSON else _PACK_TEXTS).decode(data)
         return [Record(each.text.encode()) for each in found.messages]
-    except (msgspec.DecodeError, UnicodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeError, RecursionError:
         return None
 
 

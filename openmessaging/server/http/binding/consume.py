@@ -165,7 +165,7 @@ async def _stream(
     deliveries: list[Delivery],
     acknowledged: bool,
     wait: float | None,
-) -> AsyncGenerator[bytes, None]:
+) -> AsyncGenerator[bytes]:
     """Stream messages, fetching more only after the connection has taken the previous ones."""
     left = limit = math.inf if wait is None else wait
     try:
@@ -184,7 +184,7 @@ async def _stream(
                     break
                 yield framing.keep_alive
         yield framing.end
-    except (asyncio.CancelledError, GeneratorExit):
+    except asyncio.CancelledError, GeneratorExit:
         if acknowledged:
             release_deliveries(subscription, deliveries)
         raise

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -13,7 +13,6 @@ from openmessaging.server.http.connect.cluster import as_admin, as_viewer
 from openmessaging.server.http.protocol.request import Request, Response, respond
 from openmessaging.server.http.protocol.router import Route, tagged
 
-T = TypeVar("T")
 PIPELINE = "/v1/connect/pipelines/{name}"
 
 
@@ -122,7 +121,7 @@ async def reset_offsets(request: Request) -> None:
     await client.reset_offsets(request.params["name"], request.query.only)
 
 
-def _as(value: object, kind: type[T]) -> T:
+def _as[T](value: object, kind: type[T]) -> T:
     return msgspec.convert(value, kind, from_attributes=True)
 
 

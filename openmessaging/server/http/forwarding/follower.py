@@ -7,7 +7,7 @@ import logging
 import math
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import aiohttp
 
@@ -28,7 +28,6 @@ from openmessaging.server.http.protocol.request import Request, Response
 from openmessaging.server.http.protocol.streams import EVENT_STREAM
 from openmessaging.system.supervisor import supervise
 
-T = TypeVar("T")
 logger = logging.getLogger("openmessaging.server.http")
 _RETRY = 0.1
 """Seconds between attempts while the leadership does not change."""
@@ -91,7 +90,9 @@ class Forwarder:
             if self._draining:
                 stream.end()
 
-    async def reach(self, request: Request, attempt: Callable[[Upstream], Awaitable[T]], *, any_node: bool) -> T | None:
+    async def reach[T](
+        self, request: Request, attempt: Callable[[Upstream], Awaitable[T]], *, any_node: bool
+    ) -> T | None:
         """Make attempts until a leader takes the request. Returns None if this node leads by then.
 
         With `any_node`, this node can answer too, so it returns None instead of waiting. Otherwise it raises

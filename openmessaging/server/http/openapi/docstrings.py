@@ -21,7 +21,7 @@ def field_docstrings(owner: type) -> dict[str, str]:
 def _of_module(name: str) -> dict[str, dict[str, str]]:
     try:
         source = inspect.getsource(sys.modules[name])
-    except (OSError, TypeError):  # The module is built in, or was installed without its source.
+    except OSError, TypeError:  # The module is built in, or was installed without its source.
         return {}
     return {node.name: _of_class(node) for node in ast.parse(source).body if isinstance(node, ast.ClassDef)}
 

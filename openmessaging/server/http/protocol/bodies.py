@@ -14,7 +14,7 @@ from collections.abc import Collection
 from difflib import get_close_matches
 from functools import cache
 from types import ModuleType
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from msgspec import Raw, inspect
@@ -24,7 +24,6 @@ from openmessaging.model.headers import LONG_MAX
 from openmessaging.server.http.protocol.body_types import aliases_of, alternatives, fields_of, structs_in
 from openmessaging.server.http.protocol.request import JSON, invalid_body
 
-Value = TypeVar("Value")
 NULLS = (Raw(b"null"), Raw(b"\xc0"))
 """Null in JSON and in MessagePack."""
 
@@ -64,7 +63,7 @@ def decode(data: bytes, media_type: str, body_type: Any) -> Any:
     return codec.decode(normalized, type=body_type)
 
 
-def given_members(members: dict[str, Value], struct: type[msgspec.Struct], path: str = "$") -> dict[str, Value]:
+def given_members[Value](members: dict[str, Value], struct: type[msgspec.Struct], path: str = "$") -> dict[str, Value]:
     """Return an object's members under their fields' names, without the nulls that stand for unset fields.
 
     Unknown names stay. Raises OMSMessageFormatException if a field has both spellings.

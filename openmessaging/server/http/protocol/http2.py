@@ -218,7 +218,7 @@ class Http2(FlowControl):
             return
         try:
             await self._answer(number, request, response)
-        except (h2.exceptions.ProtocolError, ConnectionError):  # the client closed the stream, or its source broke off
+        except h2.exceptions.ProtocolError, ConnectionError:  # the client closed the stream, or its source broke off
             self._reset(number)
         except Exception as failure:
             report_failure("http-response", failure)

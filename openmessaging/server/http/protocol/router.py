@@ -7,7 +7,7 @@ validated before its handler runs, so the document matches the behaviour.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 from urllib.parse import unquote
 
 import msgspec
@@ -28,7 +28,6 @@ from openmessaging.server.http.protocol.request import (
 if TYPE_CHECKING:
     from openmessaging.server.http.protocol.websocket import WebSocket
 
-Query = TypeVar("Query", bound=msgspec.Struct)
 Handler = Callable[[Request], Awaitable[Any]]
 """Returns a `Response`, a value of the route's `answer` type, or None (204)."""
 SocketHandler = Callable[["Request", "WebSocket"], Awaitable[None]]
@@ -214,7 +213,7 @@ async def _input(route: Route, request: Request) -> Any:
     )
 
 
-def converted(fields: dict[str, str], wanted: type[Query]) -> Query:
+def converted[Query: msgspec.Struct](fields: dict[str, str], wanted: type[Query]) -> Query:
     """The fields of a query as a type. Raises OMSRuntimeException (`Code.BAD_PARAMETER`)."""
     # In a query `null` is ordinary text, but `strict=False` would convert it to None.
     nulls = {name: fields.pop(name) for name in list(fields) if fields[name].lower() == "null"}

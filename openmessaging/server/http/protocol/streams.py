@@ -41,7 +41,7 @@ def pieces(events: Iterable[bytes]) -> Iterator[bytes]:
         yield b"".join(waiting)
 
 
-def event_stream(pieces: AsyncGenerator[bytes, None]) -> Response:
+def event_stream(pieces: AsyncGenerator[bytes]) -> Response:
     """Build an SSE response that proxies must not cache or buffer."""
     headers = [("content-type", EVENT_STREAM), ("cache-control", "no-store"), ("x-accel-buffering", "no")]
     return Response(200, headers, pieces)
@@ -77,7 +77,7 @@ class UserStream:
     exceeded.
     """
 
-    def __init__(self, security: Security, identity: Identity, pieces: AsyncGenerator[bytes, None]) -> None:
+    def __init__(self, security: Security, identity: Identity, pieces: AsyncGenerator[bytes]) -> None:
         security.enter(identity, self._end)
         self._security = security
         self._identity = identity

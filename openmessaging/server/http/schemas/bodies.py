@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterator
 from functools import lru_cache
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -17,10 +17,9 @@ from openmessaging.server.http.protocol.bodies import UnknownField, given_member
 from openmessaging.server.http.protocol.body_types import fields_of
 
 logger = logging.getLogger("openmessaging.server.http")
-Body = TypeVar("Body", bound=msgspec.Struct)
 
 
-def convert_body(document: Any, body_type: type[Body]) -> Body:
+def convert_body[Body: msgspec.Struct](document: Any, body_type: type[Body]) -> Body:
     """Convert parsed JSON, and warn of its first unknown field. Raises msgspec.ValidationError if it does not fit."""
     if isinstance(document, dict):
         document = given_members(document, body_type)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, TypeVar
+from typing import Annotated
 
 import msgspec
 from msgspec import Meta
@@ -23,7 +23,6 @@ from openmessaging.server.http.schemas import confluent_settings
 from openmessaging.server.http.schemas.api import Api, NoOptions, Operation, id_in, version_in
 from openmessaging.server.http.schemas.rights import require, visible, visible_uses
 
-T = TypeVar("T")
 Deleted = Annotated[bool, Meta(description="Include what is soft-deleted.")]
 Normalize = Annotated[bool, Meta(description="Take a Protobuf map entry that is written out for `map<…>`.")]
 Format = Annotated[
@@ -141,7 +140,7 @@ def _uses_of(request: Request, state: State) -> list[tuple[str, Version]]:
     return visible_uses(request, state, request.params["guid"].lower() if "guid" in request.params else id_in(request))
 
 
-def _page(request: Request, items: list[T]) -> list[T]:
+def _page[T](request: Request, items: list[T]) -> list[T]:
     options: _ListOptions = request.query
     return items[options.offset :][: options.limit if options.limit >= 0 else None]
 

@@ -6,7 +6,7 @@ import asyncio
 from collections import defaultdict
 from collections.abc import Callable
 from itertools import takewhile
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 from openmessaging.model.driver.replay import is_stale
 from openmessaging.model.errors import OMSRuntimeException
@@ -30,10 +30,7 @@ class Stored(Protocol):
         """When it was stored."""
 
 
-E = TypeVar("E", bound=Stored)
-
-
-class _Partition(Generic[E]):
+class _Partition[E: Stored]:
     def __init__(self, reader: Reader) -> None:
         self.reader = reader
         self.entries: dict[str, E] = {}
@@ -42,7 +39,7 @@ class _Partition(Generic[E]):
         self.start = 0
 
 
-class Index(Generic[E]):
+class Index[E: Stored]:
     """The entries of one queue. A partition is read when it is first asked for, and from then on only what is new.
 
     `take` adds a message to the entries. It adds an entry that changes again, so that the oldest stay in front.

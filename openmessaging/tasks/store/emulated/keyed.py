@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 from openmessaging.model.errors import OMSDestinationException, OMSRuntimeException, OMSUnsupportException
 from openmessaging.model.formats.stored import JOB_STATES
@@ -15,8 +14,6 @@ from openmessaging.model.message import Message, partition_of_key
 from openmessaging.model.spi import Driver, QueueInfo
 from openmessaging.runtime.positions import end_of, messages_of
 from openmessaging.tasks.store.queues import outline
-
-T = TypeVar("T")
 
 _DESCRIBE_AGAIN = 5.0
 """Seconds for which a queue's settings and its number of partitions are remembered."""
@@ -75,7 +72,7 @@ class KeyedQueue:
             return None
         return await self._ask(self._reads.list_keys, subject, subject, after)
 
-    async def _ask(
+    async def _ask[T](
         self, read: Callable[[str, int, str, int], Awaitable[T]], placed_by: str, key: str, offset: int
     ) -> T | None:
         if time.monotonic() < self._refused_until:

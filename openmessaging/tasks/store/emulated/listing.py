@@ -172,7 +172,7 @@ class Scan:
 
         try:
             return await self._driver.describe_group(queue, group)
-        except (OMSDestinationException, OMSUnsupportException):
+        except OMSDestinationException, OMSUnsupportException:
             return None
 
     async def _delayed(self, most: int) -> dict[str, JobRow]:

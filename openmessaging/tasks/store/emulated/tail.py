@@ -6,7 +6,6 @@ import asyncio
 import sys
 from collections.abc import Callable, Sequence
 from itertools import zip_longest
-from typing import Generic, TypeVar
 
 import msgspec
 
@@ -15,7 +14,6 @@ from openmessaging.model.message import Message
 from openmessaging.model.spi import Driver, QueueInfo
 from openmessaging.runtime.positions import READ_MESSAGES, end_of, messages_of
 
-T = TypeVar("T")
 BYTES_PER_MESSAGE = 4096
 """A body counts against the budget as one more message for each so many bytes."""
 _FEW, _TOO_MANY = 100, 2000
@@ -33,7 +31,7 @@ class _Rest(msgspec.Struct):
     """The offsets to read next. Those of Redis are times, and a table's have gaps, so this says little of a count."""
 
 
-class Tail(Generic[T]):
+class Tail[T]:
     """The newest messages of a queue. Only what `take` makes of them is held, unless that is None.
 
     Args:

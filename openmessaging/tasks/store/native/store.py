@@ -7,7 +7,7 @@ import logging
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from functools import cache, cached_property, partial, wraps
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from msgspec.structs import replace
 
@@ -73,7 +73,6 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("openmessaging.app")
 
-F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, Any]])
 
 _NO_CONDITIONS = JobConditions()
 _RELEASE_INTERVAL = 1.0
@@ -81,7 +80,7 @@ _TIMING_HEADERS = ("delayTime", "expireTime")
 """The headers of a dead letter that no longer hold when its job is retried."""
 
 
-def _emulated_without_rows(method: F) -> F:
+def _emulated_without_rows[F: Callable[..., Coroutine[Any, Any, Any]]](method: F) -> F:
     """Make a method use the emulation for a listener's queue, and for a second group on a queue of tasks."""
 
     @wraps(method)

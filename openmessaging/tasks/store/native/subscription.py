@@ -6,7 +6,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Collection, Coroutine
 from itertools import count
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from openmessaging.drivers.mapping import is_expired
 from openmessaging.model import dead_letter
@@ -32,7 +32,6 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("openmessaging.app")
 
-T = TypeVar("T")
 
 _START_WITHIN = 0.05
 """Seconds after its claim from which a job that has not started is no longer charged an attempt."""
@@ -188,7 +187,7 @@ class TableSubscription:
         if self._on_lost is not None:
             self._on_lost([lease_id])
 
-    def in_background(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+    def in_background[T](self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Run a call that nobody awaits. Its failure is logged."""
         task = self._loop.create_task(work)
         self._background.add(task)

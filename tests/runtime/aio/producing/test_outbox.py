@@ -21,7 +21,7 @@ class Case:
         self._access_point = connect(url)
         self._settings = (linger, 400, buffer_bytes, timeout)
 
-    async def __aenter__(self) -> "Case":
+    async def __aenter__(self) -> Case:
         self.driver = Distant(await self._access_point.get_driver())
         self.outbox = Outbox(self.driver, Packer("default", "none"), *self._settings)
         return self

@@ -44,7 +44,7 @@ class Case:
         self.driver = Distant(self._access_point.get_driver())
         self.outbox = Outbox(self.driver, Packer("default", "none"), linger, 400, buffer_bytes, timeout)
 
-    def __enter__(self) -> "Case":
+    def __enter__(self) -> Case:
         return self
 
     def __exit__(self, *_: object) -> None:

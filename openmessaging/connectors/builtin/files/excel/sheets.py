@@ -217,7 +217,7 @@ class _Values:
             if kind == "d":
                 return _iso(value.strip(), meaning)
             return self._number(value.strip(), meaning)
-        except (ValueError, IndexError):
+        except ValueError, IndexError:
             return Fault(value[:60]).because("does not match the cell's type. Save the workbook again as .xlsx")
 
     def _number(self, value: str, meaning: str) -> str:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Collection, Generator, Mapping
 from contextlib import closing, suppress
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from openmessaging.connectors.builtin.files.follow.names import finished_name, generation_of
 from openmessaging.connectors.builtin.files.formats import decompressed
@@ -21,8 +21,7 @@ from openmessaging.system.logs import get_logger
 
 _log = get_logger(__name__)
 
-T = TypeVar("T")
-Search = Generator[Batch, None, T]
+type Search[T] = Generator[Batch, None, T]
 """Work that yields empty batches while it lasts, so that the task can be stopped."""
 
 

@@ -116,7 +116,7 @@ def _longest(file: IO[bytes], compression: str, stored: int, size: int, values: 
             (length,) = length_at(content, position)
             position += length + 4
             longest = max(longest, length)
-    except (KeyError, OSError, struct.error, pa.ArrowException):
+    except KeyError, OSError, struct.error, pa.ArrowException:
         return size
     return min(longest, size)
 

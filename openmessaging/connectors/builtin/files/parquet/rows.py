@@ -164,7 +164,7 @@ class _Reader:
         try:
             rows = self._values(batch)
             parsed = {name: to_values(batch[name]) for name in self._parsed}
-        except (ValueError, OverflowError, KeyError):
+        except ValueError, OverflowError, KeyError:
             for index in range(len(batch)):
                 yield self._entry(batch.slice(index, 1))
                 self._done += 1
@@ -220,5 +220,5 @@ def _same_times(coarse: Any, exact: Any) -> bool:
     if pa.types.is_timestamp(exact.type):
         return bool(pc.multiply(coarse.cast(pa.int64()), 1000).equals(exact.cast(pa.int64())))
     if pa.types.is_struct(exact.type):
-        return all(map(_same_times, coarse.flatten(), exact.flatten()))
+        return all(map(_same_times, coarse.flatten(), exact.flatten(), strict=False))
     return _same_times(coarse.values, exact.values)
