@@ -313,8 +313,7 @@ def test_what_a_query_writes_it_reads_back(mq, query, name):
 
 def test_a_time_of_day_is_read_back(mq):
     assert copied(mq, "select time '10:00:00' as t", "a.csv") == [{"t": time(10)}]
-    is_marked_utc = pa.cpp_version_info.major < 22  # which Arrow did to every time in Parquet
-    assert copied(mq, "from 'a.csv'", "a.parquet") == [{"t": "10:00:00+00" if is_marked_utc else time(10)}]
+    assert copied(mq, "from 'a.csv'", "a.parquet") == [{"t": time(10)}]
 
 
 def test_a_row_of_nulls_looks_like_an_empty_row_and_is_not_dropped_in_silence(mq, caplog):
