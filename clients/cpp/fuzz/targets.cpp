@@ -63,9 +63,8 @@ void read_body(wire::FrameKind kind, const wire::Blob& body) {
 }  // namespace
 
 bool frame(std::span<const std::byte> input) {
-    return !input.empty() && succeeds([&] {
-        read_body(static_cast<wire::FrameKind>(input[0]), {nullptr, input.subspan(1)});
-    });
+    return !input.empty() &&
+           succeeds([&] { read_body(static_cast<wire::FrameKind>(input[0]), {nullptr, input.subspan(1)}); });
 }
 
 bool batch(std::span<const std::byte> input) {

@@ -43,9 +43,9 @@ struct JsonParser {
     }
 
     bool read_hex(std::uint32_t& unit) {
-        if (rest.size() < 4 || std::from_chars(rest.data(), rest.data() + 4, unit, 16).ptr != rest.data() + 4) {
-            return false;
-        }
+        if (rest.size() < 4) return false;
+        const char* const first = rest.data();
+        if (std::from_chars(first, first + 4, unit, 16).ptr != first + 4) return false;
         rest.remove_prefix(4);
         return true;
     }

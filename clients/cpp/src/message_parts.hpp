@@ -61,7 +61,8 @@ inline std::int64_t delay_ms_of(const Header& header) noexcept {
 template <class Function>
 void each_header(const Header& header, const Function& function) {
     if (header.qos != 0) function("qos", std::int64_t{header.qos});
-    if (header.priority >= 1 && header.priority <= 10) function("priority", std::int64_t{*header.priority});
+    const std::int64_t priority = header.priority.value_or(0);
+    if (priority >= 1 && priority <= 10) function("priority", priority);
     if (header.delay_time) function("delayTime", delay_ms_of(header));
     if (header.expire_time) function("expireTime", std::int64_t{header.expire_time->time_since_epoch().count()});
     if (!header.correlation_id.empty()) function("correlationId", header.correlation_id);

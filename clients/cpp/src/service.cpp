@@ -227,7 +227,9 @@ private:
         const std::stop_callback forward(grace, [this] { progress_->stop.request_stop(); });
         try {
             handler(detail::without_rpc_properties(request_), *this);
-            if (reply_ && sent_ > 0) send(*std::exchange(reply_, {}));
+            if (sent_ > 0) {
+                if (const auto last = std::exchange(reply_, {})) send(*last);
+            }
             // A handler that returns because it was asked to has not finished, unless it has a reply.
             return grace.stop_requested() && !reply_ ? interruption() : nullptr;
         } catch (const Cancelled&) {

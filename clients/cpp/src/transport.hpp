@@ -16,7 +16,7 @@ using Clock = std::chrono::steady_clock;
 inline constexpr std::size_t frame_head_bytes = 8;
 
 struct Frame {
-    wire::FrameKind kind{};
+    wire::FrameKind kind{};  // NOLINT(bugprone-invalid-enum-default-initialization): none until one is read
     std::uint32_t request = 0;
     wire::Blob body{};
 };

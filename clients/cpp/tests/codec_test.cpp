@@ -130,7 +130,8 @@ TEST(Vectors, ValidBatches) {
             KeyValue headers = entries_of(records[i][3]);
             headers.erase("messageId");
             EXPECT_EQ(copy_of(messages[i].data()), from_hex(records[i][0]));
-            EXPECT_EQ(messages[i].header().message_key, records[i][1].is_null() ? "" : records[i][1]);
+            EXPECT_EQ(messages[i].header().message_key,
+                      records[i][1].is_null() ? "" : records[i][1].get<std::string>());
             EXPECT_TRUE(messages[i].properties() == entries_of(records[i][2]));
             EXPECT_TRUE(detail::record_of(messages[i]).headers.value_or(KeyValue()) == headers);
             EXPECT_EQ(messages[i].message_id(), vector["ids"][i]);
