@@ -37,9 +37,9 @@ python() { : | wine "$home/python/python.exe" "$@" 2>&1 | cat; }
 install_python() {
     command -v micromamba >/dev/null || fail "micromamba is not installed. It fetches Windows' Python from conda-forge"
     rm -rf "$home/python"
-    # Later versions call functions that Wine 8 lacks.
     micromamba create --yes --quiet --prefix "$home/python" --platform win-64 --override-channels -c conda-forge python=3.14
     rm -rf "$home/python/lib" # It would hide Lib.
+    rm "$home/python/DLLs/_wmi.pyd" # It calls a function that Wine 8 lacks, and `platform` can do without it.
     local tools=$root/.venv
     [ -x "$tools/bin/uv" ] || fail "uv is not installed. Run make setup, then try again"
     { grep -v '^python-qpid-proton=' "$root/requirements/dev.lock"; echo pip; } |
@@ -71,11 +71,11 @@ once() {
 
 once install_python "$root/requirements/dev.lock"
 once install_random /dev/null
+cp "$root/scripts/wine_site.py" "$home/python/Lib/site-packages/sitecustomize.py"
 once install_package "$root/pyproject.toml"
 # Wine has no git, with which tests would take the releases from the history.
 install_releases() { (cd "$root" && .venv/bin/python -c 'from tests.released import *; list(map(released, RELEASES))'); }
 once install_releases "$root/tests/released.py"
-cp "$root/scripts/wine_site.py" "$home/python/Lib/site-packages/sitecustomize.py"
 wineboot &>/dev/null </dev/null # Or Wine's services would inherit the pipe, and keep it open.
 python "$@" &
 wait $!

@@ -1,4 +1,4 @@
-"""The `sitecustomize` of scripts/wine.sh. It undoes three things in which Wine differs from Windows."""
+"""The `sitecustomize` of scripts/wine.sh. It undoes four things in which Wine differs from Windows."""
 
 import _thread
 import ctypes
@@ -38,6 +38,9 @@ def _patch_loops(event: str, _: object) -> None:
 
 
 if sys.platform == "win32":
+    import _winapi
+
+    del _winapi.CopyFile2  # Wine 8 lacks it, and `shutil` can do without it.
     sys.addaudithook(_hide_proc)  # Wine shows that of Linux
     sys.addaudithook(_patch_loops)
     # A new process group ignores Ctrl-C. Under Wine it would ignore Ctrl-Break too.
