@@ -134,7 +134,7 @@ TEST(Vectors, ValidBatches) {
                       records[i][1].is_null() ? "" : records[i][1].get<std::string>());
             EXPECT_TRUE(messages[i].properties() == entries_of(records[i][2]));
             EXPECT_TRUE(detail::record_of(messages[i]).headers.value_or(KeyValue()) == headers);
-            EXPECT_EQ(messages[i].message_id(), vector["ids"][i]);
+            EXPECT_EQ(messages[i].message_id(), vector["ids"][i].get<std::string>());
             EXPECT_EQ(messages[i].born_host(), host);
             EXPECT_EQ(messages[i].offset(), 100 + static_cast<std::int64_t>(i));
         }
@@ -202,7 +202,7 @@ TEST(Vectors, Operations) {
             } catch (const RuntimeException& error) {
                 EXPECT_EQ(static_cast<int>(error.code()), vector["error"][0]);
                 EXPECT_EQ(error.class_name(), vector["error"][1]);
-                EXPECT_EQ(error.reason(), vector["error"][2]);
+                EXPECT_EQ(error.reason(), vector["error"][2].get<std::string>());
                 EXPECT_EQ(error.kind(), error.code() == Code::bad_parameter ? Kind::bad_argument : Kind::not_found);
             }
             continue;
@@ -223,7 +223,8 @@ TEST(Vectors, Operations) {
 TEST(Vectors, IdsPartitionsTimingAndReceipts) {
     const Json ids = vectors("ids"), client = vectors("client");
     for (const Json& vector : ids["ids"]) {
-        EXPECT_EQ(detail::message_id(vector["born_ms"], vector["producer_id"], vector["sequence"]), vector["id"]);
+        EXPECT_EQ(detail::message_id(vector["born_ms"], vector["producer_id"], vector["sequence"]),
+                  vector["id"].get<std::string>());
     }
     for (const Json& vector : client["partitions"]) {
         EXPECT_EQ(detail::partition_of_key(vector["key"].get<std::string>(), vector["partitions"]),
@@ -250,7 +251,7 @@ TEST(Vectors, IdsPartitionsTimingAndReceipts) {
             batched({static_cast<std::int64_t>(part(0, 12)), part(12, 10), 0, part(22, 10), 0, ""}, {Message()});
         std::vector<Message> messages;
         detail::decode_delivery({queue, partition, offset, 0, batch.data, 0, 1, lease, attempt}, nullptr, messages);
-        EXPECT_EQ(messages.at(0).receipt(), vector["text"]);
+        EXPECT_EQ(messages.at(0).receipt(), vector["text"].get<std::string>());
     }
     for (const char* text : {"", "no receipt", "kA", "ltkgMDE2", "lqFhoWEAAAE"}) {
         EXPECT_EQ(code_of([&] { detail::parse_receipt(text); }), 1418);
