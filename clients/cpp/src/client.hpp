@@ -1,16 +1,15 @@
 // The state behind an access point: requests over a connection that is replaced when it breaks.
 #pragma once
 
+#include "clock.hpp"
 #include "openmessaging/access_point.hpp"
 #include "wire.hpp"
 
 namespace oms::detail {
 
-using Clock = std::chrono::steady_clock;
-
 /// The end of a wait.
 struct Deadline {
-    Clock::time_point at = Clock::time_point::max();
+    Clock::time_point at = no_deadline;
     std::stop_token stop{};
 };
 

@@ -305,7 +305,7 @@ void Leases::renew_at(Clock::time_point time) {
 
 void Leases::renew_all() {
     const std::lock_guard lock(mutex_);
-    timer_ = Clock::time_point::max();
+    timer_ = no_deadline;
     auto next = timer_;
     try {
         for (const auto& [id, weak] : leases_) {

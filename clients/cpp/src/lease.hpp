@@ -106,7 +106,7 @@ private:
     mutable std::mutex mutex_;
     std::map<std::int64_t, std::weak_ptr<Lease>> leases_;
     std::size_t prune_at_ = 0;
-    Clock::time_point timer_ = Clock::time_point::max();
+    Clock::time_point timer_ = no_deadline;
 };
 
 /// Some messages of one lease.

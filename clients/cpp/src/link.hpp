@@ -29,7 +29,7 @@ struct Request {
 
     wire::FrameKind kind;
     Repeat repeat = Repeat::always;
-    Clock::time_point deadline = Clock::time_point::max();
+    Clock::time_point deadline = no_deadline;
     /// Reverts a success that comes after the caller gave up.
     std::function<void()> undo;
     /// The subscription of a SETTLE.

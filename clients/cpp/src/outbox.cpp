@@ -297,7 +297,7 @@ void Outbox::pump(Clock::time_point timer) {
     Jobs ready, failed;
     Lock lock{mutex_};
     if (timer != timer_) return;
-    timer_ = Clock::time_point::max();
+    timer_ = no_deadline;
     if (writing_) return;
     const auto now = Clock::now();
     const auto take = [&](const std::shared_ptr<Job>& job) {

@@ -87,7 +87,7 @@ private:
     std::uint64_t oldest_ = 0, next_ = 0;
     /// Jobs with lower numbers do not linger.
     std::uint64_t hurry_before_ = 0;
-    Clock::time_point timer_ = Clock::time_point::max(), swept_{};
+    Clock::time_point timer_ = no_deadline, swept_{};
     std::map<std::string, Count, std::less<>> counts_;
     std::size_t prune_at_ = 0;
 };

@@ -252,7 +252,7 @@ void Producer::start() { state_of(state_).start(); }
 void Producer::stop() {
     const auto until = state_of(state_).client->deadline().at;
     const auto kept = state_;  // A callback may destroy this handle.
-    kept->shut_down(std::min(until, detail::Clock::time_point::max() - detail::answer_slack) + detail::answer_slack);
+    kept->shut_down(std::min(until, detail::no_deadline - detail::answer_slack) + detail::answer_slack);
 }
 
 ServiceState Producer::current_state() const {

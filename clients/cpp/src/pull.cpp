@@ -43,7 +43,7 @@ struct PullConsumer::State final : GroupMember {
         }
         timeout = std::clamp<Duration>(timeout, Duration::zero(), std::chrono::hours{24 * 366});
         Deadline deadline = client_->deadline();
-        if (deadline.at < Clock::time_point::max() - timeout) deadline.at += timeout;
+        if (deadline.at < no_deadline - timeout) deadline.at += timeout;
         const wire::op::Read operation{full_name(queue, client_->current_namespace()), partition, offset,
                                        static_cast<std::int64_t>(std::min<std::size_t>(count, 1 << 20)),
                                        std::chrono::duration<double>(timeout).count()};

@@ -252,7 +252,7 @@ private:
         for (const auto& binding : bindings_) {
             if (binding->fetch || binding->resting) continue;
             try {
-                if (const std::size_t count = wanted(*binding)) fetch(binding, count, Clock::time_point::max());
+                if (const std::size_t count = wanted(*binding)) fetch(binding, count, no_deadline);
             } catch (const RuntimeException&) {
                 rest(binding);
             }

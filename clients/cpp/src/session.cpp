@@ -23,7 +23,7 @@ constexpr std::size_t settle_bytes = 256 << 10;
 
 Clock::time_point saturated_after(Duration time) {
     constexpr Duration century = std::chrono::hours(24 * 366 * 100);
-    return time >= century ? Clock::time_point::max() : Clock::now() + std::max(time, Duration{0});
+    return time >= century ? no_deadline : Clock::now() + std::max(time, Duration{0});
 }
 
 std::exception_ptr subscription_ended() {
@@ -184,7 +184,7 @@ public:
         }
         // Only the answer shows that the group has lost this member, and that a broadcast group is gone.
         std::unique_lock lock(mutex_);
-        const auto until = std::min(close_by_.value_or(Clock::time_point::max()),
+        const auto until = std::min(close_by_.value_or(no_deadline),
                                     Clock::now() + std::min(settings_.operation_timeout, unsubscribe_wait));
         lock.unlock();
         if (!in_own_thread()) answer.wait_until(until);
@@ -423,7 +423,7 @@ private:
     void leave(const std::shared_ptr<Subscription>& subscription,
                const std::shared_ptr<std::promise<void>>& answered = {}) {
         std::erase(subscriptions_, subscription);
-        const auto request = numbered_call(wire::op::Unsubscribe{}, subscription, Clock::time_point::max());
+        const auto request = numbered_call(wire::op::Unsubscribe{}, subscription, no_deadline);
         request->repeat = Request::Repeat::never;
         // Requests before this one still use the number, and those after it must not.
         request->arguments = [subscription, encode = std::move(request->arguments)] {
@@ -441,8 +441,8 @@ private:
 
     void remove_mailbox(const std::string& address) {
         mailboxes_.erase(address);
-        const auto request = fixed_call(wire::op::CloseMailbox::declared, wire::op::CloseMailbox{address}.arguments(),
-                                        Clock::time_point::max());
+        const auto request =
+            fixed_call(wire::op::CloseMailbox::declared, wire::op::CloseMailbox{address}.arguments(), no_deadline);
         request->repeat = Request::Repeat::never;
         link_->submit(request);
     }

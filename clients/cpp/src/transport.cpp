@@ -181,7 +181,7 @@ public:
     void post(Task task) override { asio::post(io_, std::move(task)); }
 
     Timer at(Clock::time_point time, Task task) override {
-        if (!work_.owns_work() || time == Clock::time_point::max()) return {};
+        if (!work_.owns_work() || time == no_deadline) return {};
         const Timer timer{time, ++last_timer_};
         timers_.emplace(timer, std::move(task));
         arm();
@@ -213,7 +213,7 @@ private:
     }
 
     void ring() {
-        armed_ = Clock::time_point::max();
+        armed_ = no_deadline;
         const bool due = !timers_.empty() && timers_.begin()->first.first <= Clock::now();
         const auto task = due ? std::move(timers_.extract(timers_.begin()).mapped()) : Task();
         arm();
@@ -224,7 +224,7 @@ private:
     asio::io_context io_;
     asio::executor_work_guard<LoopExecutor> work_{io_.get_executor()};
     asio::basic_waitable_timer<Clock, asio::wait_traits<Clock>, LoopExecutor> alarm_{io_.get_executor()};
-    Clock::time_point armed_ = Clock::time_point::max();
+    Clock::time_point armed_ = no_deadline;
     std::map<Timer, Task> timers_;
     std::uint64_t last_timer_ = 0;
 };

@@ -5,12 +5,11 @@
 #include <functional>
 #include <memory>
 
+#include "clock.hpp"
 #include "url.hpp"
 #include "wire.hpp"
 
 namespace oms::detail {
-
-using Clock = std::chrono::steady_clock;
 
 /// The bytes that a frame's length counts before its body.
 inline constexpr std::size_t frame_head_bytes = 8;

@@ -231,7 +231,7 @@ protected:
     }
 
     /// The future has the code of the outcome.
-    std::future<int> send(const std::string& queue, Clock::time_point deadline = Clock::time_point::max()) {
+    std::future<int> send(const std::string& queue, Clock::time_point deadline = no_deadline) {
         auto code = std::make_shared<std::promise<int>>();
         client->send({{.destination = queue}}, {}, false, deadline, [code](std::exception_ptr error, const auto&) {
             code->set_value(error ? code_of([&] { std::rethrow_exception(error); }) : 0);
