@@ -51,6 +51,11 @@ def is_rejection(failure: OMSRuntimeException | None) -> bool:
     return failure is not None and isinstance(failure.__cause__, Rejected)
 
 
+def lacks_replica(failure: BaseException | None) -> bool:
+    """Whether a stream cannot be read because no replica of it runs on this node, as just after a restart."""
+    return isinstance(failure, ChannelPreconditionFailed) and "does not have a running replica" in str(failure)
+
+
 def missing_name(failure: BaseException) -> str | None:
     """The name of the missing exchange or queue in a not-found error."""
     found = _NAMED.search(str(failure)) if isinstance(failure, ChannelNotFoundEntity) else None
@@ -106,6 +111,9 @@ def _translated(failure: BaseException, text: str) -> OMSRuntimeException:
                 next_step="Another connection has exclusive use of it",
                 kind=ErrorKind.LOCKED,
             )
+        case ChannelPreconditionFailed() if lacks_replica(failure):
+            step = "Try later, connect to another node, or add a replica with `rabbitmq-streams add_replica`"
+            return error(Code.SERVICE_NOT_AVAILABLE, text, next_step=step)
         case ChannelPreconditionFailed() if _RESOURCE_LIMIT.search(text):
             step = "Delete unused queues, or raise the limit: max-queues, cluster_queue_limit or cluster_exchange_limit"
             return bad_argument(text, next_step=step)

@@ -20,17 +20,21 @@ from openmessaging.drivers.rabbitmq import probes
 from openmessaging.drivers.rabbitmq.client import Channel
 from openmessaging.drivers.rabbitmq.codec import PUBLISHED, from_native
 from openmessaging.drivers.rabbitmq.connection import Link
+from openmessaging.drivers.rabbitmq.failures import lacks_replica
 from openmessaging.drivers.rabbitmq.locks import Lock, Locks
 from openmessaging.drivers.rabbitmq.retries import Copier, Copy
 from openmessaging.drivers.rabbitmq.topology import STREAM, Layout, binding_key, no_queue
 from openmessaging.drivers.rabbitmq.wire import Message
 from openmessaging.model.errors import Code, OMSRuntimeException, OMSUnsupportException, unsupported
 from openmessaging.model.spi import Delivery
+from openmessaging.system.attempts import Attempts
 
 _MAX_PREFETCH = 1_000
 """The number of messages per read."""
 _MAX_LATENCY_MS = 500
 """The assumed maximum latency from producer to server, and from the exchange into the stream, in ms."""
+_REPLICA_TIMEOUT = 15.0
+"""Seconds to wait for a stream's replica. A restarted node accepts connections before its replicas run."""
 Start = int | str | datetime
 
 
@@ -148,13 +152,23 @@ class Reader:
         stream = layout.queues[partition] + (STREAM if layout.is_whole else "")  # another team's stream has no suffix
 
         try:
-            return await self._link.call(f"stream {stream}", lambda channel: act(channel, stream), reads_streams=True)
+            return await self._call_on_replica(stream, act)
         except OMSRuntimeException as failure:
             if failure.code != Code.DESTINATION_NOT_FOUND and "x-stream-offset" not in str(failure):
                 raise
             if not await probes.has_queue(self._link, layout.queues[partition]):
                 raise no_queue(layout.name) from failure
             raise _no_stream(self._link, layout) from failure
+
+    async def _call_on_replica[T](self, stream: str, act: Callable[[Channel, str], Coroutine[Any, Any, T]]) -> T:
+        """Call `act` as soon as the stream's replica runs on the connected node."""
+        attempts = Attempts(_REPLICA_TIMEOUT)
+        while True:
+            try:
+                return await self._link.call(f"stream {stream}", lambda its: act(its, stream), reads_streams=True)
+            except OMSRuntimeException as failure:
+                if not lacks_replica(failure.__cause__) or not await attempts.pause():
+                    raise
 
 
 async def _read_on(channel: Channel, stream: str, start: Start, maximum: int, wait: float = 0.0) -> list[Message]:

@@ -7,6 +7,7 @@ from typing import Any
 
 import aio_pika
 import pytest
+from aiormq import ChannelPreconditionFailed
 
 import openmessaging as oms
 from openmessaging.drivers.rabbitmq.client import Channel
@@ -34,6 +35,39 @@ async def test_what_a_group_has_settled_can_still_be_read(rabbit: Rabbitmq, queu
         assert await texts(access_point, queue, start="offset:1", end="offset:3", key="k") == ["1", "2"]
         info = await access_point.resource_manager().describe_queue(queue)
         assert (info.messages, info.offsets) == (0, [(0, 5)])
+
+
+def refuse_reads(monkeypatch, times):
+    """Answer the next reads of streams as a node does whose replicas have not started yet."""
+    consume = Channel.basic_consume
+    refusals = iter(range(times))
+
+    async def consume_or_refuse(channel, stream, *arguments, **named):
+        if stream.endswith("__stream") and next(refusals, None) is not None:
+            reason = f"stream queue '{stream}' in vhost '/' does not have a running replica on the local node"
+            raise ChannelPreconditionFailed(f"PRECONDITION_FAILED - {reason}")
+        return await consume(channel, stream, *arguments, **named)
+
+    monkeypatch.setattr(Channel, "basic_consume", consume_or_refuse)
+
+
+async def test_a_read_waits_for_the_replica_of_a_restarted_node(rabbit, queue, monkeypatch):
+    async with connected(rabbit, streams=True) as access_point:
+        await send(access_point, queue, b"kept")
+        refuse_reads(monkeypatch, 3)
+
+        assert await texts(access_point, queue) == ["kept"]
+
+
+async def test_a_node_without_a_replica_is_unavailable(rabbit, queue, monkeypatch):
+    async with connected(rabbit, streams=True) as access_point:
+        await send(access_point, queue, b"kept")
+        refuse_reads(monkeypatch, 1_000)
+        monkeypatch.setattr("openmessaging.drivers.rabbitmq.reader._REPLICA_TIMEOUT", 0.1)
+
+        with pytest.raises(oms.OMSRuntimeException, match="add a replica") as caught:
+            await texts(access_point, queue)
+        assert caught.value.kind is oms.ErrorKind.UNAVAILABLE
 
 
 async def test_more_than_a_read_brings_in_one_batch(rabbit: Rabbitmq, queue: str) -> None:
