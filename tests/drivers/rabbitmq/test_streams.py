@@ -39,7 +39,7 @@ async def test_what_a_group_has_settled_can_still_be_read(rabbit: Rabbitmq, queu
 
 def refuse_reads(monkeypatch, times):
     """Answer the next reads of streams as a node does whose replicas have not started yet."""
-    consume = Channel.basic_consume
+    consume = Channel.consume
     refusals = iter(range(times))
 
     async def consume_or_refuse(channel, stream, *arguments, **named):
@@ -48,7 +48,7 @@ def refuse_reads(monkeypatch, times):
             raise ChannelPreconditionFailed(f"PRECONDITION_FAILED - {reason}")
         return await consume(channel, stream, *arguments, **named)
 
-    monkeypatch.setattr(Channel, "basic_consume", consume_or_refuse)
+    monkeypatch.setattr(Channel, "consume", consume_or_refuse)
 
 
 async def test_a_read_waits_for_the_replica_of_a_restarted_node(rabbit, queue, monkeypatch):
