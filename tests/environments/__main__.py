@@ -40,6 +40,8 @@ SUITE_EXTRAS = [extra for extra in EXTRAS if extra != "spark"]
 LEFT_OUT = {"import-linter", "mutmut", "schemathesis"}
 """Tools that allow fewer versions of click, rich or jsonschema-rs than we do. No quick test runs them."""
 TOOLS = [each for each in PYPROJECT["dependency-groups"]["dev"] if Requirement(each).name not in LEFT_OUT]
+NOT_ON_NEWEST = "pulsar"
+"""The extra, and the start of its library's name, that has no build for the newest Python."""
 STEP_SECONDS = 900
 
 
@@ -127,9 +129,11 @@ def lowest() -> Environment:
 
 def newest() -> Environment:
     made = Environment("newest", NEWEST_PYTHON)
-    allowed = made.resolve(SUITE_EXTRAS, "--upgrade")
+    extras = [extra for extra in SUITE_EXTRAS if extra != NOT_ON_NEWEST]
+    tools = [tool for tool in TOOLS if not tool.startswith(NOT_ON_NEWEST)]
+    allowed = made.resolve(extras, "--upgrade")
     # Only here with pandas: Arrow behaves differently beside it, and users have it or not.
-    versions = made.resolve(SUITE_EXTRAS, made.written("tools.txt", [*TOOLS, "pandas"]))
+    versions = made.resolve(extras, made.written("tools.txt", [*tools, "pandas"]))
     for name, version in allowed.items():
         if versions[name] != version:
             print(f"the tools hold {name} at {versions[name]}; users get {version}")
@@ -138,7 +142,10 @@ def newest() -> Environment:
 
 def locked(python: str) -> Environment:
     made = Environment(python, python)
-    shutil.copy(LOCK, made.requirements)
+    lines = LOCK.read_text().splitlines()
+    if python == NEWEST_PYTHON:
+        lines = [line for line in lines if not line.startswith(NOT_ON_NEWEST)]
+    made.written(made.requirements.name, lines)
     return made
 
 
@@ -146,6 +153,8 @@ def run_pytest(made: Environment, arguments: list[str]) -> None:
     """Install, and become pytest, which then gets the signals and gives the exit code."""
     made.install("--reinstall-package=openmessaging")  # uv would keep the version number of an earlier commit
     print(f"the versions are in {made.requirements.relative_to(ROOT)}", flush=True)
+    if NOT_ON_NEWEST not in made.requirements.read_text():
+        arguments = [f"--ignore-glob=*{NOT_ON_NEWEST}*", *arguments]
     os.execve(made.python, [made.python, "-m", "pytest", *arguments], made.variables())
 
 

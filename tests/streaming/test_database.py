@@ -1,5 +1,6 @@
 import subprocess
 import sys
+from importlib.util import find_spec
 
 import duckdb
 import pytest
@@ -31,6 +32,9 @@ def test_a_query_installs_an_extension_only_when_it_says_so(mq, tmp_path, monkey
 
 
 def test_errors_keep_their_kinds_beside_the_client_of_pulsar():
+    if find_spec("pulsar") is None:
+        pytest.skip("pulsar-client has no build for this Python")
+
     # In a new process, because the library that is imported last would translate the errors of both.
     program = "import duckdb, pulsar; duckdb.sql('selec 1')"
     ended = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
