@@ -11,6 +11,7 @@ from aiormq import ChannelPreconditionFailed
 
 import openmessaging as oms
 from openmessaging.drivers.rabbitmq.client import Channel
+from openmessaging.model.errors import Code
 from openmessaging.runtime import clock
 from openmessaging.runtime.positions import messages_of
 from openmessaging.testing.servers.rabbitmq import Rabbitmq
@@ -67,7 +68,7 @@ async def test_a_node_without_a_replica_is_unavailable(rabbit, queue, monkeypatc
 
         with pytest.raises(oms.OMSRuntimeException, match="add a replica") as caught:
             await texts(access_point, queue)
-        assert caught.value.kind is oms.ErrorKind.UNAVAILABLE
+        assert caught.value.code == Code.SERVICE_NOT_AVAILABLE
 
 
 async def test_more_than_a_read_brings_in_one_batch(rabbit: Rabbitmq, queue: str) -> None:
