@@ -15,27 +15,30 @@ usage="name some of: $(sed -n 's/^    \([a-z0-9 |-]*\)).*/\1/p' scripts/install.
 
 missing=()
 program() { command -v "$1" >/dev/null || missing+=("${2:-$1}"); }
+# Debian's packages of these are too old, so they are not installed from there.
+toolchain() { command -v "$1" >/dev/null || fail "$1 is missing. Install $2 or newer, then try again"; }
 file() { compgen -G "$1" >/dev/null || missing+=("$2"); }
 
 for name; do
     case $name in
-    base) program make; program git; program openssl; program python3 python3-venv ;;
+    base) program make; program git; program openssl; toolchain python3 "Python 3.14" ;;
     proton) # The client of AMQP 1.0, which is compiled.
         program cc gcc
         file "$(python3 -c 'import sysconfig; print(sysconfig.get_path("include"))' 2>/dev/null)/Python.h" python3-dev ;;
     chromium | curl | kcat | mosquitto | strace) program "$name" ;;
     redis | rabbitmq) program "$name-server" ;;
-    java | artemis | kafka | pulsar | rocketmq | sqs | dledger | spark) program javac default-jdk-headless; program mvn maven ;;
-    go | nats | h2spec) program go golang-go ;;
+    java | artemis | kafka | pulsar | rocketmq | sqs | dledger | spark) toolchain javac "Java 25"; toolchain mvn "Maven 3.10" ;;
+    go | nats | h2spec) toolchain go "Go 1.27" ;;
     postgresql) file '/usr/lib/postgresql/*/bin/postgres' postgresql; program pgbouncer ;;
     postgres | mariadb) # Some tests copy from one to the other.
         file '/usr/lib/postgresql/*/bin/postgres' postgresql; program mariadbd mariadb-server ;;
-    node) program node nodejs; program npm ;;
+    node) toolchain npm "Node.js 26" ;;
     nginx) program nginx nginx-light ;;
     ab) program ab apache2-utils ;;
     linux) program nft nftables; program ip iproute2 ;;
     cpp)
-        program c++ g++; program ninja ninja-build; program cmake; program clang-format-22; program clang-tidy-22
+        toolchain c++ "GCC 16"; toolchain cmake "CMake 4.4"
+        program ninja ninja-build; program clang-format-22; program clang-tidy-22
         for each in libasio-dev:asio.hpp libssl-dev:openssl/ssl.h libzstd-dev:zstd.h liblz4-dev:lz4frame.h \
             libisal-dev:isa-l.h nlohmann-json3-dev:nlohmann/json.hpp libgtest-dev:gtest/gtest.h; do
             file "/usr/include/${each#*:}" "${each%:*}"

@@ -13,6 +13,10 @@ jobs:
         with: { fetch-depth: 0 } # tests take the releases from the history
       - uses: actions/setup-python@v5
         with: { python-version-file: .python-version }
+      - uses: actions/setup-java@v5
+        with: { distribution: temurin, java-version: "25" }
+      - uses: actions/setup-node@v5
+        with: { node-version: "26", package-manager-cache: false }
       - name: Allow the user namespaces in which tests cut the network
         run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       - run: .ci/run

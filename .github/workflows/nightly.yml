@@ -19,13 +19,25 @@ jobs:
           ]
         include:
           - { suite: databases, container: "python:3.14-bookworm" } # the newest MariaDB is fetched with Debian's keys
+          - { suite: clients, container: "python:3.14-bookworm" } # Debian has Clang 22
     steps:
       - uses: actions/checkout@v4
         with: { fetch-depth: 0 } # tests take the releases from the history
       - if: ${{ !matrix.container }}
         uses: actions/setup-python@v5
         with: { python-version-file: .python-version }
+      - uses: actions/setup-java@v5
+        with: { distribution: temurin, java-version: "25" }
+      - uses: actions/setup-node@v5
+        with: { node-version: "26", package-manager-cache: false }
+      - uses: actions/setup-go@v6
+        with: { go-version-file: clients/go/go.mod, cache: false }
       - uses: mamba-org/setup-micromamba@v2
+      - name: Install Maven, GCC and CMake
+        run: |
+          micromamba create --yes --prefix "$RUNNER_TEMP/tools" -c conda-forge maven openjdk=25 gxx=16 cmake=4.4
+          echo "$RUNNER_TEMP/tools/bin" >> "$GITHUB_PATH"
+          echo "CXXFLAGS=--sysroot=/" >> "$GITHUB_ENV" # the client's libraries are the system's
       - if: ${{ !matrix.container }}
         name: Allow the user namespaces in which tests cut the network
         run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
