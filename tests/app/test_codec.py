@@ -1,7 +1,7 @@
 """Codecs: values to bodies and back."""
 
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple, TypedDict, TypeVar
+from typing import Any, NamedTuple, TypedDict
 
 import msgspec
 import pytest
@@ -88,9 +88,6 @@ def test_a_field_with_an_alias_keeps_its_value(codec) -> None:
 
     for value in (Line(unitPrice=5), {"unitPrice": 5}):
         assert codec.decoder(Line)(codec.encode(value)).unit_price == 5
-
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True)
