@@ -1,4 +1,4 @@
-"""The `sitecustomize` of scripts/wine.sh. It undoes four things in which Wine differs from Windows."""
+"""Works around four differences between Wine and Windows. scripts/wine.sh installs it as `sitecustomize`."""
 
 import _thread
 import ctypes

@@ -398,7 +398,7 @@ class Committer:
             threads[0](None)
 
     def start(self) -> None:
-        """Start the thread now instead of on first use: Python starts none for the sends of an exiting process."""
+        """Start the thread now instead of on first use, because Python cannot start a thread while it exits."""
         with self._lock:
             if self._thread is None and not self._stopping:
                 self._start()

@@ -52,7 +52,7 @@ class Timer:
 
 
 class _LinuxTimer(Timer):
-    """A timerfd, which the kernel fires on time."""
+    """A timer that uses Linux's timerfd, which is more precise than the event loop's timers."""
 
     def __init__(self, clock: Clock, callback: Callable[[], None]) -> None:
         super().__init__(clock, callback)

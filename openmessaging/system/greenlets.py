@@ -65,7 +65,7 @@ class PrivateLoop:
 
 
 def _swap_task(loop: asyncio.AbstractEventLoop | None, task: object) -> object:
-    """Replace the current task, which asyncio keeps per real thread."""
+    """Set asyncio's current task and return the previous one. All greenlets of a thread share that setting."""
     if loop is not None:
         return vars(asyncio.tasks)["_swap_current_task"](loop, task)
     return task

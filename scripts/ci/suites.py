@@ -248,7 +248,7 @@ NIGHTLY = (
             f"python -m tests.environments lowest -n 3 {_QUICK}",
             f"python -m tests.environments newest -n 3 {_QUICK}",
             "python -m tests.environments extras",
-            "python -m tests.installed 3.14 3.15 3.14 3.15",
+            "python -m tests.installed 3.14 3.15 3.14 3.15",  # one for each of the four ways to install
             _MEASURE_COVERAGE,
             "go run github.com/rhysd/actionlint/cmd/actionlint@v1.7.12",
         ],

@@ -1,4 +1,4 @@
-"""These tests need Django 6, so they are left out where the lowest allowed dependencies are tried."""
+"""These tests need Django 6. They are not collected if an older Django is installed."""
 
 from importlib.util import find_spec
 

@@ -41,7 +41,7 @@ LEFT_OUT = {"import-linter", "mutmut", "schemathesis"}
 """Tools that allow fewer versions of click, rich or jsonschema-rs than we do. No quick test runs them."""
 TOOLS = [each for each in PYPROJECT["dependency-groups"]["dev"] if Requirement(each).name not in LEFT_OUT]
 NOT_ON_NEWEST = "pulsar"
-"""The extra, and the start of its library's name, that has no build for the newest Python."""
+"""Pulsar's client has no build for the newest Python. Its extra, library and tests are left out there."""
 STEP_SECONDS = 900
 
 

@@ -7,8 +7,8 @@ namespace oms::detail {
 
 using Clock = std::chrono::steady_clock;
 
-/// The deadline of what may take any time. It is far below `time_point::max()`, because some standard libraries wait
-/// by the system's clock, and overflow when they convert that to it.
+/// The deadline of a wait that has no time limit. `time_point::max()` cannot serve, because some standard libraries
+/// convert a deadline to the system's clock, and that value would overflow.
 inline constexpr Clock::time_point no_deadline{std::chrono::years{150}};
 
 }  // namespace oms::detail

@@ -52,7 +52,7 @@ def is_rejection(failure: OMSRuntimeException | None) -> bool:
 
 
 def lacks_replica(failure: BaseException | None) -> bool:
-    """Whether a stream cannot be read because no replica of it runs on this node, as just after a restart."""
+    """Return whether RabbitMQ refused a read because the connected node has no running replica of the stream."""
     return isinstance(failure, ChannelPreconditionFailed) and "does not have a running replica" in str(failure)
 
 

@@ -34,7 +34,10 @@ _MAX_PREFETCH = 1_000
 _MAX_LATENCY_MS = 500
 """The assumed maximum latency from producer to server, and from the exchange into the stream, in ms."""
 _REPLICA_TIMEOUT = 15.0
-"""Seconds to wait for a stream's replica. A restarted node accepts connections before its replicas run."""
+"""How many seconds a read waits for the connected node to start its replica of a stream.
+
+A restarted node accepts connections before it can serve its streams.
+"""
 Start = int | str | datetime
 
 
@@ -161,7 +164,7 @@ class Reader:
             raise _no_stream(self._link, layout) from failure
 
     async def _call_on_replica[T](self, stream: str, act: Callable[[Channel, str], Coroutine[Any, Any, T]]) -> T:
-        """Call `act` as soon as the stream's replica runs on the connected node."""
+        """Call `act` on a stream, and retry for a while if the connected node has not started its replica yet."""
         attempts = Attempts(_REPLICA_TIMEOUT)
         while True:
             try:

@@ -1,4 +1,4 @@
-"""Reads the signatures of users' functions, and completes those of ours."""
+"""Reads the signatures of users' functions, and adds keyword options to the signatures that `help()` shows."""
 
 import inspect
 from annotationlib import Format
@@ -16,9 +16,10 @@ NOT_GIVEN = _NotGiven()
 
 
 def signature_of(function: Callable[..., Any], *, follow_wrapped: bool = True) -> inspect.Signature:
-    """Return the signature of a user's function, whose annotations may name what only type checkers import.
+    """Return the signature of a user's function, even if one of its annotations is undefined at run time.
 
-    Such a name becomes a `ForwardRef`, where `inspect.signature` raises NameError by default.
+    That is the case for a type that is imported under `if TYPE_CHECKING`. It becomes a `ForwardRef` here, whereas
+    `inspect.signature` raises NameError by default.
     """
     return inspect.signature(function, follow_wrapped=follow_wrapped, annotation_format=Format.FORWARDREF)
 

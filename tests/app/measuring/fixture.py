@@ -1,4 +1,4 @@
-"""Adds the lines that other processes have run to those of `pytest --cov`."""
+"""Includes the coverage of child processes in the report of `pytest --cov`."""
 
 import os
 import sys

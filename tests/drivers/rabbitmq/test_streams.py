@@ -39,7 +39,7 @@ async def test_what_a_group_has_settled_can_still_be_read(rabbit: Rabbitmq, queu
 
 
 def refuse_reads(monkeypatch, times):
-    """Answer the next reads of streams as a node does whose replicas have not started yet."""
+    """Make the next reads of streams fail with the error that RabbitMQ gives just after a node has restarted."""
     consume = Channel.consume
     refusals = iter(range(times))
 
