@@ -45,6 +45,7 @@ class Task(Generic[P, R_co]):
     """
 
     # The overloads for `async def` are on the methods. On the decorator, they would mistype a function returning Any.
+    # Both overloads annotate `self`, or mypy would find them ambiguous for a function with an Any among its parameters.
 
     name: str
     """The task's name, which identifies it in messages and in the state of its jobs."""
@@ -71,7 +72,7 @@ class Task(Generic[P, R_co]):
     @overload
     def enqueue(self: Task[P, Coroutine[Any, Any, T]], /, *args: P.args, **kwargs: P.kwargs) -> JobHandle[T]: ...
     @overload
-    def enqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> JobHandle[R_co]: ...
+    def enqueue(self: Task[P, T], /, *args: P.args, **kwargs: P.kwargs) -> JobHandle[T]: ...
     def enqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> JobHandle[Any]:
         """Enqueue a job that calls the task with these arguments, and block until the job is stored.
 
@@ -100,7 +101,7 @@ class Task(Generic[P, R_co]):
     @overload
     async def aenqueue(self: Task[P, Coroutine[Any, Any, T]], /, *args: P.args, **kwargs: P.kwargs) -> JobHandle[T]: ...
     @overload
-    async def aenqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> JobHandle[R_co]: ...
+    async def aenqueue(self: Task[P, T], /, *args: P.args, **kwargs: P.kwargs) -> JobHandle[T]: ...
     async def aenqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> JobHandle[Any]:
         """Enqueue a job from asyncio. The arguments, result and errors are those of `enqueue`."""
         return await self._submission(args, kwargs).asend()
@@ -108,7 +109,7 @@ class Task(Generic[P, R_co]):
     @overload
     def step(self: Task[P, Coroutine[Any, Any, T]], /, *args: P.args, **kwargs: P.kwargs) -> Step[T]: ...
     @overload
-    def step(self, /, *args: P.args, **kwargs: P.kwargs) -> Step[R_co]: ...
+    def step(self: Task[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Step[T]: ...
     def step(self, /, *args: P.args, **kwargs: P.kwargs) -> Step[Any]:
         """Prepare a call of the task without enqueuing it, for a chain, a `group` or `App.schedule`.
 
@@ -165,7 +166,7 @@ class Task(Generic[P, R_co]):
     @overload
     def handle(self: Task[P, Coroutine[Any, Any, T]], job_id: str | UUID) -> JobHandle[T]: ...
     @overload
-    def handle(self, job_id: str | UUID) -> JobHandle[R_co]: ...
+    def handle(self: Task[P, T], job_id: str | UUID) -> JobHandle[T]: ...
     def handle(self, job_id: str | UUID) -> JobHandle[Any]:
         """Return the handle of one of this task's jobs, which any process may have enqueued. This does no I/O.
 
