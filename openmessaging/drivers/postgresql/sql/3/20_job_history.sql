@@ -2,14 +2,28 @@
 
 -- Returns the attempt of a job's row, less a delivery that has only ended the job. The history has no entry for that.
 -- It may lack others too if the job is known only from its dead letter, without a record that has set keep_ms.
+-- A last entry with is_uncounted was interrupted, or is from before the job's attempts began again.
 CREATE FUNCTION begun_attempt(_state text, _attempt int, _attempts jsonb, _keep_ms bigint) RETURNS int
 LANGUAGE sql IMMUTABLE AS $$
     SELECT CASE
-        WHEN _state NOT IN ('failed', 'cancelled') OR _attempt = (_attempts->-1->>'number')::int THEN _attempt
+        WHEN _state NOT IN ('failed', 'cancelled') THEN _attempt
+        WHEN _attempt = (_attempts->-1->>'number')::int AND NOT _attempts->-1 ? 'is_uncounted' THEN _attempt
         WHEN _state = 'failed' AND _attempts = '[]' AND _keep_ms = 0 THEN _attempt
         ELSE greatest(_attempt - 1, 0)
     END
 $$;
+
+-- The attempts of a job that is sent again are numbered from 1 again.
+ALTER FUNCTION apply_call RENAME TO store_call;
+CREATE FUNCTION apply_call(_queue text, _job job_identity, _call bytea, _due_ms bigint, _at bigint) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM store_call(_queue, _job, _call, _due_ms, _at);
+    IF _job.redrives > 0 THEN
+        UPDATE job_rows SET attempts = with_ending(attempts, '{"is_uncounted": true}')
+        WHERE queue = _queue AND id = _job.id AND attempt = 0 AND attempts <> '[]';
+    END IF;
+END $$;
 
 -- Returns a StoredJob without its history, a long call and a long value.
 CREATE OR REPLACE FUNCTION summarize_job(_queue text, _id text, _now bigint, _with_call boolean = false) RETURNS jsonb
@@ -39,7 +53,9 @@ DECLARE
 BEGIN
     IF _report->'interrupted' = 'true' THEN
         UPDATE job_rows SET
-            attempts = with_ending(attempts, jsonb_build_object('ended_ms', _at, 'error', _interrupted)),
+            attempts = with_ending(
+                attempts, jsonb_build_object('ended_ms', _at, 'error', _interrupted, 'is_uncounted', true)
+            ),
             has_open_attempt = false
         WHERE queue = _queue AND id = _id AND has_open_attempt AND attempts->-1->'number' = _report->'attempt';
     END IF;
