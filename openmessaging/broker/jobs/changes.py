@@ -5,20 +5,22 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 import msgspec
+from msgspec.structs import replace
 
+from openmessaging.broker import full_disk
 from openmessaging.broker.draft import Draft, original
 from openmessaging.broker.entry import CreateGroup, Skip
 from openmessaging.broker.full_disk import Write
 from openmessaging.broker.jobs.checkpoints import delete_checkpoint
 from openmessaging.broker.jobs.indexer import GroupIndex
-from openmessaging.broker.jobs.lookups import describe_job, list_notes
+from openmessaging.broker.jobs.lookups import describe_job, list_notes, message_of
 from openmessaging.broker.jobs.queues import REDRIVE_GROUP, JobQueues, partition_for
 from openmessaging.broker.jobs.states import LIVE, IndexedJob, Status, dead_letter_of
 from openmessaging.broker.runner import Runner
 from openmessaging.model import dead_letter
 from openmessaging.model.batch import encode_own
 from openmessaging.model.errors import Code, error
-from openmessaging.model.jobs.call import stored_ms
+from openmessaging.model.jobs.call import stored_ms, task_name_of
 from openmessaging.model.jobs.expiry import is_too_late
 from openmessaging.model.jobs.operations import JobConditions, exchanges_keys, id_in_use, key_in_use
 from openmessaging.model.jobs.records import (
@@ -32,7 +34,7 @@ from openmessaging.model.jobs.records import (
     waiting_key,
 )
 from openmessaging.model.jobs.types import JobState
-from openmessaging.model.message import Record
+from openmessaging.model.message import Message, Record
 from openmessaging.model.spi import Backoff, GroupConfig, OutgoingBatch
 
 _REDRIVE_CONFIG = GroupConfig(invisible_time=3600.0, backoff=Backoff(max_delivery=1_000_000))
@@ -83,20 +85,42 @@ def revoke(runner: Runner, job_id: str, index: GroupIndex) -> bool:
 
     draft = _draft(runner, index)
     index.queues.set_cancelled(draft, [job_id], True)
-    index.queues.add_records(draft, [request_to_cancel(index, job, status)])
+    index.queues.add_records(draft, [request_to_cancel(runner, index, job, status)])
     runner.stage_locked(draft.entry(), reserved=False, write=Write.OUTCOME)
     return True
 
 
-def request_to_cancel(index: GroupIndex, job: IndexedJob, status: Status) -> Record:
-    """Return the record that goes with a job's row in the cancellations."""
+def request_to_cancel(runner: Runner, index: GroupIndex, job: IndexedJob, status: Status) -> Record:
+    """Return the record that goes with a job's row in the cancellations.
+
+    It has the job's call, since a purge may take the message or the note before anyone ends the job.
+    """
     # Without an attempt, the record is only a request to the worker of a running job. This one has lost its worker.
     attempt = redrives = 0
     if job.recorded and job.recorded.state is JobState.RUNNING and status.state is not JobState.RUNNING:
         attempt, redrives = job.recorded.attempt, job.recorded.redrives
 
     keep = index.queues.require_states().config.get("retention_age") or 0.0
-    return new_record(job.id, Report(JobState.CANCELLED, keep, attempt, redrives, task=job.task))
+    report = Report(JobState.CANCELLED, keep, attempt, redrives, task=job.task)
+    message = None if job.worker else message_of(index, job)
+    if message is None:
+        return new_record(job.id, report)
+
+    call = call_to_keep(runner, index, job, message)
+    enqueued_ms = message.get_header("bornTimestamp") or 0
+    return new_record(job.id, replace(report, enqueued_ms=enqueued_ms, has_call=bool(call)), call)
+
+
+def call_to_keep(runner: Runner, index: GroupIndex, job: IndexedJob, message: Message) -> bytes:
+    """Return the call for the record of a job that ends without a worker.
+
+    It is empty if a worker has recorded the call with its secrets marked, or if the disk is nearly full.
+    """
+    if job.worker or task_name_of(message) is None or full_disk.is_crowded(runner.local_log):
+        return b""
+
+    newest = job.newest_call and index.reader.get(job.newest_call.partition_id, job.newest_call.offset)
+    return (newest or message).data
 
 
 def retry(runner: Runner, job_id: str, index: GroupIndex) -> bool:

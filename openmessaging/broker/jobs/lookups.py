@@ -58,8 +58,12 @@ def describe_job(index: GroupIndex, job: IndexedJob, status: Status) -> JobRecor
     if was_given_back and not _was_redriven(job, status):
         del found.attempts[-1:]
 
+    # The message of a cancelled job has the steps that still have to be ended. Its records may lack them.
+    if not job.worker and is_in_queue(job, index.queues):
+        found.call = None
+
     is_incomplete = found.call is None or not found.attempts
-    if is_incomplete and (message := _message_of(index, job)):
+    if is_incomplete and (message := message_of(index, job)):
         add_message(found, message)
 
     if newest := _read(index, job.newest_call):
@@ -240,11 +244,11 @@ def _call_of(index: GroupIndex, job: IndexedJob) -> bytes:
     if call_of_end and job.status and job.status.state in ENDED:
         return call_of_end
 
-    message = _message_of(index, job)
+    message = message_of(index, job)
     return message.data if message and task_name_of(message) else b""
 
 
-def _message_of(index: GroupIndex, job: IndexedJob) -> Message | None:
+def message_of(index: GroupIndex, job: IndexedJob) -> Message | None:
     """Read a job's newest dead letter, or else its message or its note."""
     for pointer in (*reversed(job.letters), *job.messages, job.note):
         if message := _read(index, pointer):

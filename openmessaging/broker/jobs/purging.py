@@ -1,4 +1,4 @@
-"""Carries the records of failed and cancelled workflows through a purge.
+"""Carries the records of watched workflows through a purge, and notes how many of their jobs it takes.
 
 A purge trims the whole queues of notes and cancellations. What outlasts it is appended again in the same entry, and
 `spec/tasks.md` says what that is. The index has to catch up first.
@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from openmessaging.broker.draft import Draft
 from openmessaging.broker.engine import Engine
 from openmessaging.broker.entry import Entry, Trim
+from openmessaging.broker.jobs.database import LARGEST
 from openmessaging.broker.jobs.index import IndexBehind
 from openmessaging.broker.jobs.indexer import GroupIndex
 from openmessaging.broker.jobs.lookups import list_notes
@@ -31,7 +32,10 @@ _LOG = logging.getLogger("openmessaging.store")
 
 _WATCHED = "workflow:watched"
 _FAILED_GROUPS = "failed-groups"
-_LASTING_LISTS = ("failed-jobs", "cancelled-jobs", "cancelled-groups", "named-jobs", "named-groups", "stopped")
+_OPEN_JOBS = "open-jobs"
+_PURGED = "purged"
+_OPEN_LISTS = (_OPEN_JOBS, "doomed-jobs", "open-groups")
+_LASTING_LISTS = ("failed-jobs", "cancelled-jobs", "cancelled-groups", "named-jobs", "named-groups", "stopped", _PURGED)
 _MAX_BYTES = MAX_ENTRY_BYTES // 2
 
 
@@ -103,6 +107,7 @@ def _lasting_notes(index: GroupIndex) -> Iterator[Record]:
 
     workflows = {_name_of(watch).partition(".")[0] for watch in watches}
     for workflow in sorted(workflows):
+        yield from _note_of_purge(index, workflow)
         for name in _LASTING_LISTS:
             yield from _marks(index, f"workflow:{workflow}.{name}")
 
@@ -111,6 +116,17 @@ def _lasting_notes(index: GroupIndex) -> Iterator[Record]:
             yield mark
             yield from _group_entries(index, f"group:{group_id}")
             yield from _marks(index, f"workflow:{group_id}.repairs")
+
+
+def _note_of_purge(index: GroupIndex, workflow: str) -> Iterator[Record]:
+    """Yield the note that counts the open jobs which this purge takes, unless the workflow has none in this queue."""
+    totals = {name: list_notes(index, f"workflow:{workflow}.{name}", LARGEST).total for name in _OPEN_LISTS}
+    if not any(totals.values()):
+        return
+
+    subject = f"workflow:{workflow}.{_PURGED}"
+    earlier_purges = list_notes(index, subject, LARGEST).total
+    yield Record(b"{}", f"{subject}/{totals[_OPEN_JOBS]}.{earlier_purges}")
 
 
 def _cancelled_steps(index: GroupIndex) -> list[str]:

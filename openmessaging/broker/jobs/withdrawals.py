@@ -12,12 +12,12 @@ from collections.abc import Sequence
 import msgspec
 from msgspec.structs import replace
 
-from openmessaging.broker import full_disk, ranges
+from openmessaging.broker import ranges
 from openmessaging.broker.draft import Draft
 from openmessaging.broker.entry import CreateGroup, Leave, Skip
 from openmessaging.broker.full_disk import Write
 from openmessaging.broker.jobs.attempts import sole_group
-from openmessaging.broker.jobs.changes import is_marked, request_to_cancel
+from openmessaging.broker.jobs.changes import call_to_keep, is_marked, request_to_cancel
 from openmessaging.broker.jobs.checkpoints import delete_checkpoint
 from openmessaging.broker.jobs.indexer import GroupIndex
 from openmessaging.broker.jobs.states import LIVE, IndexedJob, Pointer, Status, is_in_queue, still_unsettled
@@ -119,7 +119,8 @@ class _Step:
 
         if cancels and not was_marked:
             self._marked.append(job.id)
-            self._records.append(request_to_cancel(self._index, job, status))
+            self._records.append(request_to_cancel(self._runner, self._index, job, status))
+            self._size_bytes += len(self._records[-1].data)
 
         if messages or status.state is JobState.RUNNING:
             return WithdrawalStatus.DELIVERABLE
@@ -173,7 +174,8 @@ class _Step:
             report = replace(report, enqueued_ms=message.get_header("bornTimestamp") or 0)
             if task_name_of(message) is not None:
                 self._deleted_notes += _notes_of(job.id, message.data)
-                body = self._call_to_keep(job, message)
+                body = call_to_keep(self._runner, self._index, job, message)
+                self._size_bytes += len(body)
         self._records.append(new_record(job.id, replace(report, has_call=bool(body)), body))
 
         if is_marked(self._index, job):
@@ -189,14 +191,6 @@ class _Step:
 
         error = EXPIRED if withdrawal.state is JobState.FAILED else None
         return Report(withdrawal.state, withdrawal.keep, attempt, redrives, error=error, task=job.task, skipped=True)
-
-    def _call_to_keep(self, job: IndexedJob, message: Message) -> bytes:
-        """Return a job's call, unless a worker has recorded it with its secrets marked, or the disk is nearly full."""
-        if job.worker or full_disk.is_crowded(self._runner.local_log):
-            return b""
-
-        newest = self._read(job.newest_call) if job.newest_call else None
-        return (newest or message).data
 
     def _read(self, pointer: Pointer) -> Message | None:
         message = self._index.reader.get(pointer.partition_id, pointer.offset)

@@ -25,7 +25,7 @@ from openmessaging.tasks.worker.claimed import ClaimedJob
 from openmessaging.tasks.worker.report import AttemptReport
 from openmessaging.tasks.worker.services import WorkerServices
 from openmessaging.tasks.worker.steps import changes_after
-from openmessaging.tasks.workflows.sparing import spare_cancelled
+from openmessaging.tasks.workflows.sparing import spare_steps
 
 logger = logging.getLogger("openmessaging.app")
 
@@ -123,8 +123,8 @@ class Finisher:
 
         if changes is None:
             changes = changes_after(self._services, job, outcome, has_called_task=self.has_called_task)
-        if changes.ended or changes.pending:
-            changes = await self._services.outages.retry(spare_cancelled, self._services.control.access, changes)
+        if changes.jobs or changes.ended or changes.pending:
+            changes = await self._services.outages.retry(spare_steps, self._services.control.access, changes)
         changes = await self._services.control.peers.address(changes)
         if not self.has_called_task:
             outcome = _skipped(job, outcome)

@@ -35,6 +35,8 @@ from openmessaging.tasks.worker.claimed import ClaimedJob
 from openmessaging.tasks.worker.finisher import Finisher
 from openmessaging.tasks.worker.joining import Joining
 from openmessaging.tasks.worker.services import WorkerServices
+from openmessaging.tasks.workflows.purges import was_purged
+from openmessaging.tasks.workflows.record import spans_queues
 
 logger = logging.getLogger("openmessaging.app")
 
@@ -65,6 +67,11 @@ class Triage:
             return None
         if job.task == JOIN:
             await Joining(self._services, self._finisher, job).run()
+            return None
+
+        # The job is a step that was sent although a purge has taken it, as at the very moment of that purge.
+        if spans_queues(job.call) and await self._was_purged(job):
+            await self._finisher.finish(job, JobOutcome(JobState.CANCELLED), Changes())
             return None
 
         # The job is too old to run.
@@ -101,6 +108,11 @@ class Triage:
             return None
 
         return task
+
+    async def _was_purged(self, job: ClaimedJob) -> bool:
+        if job.was_redriven:  # It may not be listed as open again before it starts.
+            return False
+        return await self._services.outages.retry(was_purged, self._services.control.access, self._queue, job.call)
 
     def _argument_mismatch(self, job: ClaimedJob, task: TaskDefinition) -> str | None:
         """Return why a job's arguments do not fit its task. Returns None if they do, or middleware may adapt them."""

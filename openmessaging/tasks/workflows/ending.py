@@ -19,7 +19,7 @@ from openmessaging.tasks.store.interface import LIST_STEP, JobQueue
 from openmessaging.tasks.store.peers import Peers
 from openmessaging.tasks.workflows.access import FoundJob, JobAccess
 from openmessaging.tasks.workflows.record import Concern, Entry, Tally, Watch, stop_key
-from openmessaging.tasks.workflows.sparing import spare_cancelled
+from openmessaging.tasks.workflows.sparing import spare_steps
 
 
 class Ending:
@@ -170,7 +170,7 @@ class Ending:
         workflow.end_job(job.queue.name, job_id, job.call, outcome, repairs=int(state is JobState.CANCELLED))
 
         keep = self._access.tasks.options_of(job.record.task or "").keep_results or 0.0
-        changes = await spare_cancelled(self._access, workflow.changes)
+        changes = await spare_steps(self._access, workflow.changes)
         return Withdrawal(job_id, state, keep, await self._peers.address(changes))
 
     # ---- whole workflows ---------------------------------------------------------------------------------------------

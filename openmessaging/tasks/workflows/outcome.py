@@ -23,7 +23,7 @@ class WorkflowProgress(msgspec.Struct, frozen=True):
     failed: int
     """How many have failed for good."""
     cancelled: int
-    """How many were cancelled."""
+    """How many were cancelled, or were deleted by a purge of their queue."""
     unfinished: int
     """How many are waiting, running or retrying."""
 

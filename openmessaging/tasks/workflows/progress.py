@@ -8,21 +8,24 @@ from openmessaging.model.jobs.types import JobState
 from openmessaging.tasks.store.interface import LIST_STEP, JobFilter, JobQueue
 from openmessaging.tasks.workflows.access import LOOKUPS_AT_ONCE, FoundJob, JobAccess
 from openmessaging.tasks.workflows.outcome import WorkflowProgress
+from openmessaging.tasks.workflows.purges import count_purged, has_purge
 from openmessaging.tasks.workflows.record import Entry, Tally, stop_key, subject_of_tally
 
 
 async def progress_of(access: JobAccess, workflow_id: str, place: WorkflowPlace) -> WorkflowProgress:
     """Count a workflow's jobs. The cost depends only on the number of its queues."""
     counts = dict.fromkeys((Tally.OPEN, Tally.FAILED, Tally.CANCELLED), 0)
+    purged = 0
     is_stopped = False
     for queue in access.queues_of(place):
-        # The open jobs are counted first, so that one which fails meanwhile is never taken for done.
+        # The open jobs are counted first, so that one which fails or is purged meanwhile is never taken for done.
         for tally in counts:
             counts[tally] += await access.total(queue, subject_of_tally(place.key, tally))
+        purged += await count_purged(access, queue, place.key)
         is_stopped |= bool(await access.total(queue, subject_of(stop_key(place.key))))
 
     failed = counts[Tally.FAILED]
-    cancelled = counts[Tally.CANCELLED]
+    cancelled = min(counts[Tally.CANCELLED] + purged, place.calls - failed)
     unfinished = max(min(counts[Tally.OPEN], place.calls - failed - cancelled), 0)
     done = max(place.calls - failed - cancelled - unfinished, 0)
     if is_stopped:
@@ -35,7 +38,7 @@ async def members_of(
     access: JobAccess, workflow_id: str, place: WorkflowPlace, state: JobState | None, limit: int, start: int = 0
 ) -> list[FoundJob]:
     """Return up to `limit` of a workflow's jobs in their order, from the number `start` on. Groups are left out."""
-    if state is None or state is JobState.DONE:
+    if state is None or not await _is_listed(access, place, state):
         return await _numbered_members(access, workflow_id, place, state, limit, start)
 
     listed = set()
@@ -52,6 +55,15 @@ async def members_of(
             break
 
     return members[:limit]
+
+
+async def _is_listed(access: JobAccess, place: WorkflowPlace, state: JobState) -> bool:
+    """Return whether the record has an entry for each job in a state."""
+    if state is not JobState.CANCELLED:
+        return state is not JobState.DONE
+
+    # A cancelled job may be listed as open until its end is stored, and a purge takes those entries.
+    return not await has_purge(access, access.queues_of(place), place.key)
 
 
 async def _entries_in_state(access: JobAccess, queue: JobQueue, place: WorkflowPlace, state: JobState) -> list[Entry]:

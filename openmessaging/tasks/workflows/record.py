@@ -110,6 +110,17 @@ def stop_key(workflow: str) -> str:
     return f"{PREFIX}{workflow}.stopped/all"
 
 
+def subject_of_purges(workflow: str) -> str:
+    """Return the subject in which a store notes how many of a workflow's open jobs each purge has taken."""
+    return f"{PREFIX}{workflow}.purged"
+
+
+def parse_purge(key: str) -> int:
+    """Return the number of jobs that the note of a purge counts."""
+    count = key.rpartition("/")[2].partition(".")[0]
+    return int(count) if count.isdecimal() else 0
+
+
 def parse_entry(key: str) -> Entry | None:
     """Return the job that a note of a tally lists, or None for any other key."""
     subject, _, name = key.partition("/")
@@ -134,6 +145,11 @@ def parse_watch(key: str) -> Watch | None:
 def entry_of(call: TaskCall) -> Entry | None:
     """Return a job's entry. It is read from the call's notes, which workers of every release pass on unchanged."""
     return next(filter(None, map(parse_entry, call.notes)), None)
+
+
+def spans_queues(call: TaskCall) -> bool:
+    """Return whether a job is part of a workflow with several queues, of which a purge takes only a part."""
+    return call.workflow is not None and len(call.workflow.queues) > 1
 
 
 def numbered_id(workflow: str, number: int, queue: str) -> str:
@@ -173,6 +189,7 @@ class _Numbering:
         self._numbers = count()
         self._last_id = jobs[-1].id
         self._last_in_queue = {job.queue: number for number, job in enumerate(jobs)}
+        self._first_in_queue = {job.queue: number for number, job in reversed(list(enumerate(jobs)))}
         self._task_names = sorted({job.task for job in calls})
         self._is_watched = len(self._last_in_queue) > 1 or len(msgspec.json.encode(steps)) > _LARGE_BYTES
         self._has_outcomes = any(isinstance(job, OutcomesStep) for job in jobs)
@@ -186,31 +203,31 @@ class _Numbering:
 
     def apply(self, steps: Steps, first: int = 0) -> Steps:
         """Number a chain whose first job gets the number `first`."""
-        last = first + _count_jobs(steps) - 1
+        chain = range(first, first + _count_jobs(steps))
         numbered: Steps = []
         for step in steps:
             if isinstance(step, GroupStep):
-                step = self._number_group(step, first, last)
+                step = self._number_group(step, first, chain)
                 first += _count_jobs([step])
             elif isinstance(step, TaskStep) and not step.on_failure:
-                step = self._number_job(step, first, last)
+                step = self._number_job(step, first, chain)
                 first += 1
             numbered.append(step)
 
         return numbered
 
-    def _number_group(self, group: GroupStep, first: int, last: int) -> GroupStep:
+    def _number_group(self, group: GroupStep, first: int, chain: range) -> GroupStep:
         members = []
         member_first = first
         for member in group.members:
             members.append(self.apply(member, member_first))
             member_first += _count_jobs(member)
 
-        return self._number_job(replace(group, members=members), first, last)
+        return self._number_job(replace(group, members=members), first, chain)
 
-    def _number_job[S: (TaskStep, GroupStep)](self, step: S, first: int, last: int) -> S:
+    def _number_job[S: (TaskStep, GroupStep)](self, step: S, first: int, chain: range) -> S:
         number = next(self._numbers)
-        place = replace(self._place, number=number, first=first, last=last)
+        place = replace(self._place, number=number, first=first, last=chain[-1])
         if isinstance(step, GroupStep):
             place = replace(place, members=len(step.members))
 
@@ -221,7 +238,10 @@ class _Numbering:
             job_id = numbered_id(place.key, number, step.queue)
 
         notes = [Entry(place.key, number, job_id, isinstance(step, GroupStep)).key(Tally.OPEN)]
-        if self._is_watched and number == self._last_in_queue[step.queue]:
+
+        # A queue's watch must outlast its other jobs. If some of them run beside this one, the upkeep deletes it.
+        ends_last = number == self._last_in_queue[step.queue] and self._first_in_queue[step.queue] in chain
+        if self._is_watched and ends_last:
             notes.append(Watch(place.key, Concern.STEPS, self._last_id).key)
 
         call = replace(step.call, notes=notes, part_of=self._last_id, workflow=place)

@@ -16,7 +16,7 @@ from openmessaging.tasks.store.interface import JobQueue
 from openmessaging.tasks.workflows.access import LOOKUPS_AT_ONCE, FoundJob, JobAccess
 from openmessaging.tasks.workflows.record import Tally, is_failure_handler
 from openmessaging.tasks.workflows.rules import join_of
-from openmessaging.tasks.workflows.sparing import spare_cancelled
+from openmessaging.tasks.workflows.sparing import spare_steps
 
 
 async def retry_workflow(access: JobAccess, place: WorkflowPlace) -> int:
@@ -61,7 +61,7 @@ async def revive(access: JobAccess, queue: JobQueue, job_id: str, call: TaskCall
     """Undo what has followed from a job's failure, up to the outermost group that has failed because of it."""
     workflow = access.workflow()
     workflow.revive(queue.name, job_id, call)
-    await access.store_changes(queue, await spare_cancelled(access, workflow.changes))
+    await access.store_changes(queue, await spare_steps(access, workflow.changes))
 
     join = join_of(call.then)
     async with access.reviving:
@@ -86,7 +86,7 @@ async def _revive_group(access: JobAccess, join: JoinStep) -> JoinStep | None:
 
     workflow = access.workflow()
     workflow.revive_group(queue.name, join.id, group.plan)
-    await access.store_changes(queue, await spare_cancelled(access, workflow.changes))
+    await access.store_changes(queue, await spare_steps(access, workflow.changes))
     return join_of(group.plan.later_steps)
 
 
@@ -101,7 +101,7 @@ async def _fail_again(access: JobAccess, job: FoundJob) -> None:
         outcome = StepOutcome(JobState.FAILED, job_id=job.record.id, error=job.record.error or "")
         workflow = access.workflow()
         workflow.end_job(job.queue.name, job.record.id, call, outcome, repairs=1)
-        await access.store_changes(job.queue, await spare_cancelled(access, workflow.changes))
+        await access.store_changes(job.queue, await spare_steps(access, workflow.changes))
 
 
 def _may_have_dead_letter(job: JobRecord) -> bool:

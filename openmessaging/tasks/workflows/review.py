@@ -12,7 +12,8 @@ from openmessaging.tasks.store.changes import Changes
 from openmessaging.tasks.store.interface import JobQueue
 from openmessaging.tasks.workflows.access import FoundJob, JobAccess
 from openmessaging.tasks.workflows.ending import Ending
-from openmessaging.tasks.workflows.record import Concern, Entry, Tally, Watch
+from openmessaging.tasks.workflows.purges import has_purge
+from openmessaging.tasks.workflows.record import Concern, Entry, Tally, Watch, subject_of_purges
 
 _YOUNG_MS = 60_000
 """A worker leaves a workflow alone for so long, since its sender may store it in several steps."""
@@ -44,10 +45,7 @@ class Review:
         if await self._access.count_open(queues, watch.workflow):
             await self._review_open(queues, watch)
         elif watch.concern is Concern.STEPS:
-            # The queue's last job would have deleted this note, unless a purge has taken that job.
-            if last is not None and last.call.workflow is not None and last.record.state is JobState.CANCELLED:
-                await self._list_purged_jobs(queue, watch.last_id, last.call.workflow)
-            await self._access.store_changes(queue, Changes(freed=[(queue.name, watch.key)]))
+            await self._stop_watching_steps(queue, watch)
         elif last is None and not await self._has_failed_job(queues, watch):
             await self._forget(queue, watch)
 
@@ -76,6 +74,14 @@ class Review:
 
         if now_ms() - step.record.enqueued_ms >= _YOUNG_MS:
             await self._cancel_stranded(watch.last_id, step.call.workflow)
+
+    async def _stop_watching_steps(self, queue: JobQueue, watch: Watch) -> None:
+        """Delete a watch that no job has deleted. The notes of purges stay until the record is forgotten."""
+        changes = Changes(freed=[(queue.name, watch.key)])
+        if await has_purge(self._access, [queue], watch.workflow):
+            changes.marks.append((queue.name, watch._replace(concern=Concern.NOTES).key))
+
+        await self._access.store_changes(queue, changes)
 
     # ---- stranded steps ----------------------------------------------------------------------------------------------
 
@@ -141,13 +147,17 @@ class Review:
     async def _cancel_stranded(self, workflow_id: str, place: WorkflowPlace) -> None:
         await self._ending.stop_workflow(workflow_id, place)
 
-        for queue in self._access.queues_of(place):
+        queues = self._access.queues_of(place)
+        if await has_purge(self._access, queues, place.key):
+            return
+
+        for queue in queues:
             if await self._access.count_open([queue], place.key):
-                await self._list_purged_jobs(queue, workflow_id, place)
+                await self._list_missing_jobs(queue, workflow_id, place)
                 return
 
-    async def _list_purged_jobs(self, home: JobQueue, workflow_id: str, place: WorkflowPlace) -> None:
-        """List the jobs that are gone as cancelled. A purge has taken their notes too, so they would count as done."""
+    async def _list_missing_jobs(self, home: JobQueue, workflow_id: str, place: WorkflowPlace) -> None:
+        """List the jobs as cancelled that were never sent, or whose queue was deleted. They would count as done."""
         queues = self._access.queues_of(place)
         numbers = set(range(place.size))
         calls = 0
@@ -197,5 +207,8 @@ class Review:
 
                 freed = [(queue.name, entry.key(tally)) for entry in entries]
                 await self._access.store_changes(queue, Changes(freed=freed))
+
+        async for keys in self._access.keys(queue, subject_of_purges(watch.workflow)):
+            await self._access.store_changes(queue, Changes(freed=[(queue.name, key) for key in keys]))
 
         await self._access.store_changes(queue, Changes(freed=[(queue.name, watch.key)]))

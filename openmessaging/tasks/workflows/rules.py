@@ -59,6 +59,7 @@ from openmessaging.tasks.workflows.record import (
     is_failure_handler,
     jobs_in,
     numbered_id,
+    spans_queues,
 )
 from openmessaging.tasks.workflows.repairs import Repair, repair_key
 
@@ -74,12 +75,10 @@ class Workflow:
         self._tasks = tasks
         self._full_name = full_name
         self._now_ms = now_ms
-        self._is_new = False
-        self._watches: set[tuple[str, str]] = set()
+        self._marked: set[tuple[str, str]] = set()
 
     def begin(self, steps: Steps) -> None:
         """Start the first of some new steps. The later ones become pending jobs, so they can be seen and cancelled."""
-        self._is_new = True
         for job in jobs_in(steps):
             self._add_to_record(job)
 
@@ -191,6 +190,8 @@ class Workflow:
             return
 
         self._list_as_open(queue, job.call)
+        if spans_queues(job.call):
+            self._watch(queue, Watch(place.key, Concern.STEPS, job.call.part_of))
 
         if not place.is_last and job.id != numbered_id(place.key, place.number, job.queue):
             self.changes.marks.append((queue, entry.key(Tally.NAMED)))
@@ -215,13 +216,17 @@ class Workflow:
             self.free(queue, [entry.key(Tally.FAILED)])
 
     def _list_as_open(self, queue: str, call: TaskCall) -> None:
-        self.changes.marks += [(queue, key) for key in call.notes if key.startswith(PREFIX)]
+        for key in call.notes:
+            if key.startswith(PREFIX):
+                self._mark_once(queue, key)
 
     def _watch(self, queue: str, watch: Watch) -> None:
-        mark = (queue, watch.key)
-        if mark not in self._watches:
-            self._watches.add(mark)
-            self.changes.marks.append(mark)
+        self._mark_once(queue, watch.key)
+
+    def _mark_once(self, queue: str, key: str) -> None:
+        if (queue, key) not in self._marked:
+            self._marked.add((queue, key))
+            self.changes.marks.append((queue, key))
 
     # ---- steps -------------------------------------------------------------------------------------------------------
 
@@ -269,9 +274,6 @@ class Workflow:
             call = replace(call, due_ms=self._now_ms + round(step.delay * 1000))
 
         has_waited_for_a_step = waiting_key(step.id) in call.notes
-        if has_waited_for_a_step and _spans_queues(call):
-            self._list_as_open(queue, call)
-
         is_last_step = all(map(is_failure_handler, then))
         if has_waited_for_a_step and is_last_step and not call.part_of:
             # Releases before 0.6.0 did not mark the last step of a chain. Once delayed, it would look like a lone job.
@@ -308,10 +310,6 @@ class Workflow:
             self.end_without_running(queue, group.id, GROUP, group.call, outcome)
             self.follow(then, outcome)
             return
-
-        if not self._is_new and _spans_queues(group.call):
-            self._add_pending_group(group)
-            self._list_as_open(queue, group.call)
 
         plan = GroupPlan(len(group.members), then, call=group.call)
         if isinstance(group, OutcomesStep):
@@ -371,11 +369,6 @@ def _for_new_workers(steps: Steps) -> Steps:
         marked.append(step)
 
     return marked
-
-
-def _spans_queues(call: TaskCall) -> bool:
-    """Return whether a purge may have taken a step's notes but not the job before it. Its start restores them."""
-    return call.workflow is not None and len(call.workflow.queues) > 1
 
 
 def join_of(steps: Steps) -> JoinStep | None:

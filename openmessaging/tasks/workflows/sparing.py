@@ -1,7 +1,7 @@
-"""Keeps a cancelled step cancelled, whatever happens to the job before it.
+"""Keeps a step cancelled or purged, whatever happens to the job before it.
 
-That job carries its later steps, and does not know which of them were cancelled. So before the changes that follow from
-its end or its retry are stored, they are compared with the workflow's record.
+That job carries its later steps, and does not know what has become of them. So before the changes that follow from its
+end or its retry are stored, they are compared with the workflow's record.
 """
 
 from __future__ import annotations
@@ -10,13 +10,19 @@ from msgspec.structs import replace
 
 from openmessaging.model.errors import OMSSecurityException
 from openmessaging.model.jobs.types import JobState
-from openmessaging.tasks.store.changes import Changes, EndedJob, PendingJob, StepOutcome
+from openmessaging.tasks.store.changes import Changes, EndedJob, NewJob, PendingJob, StepOutcome
 from openmessaging.tasks.workflows.access import JobAccess
+from openmessaging.tasks.workflows.purges import without_purged_steps
 from openmessaging.tasks.workflows.record import Tally, entry_of, parse_entry, subject_of_tally
 
 
-async def spare_cancelled(access: JobAccess, changes: Changes) -> Changes:
-    """Return changes that neither fail a cancelled step nor have it wait. Most changes need no lookup for that."""
+async def spare_steps(access: JobAccess, changes: Changes) -> Changes:
+    """Return changes that bring back no purged step, and that neither fail a cancelled step nor have it wait."""
+    changes = await without_purged_steps(access, changes)
+    return await _spare_cancelled(access, changes)
+
+
+async def _spare_cancelled(access: JobAccess, changes: Changes) -> Changes:
     steps: list[EndedJob | PendingJob] = [job for job in changes.ended if job.outcome.state is JobState.FAILED]
     steps += changes.pending
 
@@ -50,6 +56,10 @@ def _with_cancelled(changes: Changes, ids: set[str]) -> Changes:
     ended = [replace(job, outcome=cancelled, may_get_turn=True) if job.id in ids else job for job in changes.ended]
     pending = [job for job in changes.pending if job.id not in ids]
 
-    # A worker ends such a step when it gets its message. With a delay, the step's group would wait for that long.
-    jobs = [replace(job, delay_ms=None) if job.id in ids else job for job in changes.jobs]
+    jobs = [_without_delay(job) if job.id in ids else job for job in changes.jobs]
     return replace(changes, jobs=jobs, pending=pending, ended=ended, marks=marks)
+
+
+def _without_delay(step: NewJob) -> NewJob:
+    """A worker ends a cancelled step when it gets its message. With a delay, its group would wait for that long."""
+    return replace(step, delay_ms=None, call=replace(step.call, due_ms=0))

@@ -79,9 +79,11 @@ class Job:
     is_held: bool = False
     """Whether it waits for a future time."""
     has_dead_letter: bool = False
-    has_had_turn: bool = False
     was_retried: bool = False
     is_purged: bool = False
+    """Whether a purge has made it unknown. Its workflow counts it as cancelled."""
+    is_doomed: bool = False
+    """Whether it was cancelled before its turn, and the job before it has yet to end."""
 
     def __repr__(self):
         return self.name
@@ -136,8 +138,8 @@ class Chain:
     links: list[Job]
     group: Job | None = None
     end: End | None = None
-    is_damaged: bool = False
-    """Whether a purge has taken a part of this workflow."""
+    purged_queues: set[str] = field(default_factory=set)
+    """The queues in which a purge has taken a part of this workflow. No cancelled step there has an outcome."""
 
     def __post_init__(self):
         for link in self.links:
@@ -198,6 +200,7 @@ class Model:
             if each.state == "running":
                 each.history[-1] = each.history[-1]._replace(has_ended=True)
             each.state, each.error = "cancelled", None
+            each.is_doomed = not each.is_active
 
         for each in doomed:
             if each.is_active and not each.is_group:
@@ -205,6 +208,9 @@ class Model:
         return True
 
     def retry(self, job):
+        if job.is_purged:
+            return 0
+
         whole = job.workflow.jobs()
         failed = [each for each in (whole if job is whole[-1] else [job]) if each.has_dead_letter]
         if any(self.holder_of(each, has_run=True) for each in failed):
@@ -229,9 +235,10 @@ class Model:
 
     def purge(self, queue):
         for job in self.jobs:
-            if job.queue == queue and job.is_unfinished:
-                job.workflow.is_damaged = True
-                job.is_purged, job.is_active = True, False
+            if job.queue == queue and (job.is_unfinished or job.is_active or job.is_doomed):
+                job.workflow.purged_queues.add(queue)
+                job.is_purged |= job.is_unfinished
+                job.state, job.is_active = "cancelled", False
 
     # ---- what happens then -------------------------------------------------------------------------------------------
 
@@ -244,7 +251,7 @@ class Model:
             jobs = workflow.jobs()
             if not any(self._is_complete(job) if job.is_group else job.is_active for job in jobs):
                 for job in jobs:
-                    if job.is_unfinished and not job.is_purged:
+                    if job.is_unfinished:
                         job.state, job.is_active = "cancelled", False
 
     def work(self, worker):
@@ -306,6 +313,10 @@ class Model:
             self._end(job, End("failed", cause=job, error=error))
             return
 
+        # A worker stores a job again once it knows the key of its limit. The copy says from when its ttl counts.
+        if job.takes_result and "ttl" in job.options and getattr(job.options.get("limit"), "key", None):
+            job.due = "past"
+
         act = job.script[min(job.runs, len(job.script) - 1)]
         job.runs += 1
         job.attempt += 1
@@ -347,7 +358,11 @@ class Model:
                     self._call_handler(link, end)
             elif end.state != "done":
                 self._skip(link, end)
+            elif link.state == "cancelled" and link.queue in link.workflow.purged_queues:
+                self._begin_members(link)
+                return
             elif link.state == "cancelled":
+                self._pass_over(link, end)
                 end = End("cancelled", cause=link)
             else:
                 self._begin(link, end)
@@ -356,10 +371,8 @@ class Model:
         chain.end = end
 
     def _begin(self, job, previous):
-        job.is_active, job.is_purged = True, False  # A purge deletes messages, and the step had none yet.
-        job.has_had_turn = True
-        for member in job.members or ():
-            self._follow(member, None, End("done"))
+        job.is_active = True
+        self._begin_members(job)
         if job.is_group:
             return
 
@@ -371,9 +384,23 @@ class Model:
             job.is_held = wait >= HOUR
             job.due = "future" if job.is_held else "past"
 
+    def _begin_members(self, job):
+        for member in job.members or ():
+            self._follow(member, None, End("done"))
+
+    def _pass_over(self, step, previous):
+        """Give a cancelled step its turn. It then shows the call with which it would have run."""
+        step.is_doomed = False
+        if step.takes_result:
+            step.args = (previous.result,)
+        if step.options.get("deliver_at", 0) < 0:
+            step.due = "past"
+
+        self._begin_members(step)
+
     def _skip(self, step, end):
         for job in step.with_members():
-            job.is_purged = False
+            job.is_doomed = False
             if job.is_unfinished:
                 job.state = end.state
                 job.error = _passed_on(end) if end.state == "failed" else None

@@ -20,7 +20,7 @@ from openmessaging.tasks.workflows.repairs import log_subject
 from openmessaging.testing.servers.oms import child_environment
 from tests.tasks.model.draws import QUEUES
 from tests.tasks.model.model import MOMENT, UNFINISHED
-from tests.tasks.model.views import expected_view, real_view, uncertain_fields, with_ids
+from tests.tasks.model.views import expected_view, real_view, with_ids
 from tests.tasks.model.worker import calls_in, new_app
 from tests.waiting import PATIENCE
 
@@ -174,28 +174,27 @@ class Product:
         return found
 
     def _differences_of_job(self, job, real):
-        view, expected = real_view(real, self._pids), expected_view(job, self._prefix)
-        for name in uncertain_fields(job):
-            del view[name], expected[name]
-        return _differences(job.name, view, expected)
+        return _differences(job.name, real_view(real, self._pids), expected_view(job, self._prefix))
 
     async def _jobs(self, jobs):
         return await asyncio.gather(*(self.app.handle(job.id).ajob() for job in jobs))
 
     async def _differences_of_workflows(self, model):
-        # A purged job counts as done until its workflow is cancelled.
-        workflows = [chain for chain in self._keys if not chain.is_damaged]
-        found = await asyncio.gather(*map(self._differences_of_workflow, workflows))
+        found = await asyncio.gather(*map(self._differences_of_workflow, self._keys))
         return [difference for each in found for difference in each]
 
     async def _differences_of_workflow(self, chain):
         last = chain.jobs()[-1]
+        handle = self.app.handle(last.id)
+        if last.is_purged:
+            return _differences(f"the workflow of {last.name}", {"progress": await handle.aworkflow()}, {})
+
         calls = [job for job in chain.jobs() if not job.is_group]
         states = Counter("unfinished" if job.is_unfinished else job.state for job in calls)
         counts = [states[state] for state in ("done", "failed", "cancelled", "unfinished")]
         expected = {"progress": WorkflowProgress(last.id, len(calls), *counts)}
 
-        handle = self.app.handle(last.id)
+        calls = [job for job in calls if not job.is_purged]
         real = {"progress": await handle.aworkflow()}
         members = await handle.amembers()
         for state in (None, *STATES):

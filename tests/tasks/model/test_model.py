@@ -136,10 +136,9 @@ class Story:
 
     def targets_of(self, action):
         """List the jobs to which an action makes a difference, or now and then all jobs."""
-        jobs = [job for job in self.known_jobs() if not job.workflow.is_damaged]
+        jobs = self.known_jobs()
         if action == "purge":
-            busy = {job.queue for job in self.model.jobs if job.is_active and not job.is_group}
-            return sorted(busy - {job.queue for job in self.model.jobs if is_purged_differently(job)})
+            return sorted({job.queue for job in self.model.jobs if job.is_active and not job.is_group})
         if action == "again":
             return [job for job in jobs if job.key]
         if action == "redrive":
@@ -161,12 +160,6 @@ class Story:
     def is_alone(self, job):
         """Return whether no other job has a job's unique key. A redrive does not ask for that."""
         return not job.key or not any(other.is_active and other.key == job.key for other in self.model.jobs)
-
-
-def is_purged_differently(job):
-    """Return whether the stores disagree on what a purge makes of a cancelled job. That is a known flaw."""
-    was_lost = any(run.error == LOST for run in job.history)
-    return job.state == "cancelled" and (job.is_group or was_lost or not job.has_had_turn)
 
 
 @pytest.fixture(

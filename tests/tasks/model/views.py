@@ -34,27 +34,6 @@ def expected_view(job, prefix):
     }
 
 
-def uncertain_fields(job):
-    """Name the fields that a store may have lost. Each case is a known flaw."""
-    fields = []
-
-    # The first may show the time that its call names, although it was run now or its turn never came. The second is
-    # stored again with the key of its limit, and then has a time from which its ttl counts.
-    is_cancelled_early = job.state == "cancelled" and job.due != "future" and not job.history
-    is_stored_again = job.takes_result and {"limit", "ttl"} <= job.options.keys() and job.due is None
-    if is_cancelled_early or is_stored_again:
-        fields.append("due_at")
-
-    if is_cancelled_early and job.takes_result:  # It may show the result that it would have got.
-        fields.append("args")
-    if job.state == "cancelled" and job.history and job.history[-1].number != job.attempt:
-        # PostgreSQL shows the number of a run that was interrupted, or that came before a retry by hand.
-        fields.append("attempt")
-    if job.workflow.is_damaged and not job.history:  # A purge takes the call of a step that waits for its turn.
-        fields += ["enqueued_at", "args", "kwargs"] if job.state == "cancelled" else ["enqueued_at"]
-    return set(fields)
-
-
 def _expected_attempt(run):
     return {
         "number": run.number,

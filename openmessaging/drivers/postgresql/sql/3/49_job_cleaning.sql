@@ -5,10 +5,45 @@ CREATE FUNCTION outlasts_purges(_subject text) RETURNS boolean LANGUAGE sql IMMU
     SELECT _subject NOT LIKE ALL ('{%.open-jobs,%.open-groups,%.doomed-jobs,%.repairs}')
 $$;
 
+-- Returns the workflow of a mark's subject, or of the key of a watch.
+CREATE FUNCTION workflow_of(_text text) RETURNS text LANGUAGE sql IMMUTABLE AS $$
+    SELECT substring(_text FROM '^workflow:(?:watched/)?([^.]*)')
+$$;
+
+-- Forgets the jobs of the messages before an offset, which are deleted. A running job whose message was
+-- acknowledged, before _committed, goes on without it. A cancelled job stays so for a day.
+CREATE OR REPLACE FUNCTION forget_messages(_queue queues, _partition int, _end bigint, _committed bigint) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    _first bigint = (SELECT first_offset FROM partitions WHERE queue_id = _queue.id AND partition = _partition);
+    _now bigint = now_ms();
+    _job record;
+BEGIN
+    FOR _job IN
+        SELECT id, state, message_offset FROM messages, job_that_needs(_queue.name, fields)
+        WHERE queue_id = _queue.id AND partition = _partition AND message_offset BETWEEN _first AND _end - 1
+    LOOP
+        IF _job.state = 'running' AND _job.message_offset < _committed THEN
+            UPDATE job_rows SET expires_ms = coalesce(expires_ms, _now + 86400000)
+            WHERE queue = _queue.name AND id = _job.id;
+            CONTINUE;
+        END IF;
+
+        UPDATE job_rows SET
+            since_ms = CASE state WHEN 'cancelled' THEN since_ms ELSE _now END,
+            state = 'cancelled', expires_ms = _now + 86400000, leased_until_ms = NULL, checkpoint = NULL
+        WHERE queue = _queue.name AND id = _job.id AND is_cancelled;
+        IF NOT FOUND THEN
+            PERFORM forget_job(_queue.name, _job.id);
+        END IF;
+    END LOOP;
+END $$;
+
 CREATE OR REPLACE FUNCTION purge_queue(_name text) RETURNS bigint LANGUAGE plpgsql AS $$
 DECLARE
     _queue queues = lock_queue(_name);
     _count bigint;
+    _notes text[];
 BEGIN
     -- A claim locks its group and then the rows of waiting jobs, so this does too.
     PERFORM FROM groups WHERE id = owner_id(_name) FOR NO KEY UPDATE;
@@ -18,12 +53,10 @@ BEGIN
         DELETE FROM pending WHERE queue = _name RETURNING id
     ), purged_jobs AS (
         DELETE FROM job_rows
-        WHERE queue = _name AND state IN ('waiting', 'cancelled') AND since_ms >= 0 AND attempt = 0
-        AND expires_ms IS NULL AND (state = 'waiting' OR message_id IS NOT NULL)
-    ), cancelled_steps AS ( -- They stay for a day, since the job before such a step may still send it.
+        WHERE queue = _name AND state = 'waiting' AND since_ms >= 0 AND attempt = 0 AND expires_ms IS NULL
+    ), cancelled_jobs AS ( -- As in forget_messages, which does not meet delayed jobs and steps.
         UPDATE job_rows SET expires_ms = now_ms() + 86400000
-        WHERE queue = _name AND state = 'cancelled' AND since_ms >= 0 AND attempt = 0
-        AND expires_ms IS NULL AND message_id IS NULL
+        WHERE queue = _name AND state = 'cancelled' AND since_ms >= 0 AND attempt = 0 AND expires_ms IS NULL
     ), purged_locks AS (
         DELETE FROM job_locks
         WHERE ctid = ANY (ARRAY(SELECT ctid FROM job_locks WHERE queue = _name FOR UPDATE SKIP LOCKED))
@@ -38,13 +71,25 @@ BEGIN
     ), purged_marks AS (
         DELETE FROM job_marks WHERE queue = _name AND number >= 0 AND NOT outlasts_purges(subject)
         AND subject NOT IN (SELECT subject FROM lasting_subjects)
+        RETURNING subject
+    ), workflows AS ( -- A grouping finds those that are watched, whereas a join would be a nested loop here.
+        SELECT workflow_of(name) AS key, sum(count) FILTER (WHERE name LIKE '%.open-jobs') AS open_jobs FROM (
+            SELECT subject, count(*), false FROM purged_marks WHERE subject NOT LIKE '%.repairs' GROUP BY subject
+            UNION ALL
+            SELECT key, 0, true FROM job_marks WHERE queue = _name AND subject = 'workflow:watched' AND number >= 0
+        ) lists (name, count, is_watch)
+        GROUP BY 1 HAVING bool_or(is_watch) AND NOT bool_and(is_watch)
     ), purged_counts AS (
         DELETE FROM job_mark_counts WHERE queue = _name AND NOT outlasts_purges(subject)
         AND subject NOT IN (SELECT subject FROM lasting_subjects)
     ), purged_deadlines AS (
         DELETE FROM job_deadlines WHERE queue = _name
     )
-    SELECT count(*) INTO _count FROM purged_messages;
+    SELECT (SELECT count(*) FROM purged_messages), ARRAY(
+        SELECT format('workflow:%s.purged/%s.%s', key, coalesce(open_jobs, 0), txid_current()) FROM workflows
+    ) INTO _count, _notes;
+
+    PERFORM add_marks(_name, _notes, false);
 
     DELETE FROM job_tombstones WHERE queue = _name;
     DELETE FROM job_fronts WHERE queue_id = _queue.id;

@@ -40,7 +40,7 @@ local function begin(queue, leased)
   if not row.has_attempts then Job.keep_call(job, message) end
   Job.place(row, stream, leased.id)
 
-  if row.is_cancelling then Record.set_cancelled(row, now) end
+  if row.is_cancelling then Job.set_cancelled(row, now) end
   local is_parked = (to_count(message.fields['task.requeues']) or 0) % 2 == 1
   if row.state ~= 'cancelled' and not is_parked then
     Record.open_attempt(job, message.redrives, leased.attempt, request.worker, now)

@@ -1,6 +1,9 @@
 -- Returns the number of a subject's notes, and the name and offset of up to `limit` of them. See `JobStore.notes`.
 
 local function marks_of(queue, subject)
+  local workflow = string.match(subject, '^(.*)%.purged$')
+  if workflow then Note.note_purges(queue, workflow) end
+
   local key = Queue.item_key(queue, 'marks', subject)
   if Note.was_purged(queue, key) then return {0, {}} end
 

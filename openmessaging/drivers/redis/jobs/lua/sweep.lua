@@ -6,11 +6,10 @@
 local function delete_purged_groups(queue)
   local groups = Queue.key(queue, 'groups')
   local is_deleted = #queue.streams == 0
+  if is_deleted then unlink(Queue.key(queue, 'watches')) end
+
   local purged = call('ZRANGE', groups, '-inf', is_deleted and '+inf' or queue.state.purges - 1, 'BYSCORE', 'LIMIT', 0, STEP)
-  for _, key in ipairs(purged) do
-    unlink(key)
-    call('ZREM', groups, key)
-  end
+  for _, key in ipairs(purged) do Note.drop_purged(queue, key) end
   return #purged < STEP
 end
 

@@ -68,7 +68,7 @@ function Message.job(queue, message, at)
   local waits_anew = is_new or row.held == 'step' or row.state == 'failed' or row.redrives < message.redrives
   if not waits_anew or row.state == 'done' then return job end
 
-  if row.is_cancelling then Record.set_cancelled(row, at) end
+  if row.is_cancelling then Job.set_cancelled(row, at) end
   if row.state ~= 'cancelled' then row.state, row.since = 'waiting', at end
 
   local was_noted_with_its_delay = row.held == 'step' and row.due

@@ -3,6 +3,7 @@
 
 local LOCK_MS = 10000 -- how long a lock holds without its job
 local LASTING = 1e12 -- in place of a number of purges, the score of a key that outlasts them all
+local OPEN_LISTS = {['open-jobs'] = true, ['doomed-jobs'] = true, ['open-groups'] = true}
 
 local Note = {}
 
@@ -144,7 +145,7 @@ end
 -- Returns whether the marks of a subject are about jobs that have ended. Workers delete them with their workflow.
 local function outlasts_purges(subject)
   local list = string.match(subject, '[^.]*$')
-  return list ~= 'open-jobs' and list ~= 'open-groups' and list ~= 'doomed-jobs' and list ~= 'repairs'
+  return not OPEN_LISTS[list] and list ~= 'repairs'
 end
 
 -- A group's entries and repair log outlast purges while a mark lists the group as failed.
@@ -156,30 +157,53 @@ local function protect_group(queue, subject, name, score)
   call('ZADD', Queue.key(queue, 'groups'), 'XX', score, entries, score, log)
 end
 
+-- The watches are sorted by age. So a hash counts those of each workflow, for a purge to look up.
+local function count_watches(queue, name, change)
+  local watches, workflow = Queue.key(queue, 'watches'), string.match(name, '^[^.]*')
+  if call('HINCRBY', watches, workflow, change) <= 0 then call('HDEL', watches, workflow) end
+end
+
 -- The marks of a subject are a sorted set. Their offsets are counted for the whole queue, so they never go back.
 local function add_mark(queue, subject, name)
   local key = Queue.item_key(queue, 'marks', subject)
   if queue.last_marked ~= key then
-    local groups = Queue.key(queue, 'groups')
-    if Note.was_purged(queue, key) then
-      unlink(key)
-      call('ZREM', groups, key)
-    end
+    if Note.was_purged(queue, key) then Note.drop_purged(queue, key) end
 
-    call('ZADD', groups, 'NX', outlasts_purges(subject) and LASTING or queue.state.purges, key)
+    call('ZADD', Queue.key(queue, 'groups'), 'NX', outlasts_purges(subject) and LASTING or queue.state.purges, key)
     queue.last_marked = key
   end
 
   protect_group(queue, subject, name, LASTING)
 
   Queue.set(queue, 'marks', (queue.state.marks or 0) + 1)
-  call('ZADD', key, 'NX', queue.state.marks, name)
+  local is_new = call('ZADD', key, 'NX', queue.state.marks, name) == 1
+  if is_new and subject == 'watched' then count_watches(queue, name, 1) end
+end
+
+-- Deletes a group or a list of marks that a purge has taken. A watched workflow gets a note of its open jobs there.
+function Note.drop_purged(queue, key)
+  local workflow, list = string.match(key, '([^/.]*)%.(%a+%-%a+)$')
+  local is_watched = OPEN_LISTS[list] and call('HEXISTS', Queue.key(queue, 'watches'), workflow) == 1
+  local count = is_watched and list == 'open-jobs' and call('ZCARD', key) or 0
+
+  unlink(key)
+  call('ZREM', Queue.key(queue, 'groups'), key)
+  if is_watched then add_mark(queue, workflow .. '.purged', count .. '.' .. queue.state.purges) end
+end
+
+-- Writes the notes of a workflow's purges that sweep.lua has yet to write.
+function Note.note_purges(queue, workflow)
+  for list in pairs(OPEN_LISTS) do
+    local key = Queue.item_key(queue, 'marks', workflow .. '.' .. list)
+    if Note.was_purged(queue, key) then Note.drop_purged(queue, key) end
+  end
 end
 
 local function delete_mark(queue, subject, name)
   local key = Queue.item_key(queue, 'marks', subject)
-  if call('ZREM', key, name) == 0 then return end
+  if Note.was_purged(queue, key) or call('ZREM', key, name) == 0 then return end
 
+  if subject == 'watched' then count_watches(queue, name, -1) end
   protect_group(queue, subject, name, queue.state.purges)
   if call('EXISTS', key) == 1 then return end
 

@@ -48,17 +48,6 @@ function Record.open_attempt(job, redrives, attempt, worker, at)
   row.error, row.letter = nil, nil
 end
 
--- A waiting row has the number of the attempt that was given back. That no longer counts once the job ends.
-local function uncount_given_back(row)
-  if row.state == 'waiting' then row.attempt = math.max(row.attempt - 1, 0) end
-end
-
-function Record.set_cancelled(row, at)
-  uncount_given_back(row)
-  row.state, row.since, row.is_cancelling = 'cancelled', at, nil
-  row.lasts = row.lasts or DAY
-end
-
 -- Asks for a job to be cancelled. One that runs may finish before its worker hears of this.
 function Record.cancel(queue, job, at)
   if job.row.attempt > 0 then Queue.signal(queue, 'cancellations', job.id) end
@@ -66,7 +55,7 @@ function Record.cancel(queue, job, at)
   if job.row.state == 'running' then
     job.row.is_cancelling = true
   else
-    Record.set_cancelled(job.row, at)
+    Job.set_cancelled(job.row, at)
   end
 
   if job.row.is_cancelling and job.row.is_awaited then Queue.signal(queue, 'endings', job.id) end
@@ -76,7 +65,7 @@ end
 local function apply_running(job, report, body, at)
   local row = job.row
   local is_open = row.started and row.redrives == report.redrives and row.attempt == report.attempt
-  if row.is_cancelling and not is_open then return Record.set_cancelled(row, at) end
+  if row.is_cancelling and not is_open then return Job.set_cancelled(row, at) end
 
   if not is_open then
     Record.open_attempt(job, report.redrives, report.attempt, report.worker or row.worker or '', at)
@@ -166,7 +155,7 @@ local function apply_outcome(job, report, body, at)
   row.delay = to_count(report.delay_ms)
   row.redrives, row.attempt = report.redrives, attempt
   if report.state ~= 'waiting' then row.lasts = report.lasts end
-  if row.is_cancelling and row.state ~= 'done' then Record.set_cancelled(row, at) end
+  if row.is_cancelling and row.state ~= 'done' then Job.set_cancelled(row, at) end
   row.is_cancelling = nil
 
   Record.set_value(job, report.state == 'done' and report.body or nil, body)

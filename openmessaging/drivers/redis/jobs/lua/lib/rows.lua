@@ -161,9 +161,21 @@ function Job.save(queue, job)
   job.index, job.member, job.expires, job.fields = index, member, lasts ~= nil, {}
 end
 
--- Lets go of a job whose message or dead letter is gone. One that has ended stays for the rest of its time.
+-- A waiting row has the number of the attempt that was given back. That no longer counts once the job ends.
+local function uncount_given_back(row)
+  if row.state == 'waiting' then row.attempt = math.max(row.attempt - 1, 0) end
+end
+
+function Job.set_cancelled(row, at)
+  uncount_given_back(row)
+  row.state, row.since, row.is_cancelling = 'cancelled', at, nil
+  row.lasts = row.lasts or DAY
+end
+
+-- Lets go of a job whose message or dead letter is gone. One that has ended or was cancelled stays for its time.
 local function abandon(queue, job)
   Job.release_lock(queue, job.id)
+  if job.row.is_cancelling then Job.set_cancelled(job.row, now) end
   if not ENDED[job.row.state] then return Job.delete(queue, job) end
 
   job.row.letter = nil

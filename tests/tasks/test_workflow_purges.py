@@ -1,0 +1,361 @@
+"""A purge takes the unfinished jobs of one queue. Their workflows count them as cancelled, and strand no step."""
+
+import asyncio
+
+import pytest
+
+import openmessaging as oms
+from openmessaging.jobs import group
+from openmessaging.tasks.workflows.record import WATCHED, subject_of_purges
+from tests.tasks.test_workflows import Press, counted, counts, state_of
+from tests.tasks.test_workflows import press as press
+from tests.waiting import PATIENCE
+
+HOUR = 3600
+
+
+@pytest.fixture
+def prompt_reviews(monkeypatch):
+    monkeypatch.setattr("openmessaging.tasks.workflows.control._YOUNG_MS", 0)
+    monkeypatch.setattr("openmessaging.tasks.workflows.review._YOUNG_MS", 0)
+
+
+async def purge_mails(press):
+    """Purge the second queue, which does not exist before its first message or worker."""
+    await press.report.using(delay=HOUR).aenqueue([])
+    await press.purge(press.mails)
+
+
+async def key_of(press, handle):
+    job = await press.on_control(press.queue, lambda control: control.access.get(control.access.home, handle.id))
+    return job.call.workflow.key
+
+
+async def test_purged_jobs_count_as_cancelled_while_the_rest_goes_on(press):
+    mails = [press.report.using(delay=HOUR).step([]) for _ in range(3)]
+    members = [press.page.step(1), press.page.using(delay=HOUR).step(2), *mails, press.report.step([])]
+    async with press.app:
+        handle = await group(members).then(press.summarize).aenqueue()
+        await counted(handle, 2, 0, 0, 5)
+
+        for _ in range(2):
+            await press.purge(press.mails)
+            assert counts(await handle.aworkflow()) == (2, 0, 3, 2)
+
+        assert await handle.acancel()
+        await press.upkeep()
+        assert counts(await handle.aworkflow()) == (2, 0, 5, 0)
+
+
+async def test_jobs_that_are_purged_before_a_cancelled_step_do_not_count_as_done(press):
+    async with press.app.sending():
+        handle = await press.pages(3).then(press.wrap).then(press.wrap).aenqueue()
+        *_, second_last, _ = await handle.amembers()
+        assert await press.app.handle(second_last.id).acancel()
+        await press.purge(press.queue)
+
+        assert counts(await handle.aworkflow()) == (0, 0, 5, 0)
+
+
+@pytest.mark.parametrize("first_fails", [False, True])
+@pytest.mark.parametrize("kind", ["job", "delayed job", "group"])
+async def test_a_purged_step_stays_unknown_and_does_not_run(press, prompt_reviews, kind, first_fails):
+    step = press.report.using(delay=HOUR if kind == "delayed job" else None).step([])
+    async with press.app.sending():
+        handle = await press.page.step(1).then(group([step]) if kind == "group" else step).then(press.wrap).aenqueue()
+        first, second, _ = [press.app.handle(job.id) for job in await handle.amembers()]
+        await purge_mails(press)
+        assert counts(await handle.aworkflow()) == (0, 0, 1, 2)
+
+    press.broken = {1} if first_fails else set()
+    async with press.app:
+        if first_fails:
+            assert await state_of(first) == "failed"
+            assert counts(await handle.aworkflow()) == (0, 2, 1, 0)
+            press.broken.clear()
+            assert await handle.aretry() == 1
+
+        assert await first.aresult(PATIENCE) == 1
+        assert await state_of(second, 0) == "unknown"
+        assert await state_of(handle) == "cancelled"
+        assert counts(await handle.aworkflow()) == (1, 0, 2, 0)
+        assert await (await press.report.aenqueue("later")).aresult(PATIENCE) == "sent"
+        assert press.reports == ["later"]
+
+
+async def test_a_step_that_is_sent_at_the_moment_of_a_purge_does_not_run(press, prompt_reviews, monkeypatch):
+    async def as_before_the_purge(_, changes):
+        return changes
+
+    monkeypatch.setattr("openmessaging.tasks.workflows.sparing.without_purged_steps", as_before_the_purge)
+    async with press.app.sending():
+        handle = await press.page.step(1).then(press.report).then(press.wrap).aenqueue()
+        first, second, _ = [press.app.handle(job.id) for job in await handle.amembers()]
+        await purge_mails(press)
+
+    async with press.app:
+        assert await first.aresult(PATIENCE) == 1
+        assert await state_of(second) == "cancelled"
+        assert await state_of(handle) == "cancelled"
+        assert counts(await handle.aworkflow()) == (1, 0, 2, 0)
+        assert press.reports == []
+
+
+async def test_a_step_that_a_retry_brings_back_after_a_purge_runs(press):
+    press.broken = {1}
+    members = [press.page.step(1).then(press.report), press.page.using(delay=HOUR).step(2).then(press.report)]
+    async with press.app:
+        handle = await group(members).aenqueue()
+        await counted(handle, 0, 2, 0, 2)
+        await press.purge(press.mails)
+
+        press.broken.clear()
+        assert await handle.aretry() == 1
+        await counted(handle, 2, 0, 1, 1)
+        assert press.reports == [1]
+
+
+async def test_the_notes_of_purges_are_deleted_with_the_record(press, prompt_reviews):
+    async with press.app.sending():
+        handle = await press.page.step(1).then(press.report).then(press.wrap).aenqueue()
+        subject = subject_of_purges(await key_of(press, handle))
+        await purge_mails(press)
+        await press.purge(press.queue)
+        assert await press.notes(subject) != []
+
+        for _ in range(2):
+            await press.upkeep()
+        assert await press.notes(subject) == []
+        assert await press.notes(WATCHED) == []
+
+
+async def test_the_jobs_of_a_deleted_queue_count_as_cancelled_once_they_strand_a_step(press):
+    async with press.app.sending():
+        handle = await press.pages(3, delay=HOUR).then(press.report).aenqueue()
+        await press.app._jobs.run_connected(lambda at: at.access_point.resource_manager().delete_queue(press.queue))
+
+        assert await state_of(handle) == "cancelled"
+        assert counts(await handle.aworkflow()) == (0, 0, 4, 0)
+
+
+async def test_cancelled_jobs_read_the_same_after_a_purge(press):
+    async with press.app.sending():
+        handle = await press.page.step(1).then(press.pages(2)).then(press.wrap.using(delay=HOUR)).aenqueue()
+        ids = [job.id for job in await handle.amembers()]
+        only_marked = await press.page.aenqueue(3)
+        await press.on_control(press.queue, lambda at: at.access.store.cancel(at.access.home, only_marked.id))
+        await handle.acancel()
+
+        async def read_jobs():
+            return [await press.app.handle(job_id).ajob() for job_id in (*ids, only_marked.id)]
+
+        before = await read_jobs()
+        await press.purge(press.queue)
+
+        assert {job.state for job in before} == {"cancelled"}
+        assert await read_jobs() == before
+        assert await handle.amembers("cancelled") == before[:-1]
+
+
+async def test_a_job_that_is_purged_while_its_worker_stops_it_is_cancelled(new_app):
+    app = new_app(grace=1)
+    has_started = asyncio.Event()
+    may_end = asyncio.Event()
+
+    @app.task
+    async def clean_up_slowly():
+        has_started.set()
+        try:
+            await asyncio.Event().wait()
+        finally:
+            await may_end.wait()
+
+    async with app:
+        handle = await clean_up_slowly.aenqueue()
+        await has_started.wait()
+        assert await handle.acancel()
+        await app.access_point.resource_manager().purge_queue(new_app.queue)
+
+        state = await state_of(handle, 0)
+        may_end.set()
+        assert state == "cancelled"
+
+
+async def test_a_purge_cancels_the_steps_that_it_strands(press):
+    async with press.app.sending():
+        handle = await press.pages(3, delay=3600).then(press.report).aenqueue()
+        other = await press.report.using(delay=3600).step([]).then(press.report).aenqueue()
+        await press.purge(press.queue)
+
+        assert await state_of(handle) == "cancelled"
+        assert counts(await handle.aworkflow()) == (0, 0, 4, 0)
+        assert await state_of(other, 0) == "waiting"
+
+
+async def test_a_purge_spares_a_workflow_whose_jobs_there_are_done(press, monkeypatch):
+    monkeypatch.setattr("openmessaging.tasks.workflows.control._YOUNG_MS", 0)
+    monkeypatch.setattr("openmessaging.tasks.workflows.review._YOUNG_MS", 0)
+    async with press.app:
+        handle = await press.page.step(1).then(press.report.using(delay=3600)).then(press.report).aenqueue()
+        await counted(handle, 1, 0, 0, 2)
+        await press.purge(press.queue)
+        await press.upkeep()
+
+        assert await state_of(handle, 0) == "waiting"
+
+
+async def test_a_workflow_that_has_failed_before_a_purge_is_counted_and_repaired(press):
+    press.broken = {1}
+    async with press.app:
+        handle = await group([press.pages(3), press.page.step(3)]).then(press.report).aenqueue()
+        assert await state_of(handle) == "failed"
+        for queue in (press.queue, press.mails, press.queue):
+            await press.purge(queue)
+        assert counts(await handle.aworkflow()) == (3, 2, 0, 0)
+
+        press.broken.clear()
+        assert await handle.aretry() == 1
+        assert await handle.aresult(PATIENCE) == "sent"
+        assert press.reports == [[[0, 1, 2], 3]]
+
+
+async def test_a_purge_succeeds_if_the_records_are_too_large_to_keep(tmp_path, monkeypatch, caplog):
+    monkeypatch.setattr("openmessaging.broker.jobs.purging._MAX_BYTES", 100)
+    press = Press(oms.App(tmp_path))
+    async with press.app.sending():
+        await (await press.pages(3).aenqueue()).acancel()
+        waiting = await press.page.aenqueue(1)
+        await press.purge(press.queue)
+
+        assert await state_of(waiting, 0) == "unknown"
+        assert "too large to keep" in caplog.text
+
+
+async def test_a_purge_takes_the_entries_of_a_group_that_is_being_repaired(press):
+    press.broken = {1}
+    async with press.app:
+        handle = await press.pages(2).aenqueue()
+        assert await state_of(handle) == "failed"
+
+    async with press.app.sending():
+        assert await handle.aretry() == 1
+        await press.purge(press.queue)
+
+        assert await press.notes(f"group:{handle.id}") == []
+        assert await press.notes(f"workflow:{handle.id}.repairs") == []
+
+
+async def test_a_purge_leaves_the_record_of_a_cancelled_workflow_but_a_deletion_does_not(press):
+    async with press.app.sending():
+        handle = await press.pages(3).aenqueue()
+        await handle.acancel()
+        await press.upkeep()
+        await press.purge(press.queue)
+        assert counts(await handle.aworkflow()) == (0, 0, 3, 0)
+
+        await press.app._jobs.run_connected(lambda at: at.access_point.resource_manager().delete_queue(press.queue))
+        await press.page.aenqueue(1)
+        assert await press.notes(WATCHED) == []
+
+
+async def test_purged_jobs_count_as_cancelled_once_their_workflow_is(press):
+    async with press.app.sending():
+        members = [press.report.step([]), press.report.step([]), press.page.step(1)]
+        handle = await group(members).then(press.summarize).aenqueue()
+        await press.purge(press.mails)
+        await handle.acancel()
+        await press.upkeep()
+        await press.upkeep()
+
+        assert counts(await handle.aworkflow()) == (0, 0, 4, 0)
+
+
+async def test_a_member_shows_no_progress_once_its_workflow_is_purged(press):
+    async with press.app:
+        handle = await group([press.page.step(1), press.page.using(delay=3600).step(2)]).aenqueue()
+        await counted(handle, 1, 0, 0, 1)
+        (done,) = await handle.amembers("done")
+        await press.purge(press.queue)
+
+        assert await press.app.handle(done.id).aworkflow() is None
+
+
+@pytest.mark.parametrize("first_fails", [False, True])
+@pytest.mark.parametrize("kind", ["job", "delayed job", "group"])
+async def test_a_cancelled_step_does_not_run_after_a_purge_of_its_queue(press, kind, first_fails):
+    step = press.report.using(delay=3600 if kind == "delayed job" else None).step([])
+    async with press.app.sending():
+        handle = await press.page.step(1).then(group([step]) if kind == "group" else step).then(press.wrap).aenqueue()
+        first, second, _ = await handle.amembers()
+        assert await press.app.handle(second.id).acancel()
+        await press.report.aenqueue([])  # This creates the queue.
+        await press.purge(press.mails)
+        await press.purge(press.mails)
+
+    press.broken = {1} if first_fails else set()
+    async with press.app:
+        if first_fails:
+            assert await state_of(press.app.handle(first.id)) == "failed"
+            press.broken.clear()
+            assert await press.app.handle(first.id).aretry() == 1
+
+        assert await press.app.handle(first.id).aresult(PATIENCE) == 1
+        assert await (await press.page.step(2).then(press.report).aenqueue()).aresult(PATIENCE) == "sent"
+        await counted(handle, 1, 0, 2, 0)
+        assert await state_of(press.app.handle(second.id)) == "cancelled"
+        assert press.reports == [2]
+
+
+async def test_a_job_that_is_purged_after_its_retry_is_unknown(press):
+    press.broken = {1}
+    async with press.app:
+        handle = await press.page.aenqueue(1)
+        assert await state_of(handle) == "failed"
+
+    async with press.app.sending():
+        assert await handle.aretry() == 1
+        retried = await handle.ajob()
+        assert (retried.state, [each.error for each in retried.attempts]) == ("waiting", ["page 1 is broken"])
+        await press.purge(press.queue)
+
+        assert await state_of(handle, 0) == "unknown"
+
+
+async def test_a_job_that_is_purged_after_a_redrive_is_unknown(press):
+    press.broken = {1}
+    async with press.app:
+        handle = await press.page.aenqueue(1)
+        assert await state_of(handle) == "failed"
+
+    async with press.app.sending():
+        await press.redrive(press.queue)
+        assert await state_of(handle, 0) == "waiting"
+        await press.purge(press.queue)
+
+        assert await state_of(handle, 0) == "unknown"
+
+
+async def test_steps_that_are_purged_after_a_retry_do_not_show_their_earlier_failure(press):
+    press.broken = {1}
+    async with press.app:
+        handle = await press.pages(2).then(press.summarize).aenqueue()
+        assert await state_of(handle) == "failed"
+
+    async with press.app.sending():
+        assert await handle.aretry() == 1
+        assert await state_of(handle, 0) == "waiting"
+        await press.purge(press.queue)
+
+        assert await state_of(handle, 0) == "unknown"
+
+
+async def test_a_worker_finds_stranded_steps_that_nobody_asks_for(press, monkeypatch):
+    async with press.app.sending():
+        monkeypatch.setattr("openmessaging.tasks.workflows.review._YOUNG_MS", 0)
+        steps = press.page.using(delay=3600).step(1).then(press.report).then(press.page.step(2))
+        step = (await (await steps.aenqueue()).amembers())[1]
+        await press.purge(press.queue)
+
+        await press.upkeep()
+        job = await press.on_control(press.mails, lambda control: control.access.get(control.access.home, step.id))
+        assert job.record.state == "cancelled"
