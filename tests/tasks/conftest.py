@@ -45,8 +45,8 @@ def new_app(request, tmp_path):
         url = request.getfixturevalue(f"{request.param}_server").url
     queue = f"tasks-{uuid.uuid4().hex[:8]}"
 
-    def make(**settings):
-        return oms.App(url, tasks={"queue": queue, "retry": oms.Backoff(max_delivery=1)}, **settings)
+    def make(tasks=(), **settings):
+        return oms.App(url, tasks={"queue": queue, "retry": oms.Backoff(max_delivery=1), **dict(tasks)}, **settings)
 
     make.queue = queue
     return make

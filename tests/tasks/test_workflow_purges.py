@@ -6,10 +6,11 @@ import pytest
 
 import openmessaging as oms
 from openmessaging.jobs import group
-from openmessaging.tasks.workflows.record import WATCHED, subject_of_purges
+from openmessaging.tasks.workflows import sparing
+from openmessaging.tasks.workflows.record import PURGED, WATCHED, subject_of_purges
 from tests.tasks.test_workflows import Press, counted, counts, state_of
 from tests.tasks.test_workflows import press as press
-from tests.waiting import PATIENCE
+from tests.waiting import PATIENCE, until_async
 
 HOUR = 3600
 
@@ -24,6 +25,11 @@ async def purge_mails(press):
     """Purge the second queue, which does not exist before its first message or worker."""
     await press.report.using(delay=HOUR).aenqueue([])
     await press.purge(press.mails)
+
+
+async def as_before_the_purge(_, changes):
+    """Stand in for a sender's check that has come just before a purge."""
+    return changes
 
 
 async def key_of(press, handle):
@@ -84,10 +90,7 @@ async def test_a_purged_step_stays_unknown_and_does_not_run(press, prompt_review
 
 
 async def test_a_step_that_is_sent_at_the_moment_of_a_purge_does_not_run(press, prompt_reviews, monkeypatch):
-    async def as_before_the_purge(_, changes):
-        return changes
-
-    monkeypatch.setattr("openmessaging.tasks.workflows.sparing.without_purged_steps", as_before_the_purge)
+    monkeypatch.setattr(sparing, "without_purged_steps", as_before_the_purge)
     async with press.app.sending():
         handle = await press.page.step(1).then(press.report).then(press.wrap).aenqueue()
         first, second, _ = [press.app.handle(job.id) for job in await handle.amembers()]
@@ -115,17 +118,84 @@ async def test_a_step_that_a_retry_brings_back_after_a_purge_runs(press):
         assert press.reports == [1]
 
 
-async def test_the_notes_of_purges_are_deleted_with_the_record(press, prompt_reviews):
+@pytest.mark.parametrize("kind", ["job", "group"])
+async def test_a_group_goes_on_despite_a_step_that_was_cancelled_before_a_purge(press, prompt_reviews, kind):
+    step = press.report.step([])
+    member = press.page.step(1).then(group([step]) if kind == "group" else step)
+    async with press.app.sending():
+        handle = await group([member], despite_failures=True).then(press.summarize).aenqueue()
+        assert await press.app.handle((await handle.amembers())[1].id).acancel()
+        await purge_mails(press)
+
+    async with press.app:
+        assert await state_of(handle) == "done"
+        assert counts(await handle.aworkflow()) == (2, 0, 1, 0)
+
+
+async def test_a_purged_step_leaves_a_new_job_with_its_id_alone(press):
+    report = press.report.using(job_id=f"report-{press.queue}")
+    async with press.app.sending():
+        old = await press.page.step(1).then(report).aenqueue()
+        first = press.app.handle((await old.amembers())[0].id)
+        await purge_mails(press)
+        new = await report.using(delay=HOUR).aenqueue("new")
+
+    async with press.app:
+        assert await first.aresult(PATIENCE) == 1
+        assert await new.arun_now()
+        assert await new.aresult(PATIENCE) == "sent"
+        assert press.reports == ["new"]
+
+
+async def test_a_step_that_fails_at_the_moment_of_a_purge_is_counted_once_repaired(press, monkeypatch):
+    press.broken = {1}
+    async with press.app.sending():
+        handle = await press.page.step(1).then(press.report).then(press.page.step(2)).aenqueue()
+        await purge_mails(press)
+
+    monkeypatch.setattr(sparing, "without_purged_steps", as_before_the_purge)
+    async with press.app:
+        await counted(handle, 0, 3, 0, 0)
+
+        monkeypatch.undo()
+        press.broken.clear()
+        assert await handle.aretry() == 1
+        assert await handle.aresult(PATIENCE) == 2
+        assert counts(await handle.aworkflow()) == (3, 0, 0, 0)
+
+
+async def test_a_step_that_failed_long_before_its_retry_is_not_taken_for_a_purged_one(new_app, prompt_reviews):
+    app = new_app(tasks={"keep_results": 0.5})
+    press = Press(app, new_app.queue)
+    press.broken = {1}
+    members = [press.page.step(1).then(press.report), press.report.using(delay=HOUR).step([])]
+    async with app.sending():
+        first, second, _ = [app.handle(job.id) for job in await (await group(members).aenqueue()).amembers()]
+
+    async with app:
+        assert await state_of(first) == "failed"
+        await press.purge(press.mails)
+        await until_async(lambda: state_of(second, 0), lambda state: state == "unknown")
+
+        press.broken.clear()
+        assert await first.aretry() == 1
+        await until_async(lambda: press.reports == [1])
+
+
+async def test_the_notes_of_purges_are_deleted_after_their_time(press, prompt_reviews, monkeypatch):
     async with press.app.sending():
         handle = await press.page.step(1).then(press.report).then(press.wrap).aenqueue()
         subject = subject_of_purges(await key_of(press, handle))
         await purge_mails(press)
         await press.purge(press.queue)
-        assert await press.notes(subject) != []
-
         for _ in range(2):
             await press.upkeep()
+        assert await press.notes(subject) != []
+
+        monkeypatch.setattr("openmessaging.tasks.workflows.review._PURGE_KEPT_MS", 0)
+        await press.upkeep()
         assert await press.notes(subject) == []
+        assert await press.notes(PURGED) == []
         assert await press.notes(WATCHED) == []
 
 

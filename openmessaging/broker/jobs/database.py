@@ -257,6 +257,13 @@ class Database:
         """How many notes a subject has."""
         return self._value("SELECT total FROM subjects WHERE subject = ?", _subject(owner, partition_id, subject)) or 0
 
+    def count_all_notes(self, owner: int, places: list[tuple[int, str]]) -> list[int]:
+        """How many notes each of some subjects has. They are given with the ids of their partitions."""
+        subjects = [_subject(owner, partition_id, subject) for partition_id, subject in places]
+        query = f"SELECT json_array(subject, total) AS data FROM subjects WHERE subject IN {_LISTED}"
+        totals = dict(self._rows(_COUNTS, query, _json(subjects)))
+        return [totals.get(subject, 0) for subject in subjects]
+
     def drop_notes(self, owner: int, partition_id: int, end: int, limit: int) -> int:
         """Delete some of the notes below an offset, and return how many."""
         return self._drop("notes", "owner = ? AND partition_id = ? AND position < ?", owner, partition_id, end, limit)

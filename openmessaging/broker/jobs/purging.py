@@ -10,13 +10,13 @@ import logging
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
+from itertools import batched
 
 from msgspec.structs import replace
 
 from openmessaging.broker.draft import Draft
 from openmessaging.broker.engine import Engine
 from openmessaging.broker.entry import Entry, Trim
-from openmessaging.broker.jobs.database import LARGEST
 from openmessaging.broker.jobs.index import IndexBehind
 from openmessaging.broker.jobs.indexer import GroupIndex
 from openmessaging.broker.jobs.lookups import list_notes
@@ -36,6 +36,8 @@ _OPEN_JOBS = "open-jobs"
 _PURGED = "purged"
 _OPEN_LISTS = (_OPEN_JOBS, "doomed-jobs", "open-groups")
 _LASTING_LISTS = ("failed-jobs", "cancelled-jobs", "cancelled-groups", "named-jobs", "named-groups", "stopped", _PURGED)
+_LISTS = (*_OPEN_LISTS, *_LASTING_LISTS, _FAILED_GROUPS)
+_WORKFLOWS_AT_ONCE = 1000
 _MAX_BYTES = MAX_ENTRY_BYTES // 2
 
 
@@ -105,28 +107,46 @@ def _lasting_notes(index: GroupIndex) -> Iterator[Record]:
     watches = list(_marks(index, _WATCHED))
     yield from watches
 
-    workflows = {_name_of(watch).partition(".")[0] for watch in watches}
-    for workflow in sorted(workflows):
-        yield from _note_of_purge(index, workflow)
-        for name in _LASTING_LISTS:
+    workflows = sorted({_name_of(watch).partition(".")[0] for watch in watches})
+    for some in batched(workflows, _WORKFLOWS_AT_ONCE, strict=False):
+        totals = _totals(index, [f"workflow:{workflow}.{name}" for workflow in some for name in _LISTS])
+        for workflow in some:
+            counts = {name: totals[f"workflow:{workflow}.{name}"] for name in _LISTS}
+            yield from _notes_of_purge(workflow, counts, index.now_ms)
+            yield from _lasting_record(index, workflow, counts)
+
+
+def _notes_of_purge(workflow: str, counts: dict[str, int], now_ms: int) -> Iterator[Record]:
+    """Yield the notes which say that a purge has taken a part of a workflow. `counts` has the sizes of its lists."""
+    has_open_jobs = any(counts[name] for name in _OPEN_LISTS)
+    if has_open_jobs:
+        yield Record(b"{}", f"workflow:{workflow}.{_PURGED}/{counts[_OPEN_JOBS]}.{now_ms}")
+    if has_open_jobs or counts[_PURGED]:
+        yield Record(b"{}", f"workflow:{_PURGED}/{workflow}")
+
+
+def _lasting_record(index: GroupIndex, workflow: str, counts: dict[str, int]) -> Iterator[Record]:
+    for name in _LASTING_LISTS:
+        if counts[name]:
             yield from _marks(index, f"workflow:{workflow}.{name}")
 
-        for mark in _marks(index, f"workflow:{workflow}.{_FAILED_GROUPS}"):
-            group_id = _name_of(mark).partition(".")[2]
-            yield mark
-            yield from _group_entries(index, f"group:{group_id}")
-            yield from _marks(index, f"workflow:{group_id}.repairs")
-
-
-def _note_of_purge(index: GroupIndex, workflow: str) -> Iterator[Record]:
-    """Yield the note that counts the open jobs which this purge takes, unless the workflow has none in this queue."""
-    totals = {name: list_notes(index, f"workflow:{workflow}.{name}", LARGEST).total for name in _OPEN_LISTS}
-    if not any(totals.values()):
+    if not counts[_FAILED_GROUPS]:
         return
 
-    subject = f"workflow:{workflow}.{_PURGED}"
-    earlier_purges = list_notes(index, subject, LARGEST).total
-    yield Record(b"{}", f"{subject}/{totals[_OPEN_JOBS]}.{earlier_purges}")
+    for mark in _marks(index, f"workflow:{workflow}.{_FAILED_GROUPS}"):
+        group_id = _name_of(mark).partition(".")[2]
+        yield mark
+        yield from _group_entries(index, f"group:{group_id}")
+        yield from _marks(index, f"workflow:{group_id}.repairs")
+
+
+def _totals(index: GroupIndex, subjects: list[str]) -> dict[str, int]:
+    """Count the notes of many subjects in one query, since the lock is held meanwhile."""
+    notes = index.queues.notes
+    assert notes is not None
+
+    places = [(partition_for(notes, subject).id, subject) for subject in subjects]
+    return dict(zip(subjects, index.database.count_all_notes(index.progress.number, places), strict=True))
 
 
 def _cancelled_steps(index: GroupIndex) -> list[str]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import NamedTuple
 
 from openmessaging.model.errors import OMSDestinationException
@@ -13,10 +14,19 @@ from openmessaging.model.jobs.operations import LARGEST_PAGE, JobConditions
 from openmessaging.model.jobs.packing import with_steps
 from openmessaging.model.jobs.types import JobRecord, JobState
 from openmessaging.runtime.clock import now_ms
+from openmessaging.system.batching import Batcher
 from openmessaging.tasks.definition import TaskRegistry
 from openmessaging.tasks.store.changes import Changes
 from openmessaging.tasks.store.interface import JobQueue, JobStore
-from openmessaging.tasks.workflows.record import OPEN_LISTS, Entry, Tally, numbered_id, parse_entry, subject_of_tally
+from openmessaging.tasks.workflows.record import (
+    OPEN_LISTS,
+    PURGED,
+    Entry,
+    Tally,
+    numbered_id,
+    parse_entry,
+    subject_of_tally,
+)
 from openmessaging.tasks.workflows.repairs import RepairLogs, log_subject
 from openmessaging.tasks.workflows.rules import Workflow
 
@@ -69,6 +79,7 @@ class JobAccess:
         self.repair_logs = RepairLogs(store)
         self.reviving = asyncio.Lock()
         """Lets one of the members that are retried together read their group's plan."""
+        self._purge_checks: dict[JobQueue, Batcher[None, bool]] = {}
 
     def queue(self, name: str) -> JobQueue:
         """Return the queue that a step names."""
@@ -142,6 +153,16 @@ class JobAccess:
             return (await self.store.notes(queue, subject, _PAST_ALL_NOTES)).total
         except OMSDestinationException:  # The queue was deleted.
             return 0
+
+    async def has_purged_workflows(self, queue: JobQueue) -> bool:
+        """Return whether a purge has taken a part of any workflow from a queue. Concurrent callers share one read."""
+        if queue not in self._purge_checks:
+            self._purge_checks[queue] = Batcher(partial(self._check_for_purges, queue))
+
+        return await self._purge_checks[queue].submit(None, 0, gather=True)
+
+    async def _check_for_purges(self, queue: JobQueue, callers: list[None]) -> list[bool]:
+        return [await self.total(queue, PURGED) > 0] * len(callers)
 
     async def keys(self, queue: JobQueue, subject: str) -> AsyncIterator[list[str]]:
         """Yield the keys of a subject's notes in pages, the oldest first."""

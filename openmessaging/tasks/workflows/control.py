@@ -76,11 +76,14 @@ class JobControl:
         if call.workflow is None:
             return None
 
-        # If a purge has taken the workflow's last job, the record would count that job and others as done.
-        if not call.workflow.is_last and not await self.access.find(self.access.queues_of(call.workflow), call.part_of):
-            return None
+        last = record
+        if not call.workflow.is_last:
+            found = await self.access.find(self.access.queues_of(call.workflow), call.part_of)
+            if found is None:  # If a purge has taken that job, the record may count it and others as done.
+                return None
+            last = found.record
 
-        return await progress_of(self.access, call.part_of, call.workflow)
+        return await progress_of(self.access, call.part_of, call.workflow, is_done=last.state is JobState.DONE)
 
     async def members(self, record: JobRecord, state: JobState | None, limit: int, after: str = "") -> list[FoundJob]:
         """List the jobs of a job's workflow, after the one with the id `after`. Raises `ErrorKind.BAD_ARGUMENT`."""

@@ -8,12 +8,16 @@ from openmessaging.model.jobs.types import JobState
 from openmessaging.tasks.store.interface import LIST_STEP, JobFilter, JobQueue
 from openmessaging.tasks.workflows.access import LOOKUPS_AT_ONCE, FoundJob, JobAccess
 from openmessaging.tasks.workflows.outcome import WorkflowProgress
-from openmessaging.tasks.workflows.purges import count_purged, has_purge
+from openmessaging.tasks.workflows.purges import has_purge, purges_of
 from openmessaging.tasks.workflows.record import Entry, Tally, stop_key, subject_of_tally
 
 
-async def progress_of(access: JobAccess, workflow_id: str, place: WorkflowPlace) -> WorkflowProgress:
-    """Count a workflow's jobs. The cost depends only on the number of its queues."""
+async def progress_of(access: JobAccess, workflow_id: str, place: WorkflowPlace, *, is_done: bool) -> WorkflowProgress:
+    """Count a workflow's jobs. The cost depends only on the number of its queues.
+
+    A workflow whose last job `is_done` has lost none to a purge. A purge may still have counted a step that was failing
+    at that very moment, and was repaired later.
+    """
     counts = dict.fromkeys((Tally.OPEN, Tally.FAILED, Tally.CANCELLED), 0)
     purged = 0
     is_stopped = False
@@ -21,7 +25,8 @@ async def progress_of(access: JobAccess, workflow_id: str, place: WorkflowPlace)
         # The open jobs are counted first, so that one which fails or is purged meanwhile is never taken for done.
         for tally in counts:
             counts[tally] += await access.total(queue, subject_of_tally(place.key, tally))
-        purged += await count_purged(access, queue, place.key)
+        if not is_done:
+            purged += sum(purge.jobs for purge in await purges_of(access, queue, place.key))
         is_stopped |= bool(await access.total(queue, subject_of(stop_key(place.key))))
 
     failed = counts[Tally.FAILED]

@@ -9,7 +9,7 @@ out. The step's own worker checks once more, since the purge may come between th
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -17,21 +17,21 @@ from msgspec.structs import replace
 
 from openmessaging.model.errors import OMSSecurityException
 from openmessaging.model.jobs.call import Routing, TaskCall
-from openmessaging.model.jobs.records import waiting_key
+from openmessaging.model.jobs.records import waiting_job_of, waiting_key
 from openmessaging.model.jobs.types import JobState
 from openmessaging.tasks.store.changes import Changes, GroupEntry, GroupPlan
 from openmessaging.tasks.store.interface import JobQueue
-from openmessaging.tasks.workflows.access import JobAccess
+from openmessaging.tasks.workflows.access import FoundJob, JobAccess
 from openmessaging.tasks.workflows.record import (
     Entry,
+    Purge,
+    Tally,
     entry_of,
     parse_entry,
     parse_purge,
     spans_queues,
     subject_of_purges,
 )
-
-_GONE = (JobState.UNKNOWN, JobState.CANCELLED)
 
 
 class _Step(NamedTuple):
@@ -44,17 +44,21 @@ async def has_purge(access: JobAccess, queues: Sequence[JobQueue], workflow: str
     if not access.is_indexed:
         return False
 
-    subject = subject_of_purges(workflow)
-    return any([await access.total(queue, subject) for queue in queues])
+    for queue in queues:
+        # Each step asks this, so the first read is one that all workflows can share.
+        if await access.has_purged_workflows(queue) and await access.total(queue, subject_of_purges(workflow)):
+            return True
+
+    return False
 
 
-async def count_purged(access: JobAccess, queue: JobQueue, workflow: str) -> int:
-    """Count the jobs of a workflow that purges have taken from a queue, except those that are listed as cancelled."""
-    count = 0
+async def purges_of(access: JobAccess, queue: JobQueue, workflow: str) -> list[Purge]:
+    """List the purges of a queue that have taken a part of a workflow."""
+    purges: list[Purge] = []
     async for keys in access.keys(queue, subject_of_purges(workflow)):
-        count += sum(map(parse_purge, keys))
+        purges += map(parse_purge, keys)
 
-    return count
+    return purges
 
 
 async def was_purged(access: JobAccess, queue: JobQueue, call: TaskCall) -> bool:
@@ -65,14 +69,14 @@ async def was_purged(access: JobAccess, queue: JobQueue, call: TaskCall) -> bool
 
     with suppress(OMSSecurityException):
         if await has_purge(access, [queue], entry.workflow):
-            return not await _is_open(access, queue, entry)
+            # After a purge, only those steps are open that are cancelled, or that a retry has brought back.
+            return not await _is_among(access.open_entries(queue, entry.workflow), entry)
 
     return False
 
 
-async def _is_open(access: JobAccess, queue: JobQueue, entry: Entry) -> bool:
-    """Return whether a job is listed as open. After a purge, only those are that a retry has brought back."""
-    async for entries in access.open_entries(queue, entry.workflow):
+async def _is_among(pages: AsyncIterator[list[Entry]], entry: Entry) -> bool:
+    async for entries in pages:
         if entry in entries:
             return True
 
@@ -81,21 +85,22 @@ async def _is_open(access: JobAccess, queue: JobQueue, entry: Entry) -> bool:
 
 async def without_purged_steps(access: JobAccess, changes: Changes) -> Changes:
     """Return changes that neither start nor end a purged step, and do not have it wait again."""
-    steps = set(_steps_in(changes))
-
-    damaged = set()
-    for queue, workflow in {(step.queue, step.entry.workflow) for step in steps}:
-        with suppress(OMSSecurityException):  # To take a step, it is enough that a worker may send to its queue.
-            if await has_purge(access, [access.home.sibling(queue)], workflow):
-                damaged.add((queue, workflow))
-
-    suspects = [step for step in steps if (step.queue, step.entry.workflow) in damaged]
-    if not suspects:
+    steps = await _in_purged_queues(access, set(_steps_in(changes)))
+    if not steps:
         return changes
 
-    # A step that was cancelled before the purge still reads so, but it has left the workflow like the others.
-    jobs = await access.get_many([(access.home.sibling(step.queue), step.entry.job_id) for step in suspects])
-    return _without(changes, {job.record.id for job in jobs if job.record.state in _GONE})
+    revived_ids = {job.id for job in changes.pending if job.is_revived}
+    jobs = await access.get_many([(access.home.sibling(step.queue), step.entry.job_id) for step in steps])
+
+    purged_ids = set()
+    cancelled = []
+    for step, job in zip(steps, jobs, strict=True):
+        if await _is_gone(access, step, job, is_revived=job.record.id in revived_ids):
+            purged_ids.add(job.record.id)
+        elif job.record.state is JobState.CANCELLED:
+            cancelled.append(step)
+
+    return _counted_once(_without(changes, purged_ids), cancelled)
 
 
 def _steps_in(changes: Changes) -> Iterator[_Step]:
@@ -110,21 +115,67 @@ def _steps_in(changes: Changes) -> Iterator[_Step]:
             yield _Step(queue, entry)
 
 
+async def _in_purged_queues(access: JobAccess, steps: set[_Step]) -> list[_Step]:
+    """Return those steps from whose queues a purge has taken a part of their workflow."""
+    purged = set()
+    for queue, workflow in {(step.queue, step.entry.workflow) for step in steps}:
+        with suppress(OMSSecurityException):  # To take a step, it is enough that a worker may send to its queue.
+            if await has_purge(access, [access.home.sibling(queue)], workflow):
+                purged.add((queue, workflow))
+
+    return [step for step in steps if (step.queue, step.entry.workflow) in purged]
+
+
+async def _is_gone(access: JobAccess, step: _Step, job: FoundJob, *, is_revived: bool) -> bool:
+    """Return whether a purge has taken a step. `job` is what has the step's id now."""
+    entry = step.entry
+    if job.record.state is JobState.UNKNOWN:
+        # A step that failed long before its retry is unknown too.
+        failed = access.entries(job.queue, entry.workflow, Tally.FAILED, groups=entry.is_group)
+        return not is_revived or not await _is_among(failed, entry)
+
+    # If the user has chosen the id, another job may have taken it since.
+    return job.record.call is not None and entry_of(job.call) != entry
+
+
 def _without(changes: Changes, ids: set[str]) -> Changes:
     def is_kept(note: tuple[str, str]) -> bool:
-        entry = parse_entry(note[1])
-        return entry is None or entry.job_id not in ids
-
-    def is_purged_plan(each: GroupEntry) -> bool:
-        entry = entry_of(each.value.call) if isinstance(each.value, GroupPlan) else None
-        return entry is not None and entry.job_id in ids
+        return _job_of_note(note[1]) not in ids
 
     return replace(
         changes,
         jobs=[job for job in changes.jobs if job.id not in ids],
         pending=[job for job in changes.pending if job.id not in ids],
         ended=[job for job in changes.ended if job.id not in ids],
-        group_entries=[each for each in changes.group_entries if not is_purged_plan(each)],
+        group_entries=[each for each in changes.group_entries if _group_of_plan(each) not in ids],
         marks=list(filter(is_kept, changes.marks)),
         freed=list(filter(is_kept, changes.freed)),
     )
+
+
+def _counted_once(changes: Changes, cancelled: list[_Step]) -> Changes:
+    """Adapt changes to steps that were cancelled before a purge, and so are counted already.
+
+    Such a step still takes its turn, since a group may go on despite it. It is open until its worker has ended it.
+    """
+    ids = {step.entry.job_id for step in cancelled}
+    marks = [mark for mark in changes.marks if _job_of_note(mark[1]) not in ids]
+
+    started_ids = {job.id for job in changes.jobs} | set(map(_group_of_plan, changes.group_entries))
+    for queue, entry in cancelled:
+        if entry.job_id in started_ids:
+            marks.append((queue, entry.key(Tally.OPEN if entry.is_group else Tally.DOOMED)))
+
+    return replace(changes, marks=marks)
+
+
+def _job_of_note(key: str) -> str:
+    """Return the id of the job that an entry or a pending step's note is about. It is empty for other notes."""
+    entry = parse_entry(key)
+    return waiting_job_of(key) if entry is None else entry.job_id
+
+
+def _group_of_plan(note: GroupEntry) -> str:
+    """Return the id of the group that a plan begins. It is empty for the outcome of a member."""
+    entry = entry_of(note.value.call) if isinstance(note.value, GroupPlan) else None
+    return "" if entry is None else entry.job_id

@@ -33,6 +33,8 @@ from openmessaging.model.jobs.types import JobRecord, JobState
 PREFIX = "workflow:"
 WATCHED = f"{PREFIX}watched"
 """The subject that lists the workflows which a queue's workers look after."""
+PURGED = f"{PREFIX}purged"
+"""The subject that lists the workflows of which a purge has taken a part from a queue."""
 
 _LARGE_BYTES = 1 << 20
 """A workflow whose steps are longer than this may be stored in several sends."""
@@ -99,6 +101,14 @@ class Watch(NamedTuple):
         return f"{WATCHED}/{self.workflow}.{self.concern}.{self.last_id}"
 
 
+class Purge(NamedTuple):
+    """A purge that has taken a part of a workflow."""
+
+    jobs: int
+    """How many jobs it has taken that were not listed as cancelled."""
+    at_ms: int
+
+
 def subject_of_tally(workflow: str, tally: Tally, *, groups: bool = False) -> str:
     """Return the subject of a tally. Groups are listed apart from the jobs of tasks, since progress leaves them out."""
     kind = "groups" if groups else "jobs"
@@ -115,10 +125,13 @@ def subject_of_purges(workflow: str) -> str:
     return f"{PREFIX}{workflow}.purged"
 
 
-def parse_purge(key: str) -> int:
-    """Return the number of jobs that the note of a purge counts."""
-    count = key.rpartition("/")[2].partition(".")[0]
-    return int(count) if count.isdecimal() else 0
+def parse_purge(key: str) -> Purge:
+    """Return the purge that a note tells of. One that cannot be read has taken nothing."""
+    jobs, _, at_ms = key.rpartition("/")[2].partition(".")
+    if not jobs.isdecimal() or not at_ms.isdecimal():
+        return Purge(0, 0)
+
+    return Purge(int(jobs), int(at_ms))
 
 
 def parse_entry(key: str) -> Entry | None:

@@ -12,11 +12,14 @@ from openmessaging.tasks.store.changes import Changes
 from openmessaging.tasks.store.interface import JobQueue
 from openmessaging.tasks.workflows.access import FoundJob, JobAccess
 from openmessaging.tasks.workflows.ending import Ending
-from openmessaging.tasks.workflows.purges import has_purge
-from openmessaging.tasks.workflows.record import Concern, Entry, Tally, Watch, subject_of_purges
+from openmessaging.tasks.workflows.purges import has_purge, purges_of
+from openmessaging.tasks.workflows.record import PURGED, Concern, Entry, Tally, Watch, subject_of_purges
 
 _YOUNG_MS = 60_000
 """A worker leaves a workflow alone for so long, since its sender may store it in several steps."""
+
+_PURGE_KEPT_MS = 86_400_000
+"""The notes of a purge stay so long, since a job in a queue that this app does not know may carry a purged step."""
 
 
 class Review:
@@ -46,8 +49,8 @@ class Review:
             await self._review_open(queues, watch)
         elif watch.concern is Concern.STEPS:
             await self._stop_watching_steps(queue, watch)
-        elif last is None and not await self._has_failed_job(queues, watch):
-            await self._forget(queue, watch)
+        elif last is None:
+            return await self._forget_if_unneeded(queue, queues, watch)
 
         return True
 
@@ -181,8 +184,20 @@ class Review:
 
     # ---- forgetting --------------------------------------------------------------------------------------------------
 
+    async def _forget_if_unneeded(self, queue: JobQueue, queues: Sequence[JobQueue], watch: Watch) -> bool:
+        """Forget a workflow whose last job is unknown. Returns False if it is only kept for its time."""
+        purges = await purges_of(self._access, queue, watch.workflow)
+        if any(now_ms() - purge.at_ms < _PURGE_KEPT_MS for purge in purges):
+            return False
+
+        if not await self._has_failed_job(queues, watch):
+            await self._forget(queue, watch)
+        return True
+
     async def _has_failed_job(self, queues: Sequence[JobQueue], watch: Watch) -> bool:
         """Return whether a failed job of a workflow is still known, and so may be retried."""
+        # After a purge, only its entry tells a failed step that is no longer kept from one that was purged.
+        may_delete = not await has_purge(self._access, queues, watch.workflow)
         for queue in queues:
             async for entries in self._access.entries(queue, watch.workflow, Tally.FAILED):
                 forgotten = []
@@ -191,7 +206,8 @@ class Review:
                         break
                     forgotten.append((queue.name, entry.key(Tally.FAILED)))
 
-                await self._access.store_changes(queue, Changes(freed=forgotten))  # The next review begins after them.
+                if may_delete:  # The next review begins after them.
+                    await self._access.store_changes(queue, Changes(freed=forgotten))
                 if len(forgotten) < len(entries):
                     return True
 
@@ -209,6 +225,7 @@ class Review:
                 await self._access.store_changes(queue, Changes(freed=freed))
 
         async for keys in self._access.keys(queue, subject_of_purges(watch.workflow)):
+            keys.append(f"{PURGED}/{watch.workflow}")
             await self._access.store_changes(queue, Changes(freed=[(queue.name, key) for key in keys]))
 
         await self._access.store_changes(queue, Changes(freed=[(queue.name, watch.key)]))

@@ -82,8 +82,6 @@ class Job:
     was_retried: bool = False
     is_purged: bool = False
     """Whether a purge has made it unknown. Its workflow counts it as cancelled."""
-    is_doomed: bool = False
-    """Whether it was cancelled before its turn, and the job before it has yet to end."""
 
     def __repr__(self):
         return self.name
@@ -138,8 +136,6 @@ class Chain:
     links: list[Job]
     group: Job | None = None
     end: End | None = None
-    purged_queues: set[str] = field(default_factory=set)
-    """The queues in which a purge has taken a part of this workflow. No cancelled step there has an outcome."""
 
     def __post_init__(self):
         for link in self.links:
@@ -200,7 +196,6 @@ class Model:
             if each.state == "running":
                 each.history[-1] = each.history[-1]._replace(has_ended=True)
             each.state, each.error = "cancelled", None
-            each.is_doomed = not each.is_active
 
         for each in doomed:
             if each.is_active and not each.is_group:
@@ -235,8 +230,7 @@ class Model:
 
     def purge(self, queue):
         for job in self.jobs:
-            if job.queue == queue and (job.is_unfinished or job.is_active or job.is_doomed):
-                job.workflow.purged_queues.add(queue)
+            if job.queue == queue and (job.is_unfinished or job.is_active):
                 job.is_purged |= job.is_unfinished
                 job.state, job.is_active = "cancelled", False
 
@@ -358,7 +352,7 @@ class Model:
                     self._call_handler(link, end)
             elif end.state != "done":
                 self._skip(link, end)
-            elif link.state == "cancelled" and link.queue in link.workflow.purged_queues:
+            elif link.is_purged:
                 self._begin_members(link)
                 return
             elif link.state == "cancelled":
@@ -390,7 +384,6 @@ class Model:
 
     def _pass_over(self, step, previous):
         """Give a cancelled step its turn. It then shows the call with which it would have run."""
-        step.is_doomed = False
         if step.takes_result:
             step.args = (previous.result,)
         if step.options.get("deliver_at", 0) < 0:
@@ -400,7 +393,6 @@ class Model:
 
     def _skip(self, step, end):
         for job in step.with_members():
-            job.is_doomed = False
             if job.is_unfinished:
                 job.state = end.state
                 job.error = _passed_on(end) if end.state == "failed" else None

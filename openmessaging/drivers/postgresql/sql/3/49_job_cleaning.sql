@@ -85,11 +85,14 @@ BEGIN
     ), purged_deadlines AS (
         DELETE FROM job_deadlines WHERE queue = _name
     )
-    SELECT (SELECT count(*) FROM purged_messages), ARRAY(
-        SELECT format('workflow:%s.purged/%s.%s', key, coalesce(open_jobs, 0), txid_current()) FROM workflows
-    ) INTO _count, _notes;
+    SELECT
+        (SELECT count(*) FROM purged_messages),
+        array_agg(format('workflow:%s.purged/%s.%s', key, coalesce(open_jobs, 0), now_ms()))
+            || array_agg('workflow:purged/' || key)
+    INTO _count, _notes FROM workflows;
 
-    PERFORM add_marks(_name, _notes, false);
+    -- Adding to the counts as an application's transaction does spares a search for each workflow.
+    PERFORM add_marks(_name, _notes, _is_joined => true);
 
     DELETE FROM job_tombstones WHERE queue = _name;
     DELETE FROM job_fronts WHERE queue_id = _queue.id;

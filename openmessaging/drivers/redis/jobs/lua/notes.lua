@@ -8,7 +8,11 @@ local function marks_of(queue, subject)
   if Note.was_purged(queue, key) then return {0, {}} end
 
   local marks = call('ZRANGE', key, '(' .. request.after, '+inf', 'BYSCORE', 'LIMIT', 0, request.limit, 'WITHSCORES')
-  return {call('ZCARD', key), marks}
+  local total = call('ZCARD', key)
+  if subject == 'purged' then -- Each list that sweep.lua has yet to drop may add a workflow.
+    total = total + call('ZCOUNT', Queue.key(queue, 'groups'), '-inf', queue.state.purges - 1)
+  end
+  return {total, marks}
 end
 
 -- Returns some fields of a hash, and the cursor of the next ones. An account that lacks HSCAN gets all at once.

@@ -188,7 +188,10 @@ function Note.drop_purged(queue, key)
 
   unlink(key)
   call('ZREM', Queue.key(queue, 'groups'), key)
-  if is_watched then add_mark(queue, workflow .. '.purged', count .. '.' .. queue.state.purges) end
+  if not is_watched then return end
+
+  add_mark(queue, workflow .. '.purged', string.format('%d.%013d', count, now))
+  add_mark(queue, 'purged', workflow)
 end
 
 -- Writes the notes of a workflow's purges that sweep.lua has yet to write.
