@@ -359,6 +359,25 @@ async def test_an_expired_job_ends_its_later_steps_without_a_worker(press):
         assert len(press.alerts) == 1
 
 
+async def test_a_cancelled_step_does_not_run_after_a_retry_that_comes_when_it_is_forgotten(new_app):
+    press = Press(new_app(tasks={"keep_results": 0.5}), new_app.queue)
+    press.broken = {1}
+    async with press.app.sending():
+        handle = await press.page.step(1).then(press.report).aenqueue()
+        first, second = [press.app.handle(job.id) for job in await handle.amembers()]
+        await press.on_control(press.mails, lambda control: control.cancel(second.id, with_workflow=False))
+
+    async with press.app:
+        assert await state_of(first) == "failed"
+        await until_async(lambda: state_of(second, 0), lambda state: state == "unknown")
+
+        press.broken.clear()
+        assert await first.aretry() == 1
+        assert await first.aresult(PATIENCE) == 1
+        assert await (await press.report.aenqueue("later")).aresult(PATIENCE) == "sent"
+        assert press.reports == ["later"]
+
+
 async def test_a_lone_job_expires_without_a_worker(press):
     async with press.app.sending():
         job = await (await press.page.using(ttl=0.2).aenqueue(1)).ajob(PATIENCE)

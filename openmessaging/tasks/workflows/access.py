@@ -186,6 +186,15 @@ class JobAccess:
         async for keys in self.keys(queue, subject_of_tally(workflow, tally, groups=groups)):
             yield [entry for key in keys if (entry := parse_entry(key))]
 
+    async def is_listed(self, queue: JobQueue, entry: Entry, *tallies: Tally) -> bool:
+        """Return whether one of some tallies has a job. This may read all of their entries."""
+        for tally in tallies:
+            async for entries in self.entries(queue, entry.workflow, tally, groups=entry.is_group):
+                if entry in entries:
+                    return True
+
+        return False
+
     async def all_entries(self, queue: JobQueue, workflow: str, tally: Tally) -> AsyncIterator[list[Entry]]:
         """Yield the jobs of a tally in pages, and then its groups."""
         for groups in (False, True):

@@ -43,7 +43,7 @@ async def members_of(
     access: JobAccess, workflow_id: str, place: WorkflowPlace, state: JobState | None, limit: int, start: int = 0
 ) -> list[FoundJob]:
     """Return up to `limit` of a workflow's jobs in their order, from the number `start` on. Groups are left out."""
-    if state is None or not await _is_listed(access, place, state):
+    if state is None or not await _has_entry_for_each(access, place, state):
         return await _numbered_members(access, workflow_id, place, state, limit, start)
 
     listed = set()
@@ -62,7 +62,7 @@ async def members_of(
     return members[:limit]
 
 
-async def _is_listed(access: JobAccess, place: WorkflowPlace, state: JobState) -> bool:
+async def _has_entry_for_each(access: JobAccess, place: WorkflowPlace, state: JobState) -> bool:
     """Return whether the record has an entry for each job in a state."""
     if state is not JobState.CANCELLED:
         return state is not JobState.DONE

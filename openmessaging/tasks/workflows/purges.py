@@ -9,7 +9,7 @@ out. The step's own worker checks once more, since the purge may come between th
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -70,15 +70,7 @@ async def was_purged(access: JobAccess, queue: JobQueue, call: TaskCall) -> bool
     with suppress(OMSSecurityException):
         if await has_purge(access, [queue], entry.workflow):
             # After a purge, only those steps are open that are cancelled, or that a retry has brought back.
-            return not await _is_among(access.open_entries(queue, entry.workflow), entry)
-
-    return False
-
-
-async def _is_among(pages: AsyncIterator[list[Entry]], entry: Entry) -> bool:
-    async for entries in pages:
-        if entry in entries:
-            return True
+            return not await access.is_listed(queue, entry, Tally.OPEN, Tally.DOOMED)
 
     return False
 
@@ -131,8 +123,7 @@ async def _is_gone(access: JobAccess, step: _Step, job: FoundJob, *, is_revived:
     entry = step.entry
     if job.record.state is JobState.UNKNOWN:
         # A step that failed long before its retry is unknown too.
-        failed = access.entries(job.queue, entry.workflow, Tally.FAILED, groups=entry.is_group)
-        return not is_revived or not await _is_among(failed, entry)
+        return not is_revived or not await access.is_listed(job.queue, entry, Tally.FAILED)
 
     # If the user has chosen the id, another job may have taken it since.
     return job.record.call is not None and entry_of(job.call) != entry

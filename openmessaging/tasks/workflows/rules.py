@@ -175,6 +175,13 @@ class Workflow:
         self.changes.marks.append((queue, entry.key(Tally.CANCELLED)))
         self._watch(queue, Watch(entry.workflow, Concern.NOTES, call.part_of))
 
+    def cancel_pending(self, step: PendingJob) -> None:
+        """Cancel a step in the same write that has it wait."""
+        outcome = StepOutcome(JobState.CANCELLED)
+        keep = self._tasks.keep_results or 0.0
+        self.changes.ended.append(EndedJob(step.queue, step.id, step.task, outcome, keep, step.call, may_get_turn=True))
+        self.doom(step.queue, step.call)
+
     def free(self, queue: str, keys: Iterable[str]) -> None:
         """Delete notes by their keys."""
         self.changes.freed += [(queue, key) for key in keys]

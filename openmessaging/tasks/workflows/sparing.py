@@ -37,10 +37,27 @@ async def _spare_cancelled(access: JobAccess, changes: Changes) -> Changes:
             return changes
 
         jobs = await access.get_many([(access.home.sibling(step.queue), step.id) for step in steps])
+        unknown_ids = {job.record.id for job in jobs if job.record.state is JobState.UNKNOWN}
+        revived = [step for step in changes.pending if step.is_revived and step.id in unknown_ids]
+        changes = await _cancel_again(access, changes, revived)
     except OMSSecurityException:  # To take a step, it is enough that a worker may send to the step's queue.
         return changes
 
     return _with_cancelled(changes, {job.record.id for job in jobs if job.record.state is JobState.CANCELLED})
+
+
+async def _cancel_again(access: JobAccess, changes: Changes, steps: list[PendingJob]) -> Changes:
+    """Of some steps that are no longer kept but wait again, cancel those that the record lists as cancelled."""
+    workflow = access.workflow()
+    for step in steps:
+        entry = entry_of(step.call)
+        if entry is not None and await access.is_listed(access.home.sibling(step.queue), entry, Tally.CANCELLED):
+            workflow.cancel_pending(step)
+
+    added = workflow.changes
+    return replace(
+        changes, ended=changes.ended + added.ended, marks=changes.marks + added.marks, freed=changes.freed + added.freed
+    )
 
 
 def _with_cancelled(changes: Changes, ids: set[str]) -> Changes:
