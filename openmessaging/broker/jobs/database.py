@@ -258,7 +258,7 @@ class Database:
         return self._value("SELECT total FROM subjects WHERE subject = ?", _subject(owner, partition_id, subject)) or 0
 
     def count_all_notes(self, owner: int, places: list[tuple[int, str]]) -> list[int]:
-        """How many notes each of some subjects has. They are given with the ids of their partitions."""
+        """Count the notes of several subjects. Each place is the id of a partition and a subject in it."""
         subjects = [_subject(owner, partition_id, subject) for partition_id, subject in places]
         query = f"SELECT json_array(subject, total) AS data FROM subjects WHERE subject IN {_LISTED}"
         totals = dict(self._rows(_COUNTS, query, _json(subjects)))

@@ -63,7 +63,7 @@ async def members_of(
 
 
 async def _has_entry_for_each(access: JobAccess, place: WorkflowPlace, state: JobState) -> bool:
-    """Return whether the record has an entry for each job in a state."""
+    """Return whether all jobs in a state can be found in the workflow's lists, without looking up every job."""
     if state is not JobState.CANCELLED:
         return state is not JobState.DONE
 

@@ -53,7 +53,7 @@ async def has_purge(access: JobAccess, queues: Sequence[JobQueue], workflow: str
 
 
 async def purges_of(access: JobAccess, queue: JobQueue, workflow: str) -> list[Purge]:
-    """List the purges of a queue that have taken a part of a workflow."""
+    """List the purges of a queue that have deleted some of a workflow's jobs."""
     purges: list[Purge] = []
     async for keys in access.keys(queue, subject_of_purges(workflow)):
         purges += map(parse_purge, keys)

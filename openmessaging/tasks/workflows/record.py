@@ -105,7 +105,7 @@ class Purge(NamedTuple):
     """A purge that has taken a part of a workflow."""
 
     jobs: int
-    """How many jobs it has taken that were not listed as cancelled."""
+    """How many jobs it has deleted, apart from those that were already counted as cancelled."""
     at_ms: int
 
 
@@ -126,7 +126,7 @@ def subject_of_purges(workflow: str) -> str:
 
 
 def parse_purge(key: str) -> Purge:
-    """Return the purge that a note tells of. One that cannot be read has taken nothing."""
+    """Read the count and the time of a purge from its note's key. A malformed key counts as no jobs."""
     jobs, _, at_ms = key.rpartition("/")[2].partition(".")
     if not jobs.isdecimal() or not at_ms.isdecimal():
         return Purge(0, 0)

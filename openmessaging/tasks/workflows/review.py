@@ -19,7 +19,7 @@ _YOUNG_MS = 60_000
 """A worker leaves a workflow alone for so long, since its sender may store it in several steps."""
 
 _PURGE_KEPT_MS = 86_400_000
-"""The notes of a purge stay so long, since a job in a queue that this app does not know may carry a purged step."""
+"""How long a purge is remembered. Until then, a job in a queue unknown to this app cannot start a purged step."""
 
 
 class Review:
