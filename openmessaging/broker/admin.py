@@ -88,7 +88,7 @@ class Admin(RouteAdmin):
             trims[:] = purge_tables(engine, name)
             return Entry(now_ms, (*trims, *engine.decide_delete_queue(now_ms, name).operations))
 
-        self._change_ending_leases(decide)
+        self._change_ending_leases(decide, partial(purging.purge, runner, name, keeps_records=False))
         self._after_purge(trims)
         with runner.lock:
             runner.readers.fire(partitions)  # so that they see the deletion

@@ -241,7 +241,8 @@ class JobHandle(Generic[R_co]):
         This costs the same for a workflow of any size.
 
         Returns:
-            None if the job is unknown or is not part of a workflow, or if a release before 0.6.0 has enqueued it.
+            None if the job is unknown or is not part of a workflow, if a release before 0.6.0 has enqueued it, or if
+            one of the workflow's queues was deleted.
         """
         return self._app.block(self.aworkflow)
 

@@ -13,13 +13,15 @@ from openmessaging.model.arguments.other_words import explains_attributes
 from openmessaging.model.errors import bad_argument
 from openmessaging.model.jobs.call import GroupStep, OutcomesStep, Steps, TaskCall, TaskStep
 from openmessaging.model.jobs.types import JobState
+from openmessaging.runtime.clock import now_ms
 from openmessaging.tasks.handle import JobHandle, new_handle
 from openmessaging.tasks.options import Options
 from openmessaging.tasks.request import EnqueueRequest, debounced_request, new_id, task_step, unique_digest, with_key
 from openmessaging.tasks.restriction import forbidden_step
 from openmessaging.tasks.submission import Submission
+from openmessaging.tasks.workflows.numbering import with_record
 from openmessaging.tasks.workflows.outcome import Outcome
-from openmessaging.tasks.workflows.record import jobs_in, with_record
+from openmessaging.tasks.workflows.record import jobs_in
 
 if TYPE_CHECKING:
     from openmessaging.tasks.task import Task
@@ -200,7 +202,7 @@ class Step(Generic[R_co]):
         unique = unique_digest(first.name, first._parameters, options[0].unique, calls[0].arguments)
         chosen_ids = frozenset(each.job_id for each in options if each.job_id)
         if earlier:
-            steps = with_record(steps, chosen_ids)
+            steps = with_record(steps, chosen_ids, now_ms())
 
         request = EnqueueRequest(steps, chosen_ids, unique)
         if options[0].debounce is not None and isinstance(last, TaskStep):

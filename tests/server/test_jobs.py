@@ -9,9 +9,12 @@ import pytest
 
 import openmessaging as oms
 from openmessaging.jobs import group
+from openmessaging.tasks.worker.upkeep import Upkeep
+from openmessaging.tasks.workflows.record import WATCHED, parse_watch
 from tests.endpoint.security.helpers import add_user
 from tests.servers import memory, serving
 from tests.tasks.shop import Shop
+from tests.tasks.test_workflows import Press, counts, state_of
 from tests.waiting import ENDLESS
 
 TASKS, REPORTS = "default://tasks", "default://slow.reports"
@@ -85,3 +88,28 @@ async def test_a_client_has_its_own_rights(tmp_path):
                 answers = await asyncio.gather(*asked, return_exceptions=True)
             allowed.append([getattr(each, "code", "yes") for each in answers])
     assert allowed == [["yes", "yes"], ["yes", 1403], [1403, 1403]]
+
+
+async def test_a_worker_without_rights_in_the_other_queues_deletes_its_part_of_a_record_in_time(tmp_path, monkeypatch):
+    users, url = tmp_path / "users.json", memory()
+    token = add_user(users, "mailer", "browse,send,receive default://tasks-mails*")
+    with serving(url, security={"users": str(users)}) as node:
+        press = Press(oms.App(url))
+        mailer = Press(oms.App(node.url, attributes={"ACCOUNT_KEY": token}))
+
+        async def watches_after_upkeep():
+            await mailer.on_control(press.mails, lambda control: Upkeep(control, 0).do_round())
+            page = await press.on_control(press.mails, lambda at: at.access.store.notes(at.access.home, WATCHED))
+            return [parse_watch(key).concern for key in page.offsets]
+
+        async with press.app, mailer.app.sending():
+            mails = [press.report.using(delay=delay).step([]) for delay in (None, 3600)]
+            handle = await group([press.page.step(1), *mails], despite_failures=True).aenqueue()
+            assert await press.app.handle((await handle.amembers())[-1].id).acancel()
+            assert await state_of(handle) == "done"
+
+            assert await watches_after_upkeep() == ["notes"]
+            assert counts(await handle.aworkflow()) == (2, 0, 1, 0)
+
+            monkeypatch.setattr("openmessaging.tasks.workflows.review._UNSEEN_MS", 0)
+            assert await watches_after_upkeep() == []

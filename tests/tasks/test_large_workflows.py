@@ -115,7 +115,7 @@ async def test_a_group_may_be_larger_than_one_send(job_id):
 
 
 async def test_a_workflow_whose_sender_fails_between_two_sends_is_cancelled(monkeypatch):
-    monkeypatch.setattr("openmessaging.tasks.workflows.record._LARGE_BYTES", 1_000)
+    monkeypatch.setattr("openmessaging.tasks.workflows.numbering._LARGE_BYTES", 1_000)
     monkeypatch.setattr("openmessaging.tasks.workflows.review._YOUNG_MS", 0)
     send_parts = BrokerJobStore._send_parts
 

@@ -155,7 +155,7 @@ async def test_steps_and_notes(each_job_store, app):
             if each.data
         ]
         assert all(each.partition == partition_of_key(each.key.split("/")[0], 16) for each in test.messages(NOTES))
-    stored = masked(re.sub(r"\b[0-9a-f]{24}\b", "KEY", json.dumps(stored)))
+    stored = masked(re.sub(r"\b0[0-9a-f]{31}\b", "KEY", json.dumps(stored)))
     assert [each for each in stored if each not in VECTORS["steps_with_record"]] == []
     spared_locks = 1 if each_job_store == "broker" else 0  # It checks a chosen id without a note.
     assert len(stored) == len(VECTORS["steps_with_record"]) - spared_locks

@@ -3,11 +3,16 @@
 import asyncio
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 import openmessaging as oms
 from openmessaging.jobs import group
+from openmessaging.model.jobs.call import WorkflowPlace
+from openmessaging.tasks.worker.upkeep import Upkeep
 from openmessaging.tasks.workflows import sparing
-from openmessaging.tasks.workflows.record import PURGED, WATCHED, subject_of_purges
+from openmessaging.tasks.workflows.purge_notes import PURGED, Purge, count_purged, subject_of_purges
+from openmessaging.tasks.workflows.record import WATCHED, Concern, Watch, parse_watch
 from tests.tasks.test_workflows import Press, counted, counts, state_of
 from tests.tasks.test_workflows import press as press
 from tests.waiting import PATIENCE, until_async
@@ -147,21 +152,55 @@ async def test_a_purged_step_leaves_a_new_job_with_its_id_alone(press):
         assert press.reports == ["new"]
 
 
-async def test_a_step_that_fails_at_the_moment_of_a_purge_is_counted_once_repaired(press, monkeypatch):
+async def test_a_step_that_fails_at_the_moment_of_a_purge_is_counted_once(press, monkeypatch):
     press.broken = {1}
+    members = [
+        press.page.step(1).then(press.report),
+        press.page.step(2),
+        press.page.using(delay=HOUR).step(3).then(press.report),
+    ]
     async with press.app.sending():
-        handle = await press.page.step(1).then(press.report).then(press.page.step(2)).aenqueue()
+        handle = await group(members).then(press.summarize).aenqueue()
         await purge_mails(press)
 
-    monkeypatch.setattr(sparing, "without_purged_steps", as_before_the_purge)
-    async with press.app:
-        await counted(handle, 0, 3, 0, 0)
+    with monkeypatch.context() as race:
+        race.setattr(sparing, "without_purged_steps", as_before_the_purge)
+        async with press.app:
+            await until_async(lambda: handle.amembers("done"))
+            await until_async(lambda: handle.amembers("failed"))
 
-        monkeypatch.undo()
+    async with press.app:
+        assert counts(await handle.aworkflow()) == (1, 2, 1, 2)
+        await press.purge(press.mails)
+        assert counts(await handle.aworkflow()) == (1, 2, 1, 2)
+
         press.broken.clear()
         assert await handle.aretry() == 1
-        assert await handle.aresult(PATIENCE) == 2
-        assert counts(await handle.aworkflow()) == (3, 0, 0, 0)
+        await counted(handle, 3, 0, 1, 2)
+
+
+@given(st.lists(st.tuples(st.sampled_from(["fail", "fail late", "retry", "finish", "purge"]), st.integers(0, 5))))
+def test_purged_jobs_are_counted_through_late_failures_retries_and_further_purges(events):
+    states = ["open"] * 6
+    just_purged = set()
+    purges = []
+    for event, job in events:
+        failed = states.count("failed")
+        if event == "purge" and "open" in states:
+            just_purged = {number for number, state in enumerate(states) if state == "open"}
+            purges.append(Purge(len(just_purged), failed))
+            states = ["purged" if state == "open" else state for state in states]
+        elif event == "fail late" and job in just_purged:
+            states[job] = "failed"
+        elif event in ("fail", "finish") and states[job] == "open":
+            states[job] = "failed" if event == "fail" else "done"
+        elif event == "retry" and states[job] == "failed":
+            if count_purged(purges, failed) < count_purged(purges, 0):
+                purges.append(Purge(0, failed))
+            just_purged.clear()
+            states[job] = "open"
+
+        assert count_purged(purges, states.count("failed")) == states.count("purged")
 
 
 async def test_a_step_that_failed_long_before_its_retry_is_not_taken_for_a_purged_one(new_app, prompt_reviews):
@@ -182,30 +221,142 @@ async def test_a_step_that_failed_long_before_its_retry_is_not_taken_for_a_purge
         await until_async(lambda: press.reports == [1])
 
 
-async def test_the_notes_of_purges_are_deleted_after_their_time(press, prompt_reviews, monkeypatch):
+async def test_the_notes_of_purges_are_deleted_with_their_workflow(press, prompt_reviews):
     async with press.app.sending():
         handle = await press.page.step(1).then(press.report).then(press.wrap).aenqueue()
         subject = subject_of_purges(await key_of(press, handle))
         await purge_mails(press)
-        await press.purge(press.queue)
         for _ in range(2):
             await press.upkeep()
         assert await press.notes(subject) != []
 
-        monkeypatch.setattr("openmessaging.tasks.workflows.review._PURGE_KEPT_MS", 0)
-        await press.upkeep()
+        await press.purge(press.queue)
+        for _ in range(2):
+            await press.upkeep()
         assert await press.notes(subject) == []
         assert await press.notes(PURGED) == []
         assert await press.notes(WATCHED) == []
 
 
-async def test_the_jobs_of_a_deleted_queue_count_as_cancelled_once_they_strand_a_step(press):
+async def upkeep_by_an_app_for_mails(new_app, press):
+    """Do the rounds of a worker whose app knows nothing of the first queue."""
+    app = new_app()
+    app.task(name="report", queue=press.mails)(lambda pages: "sent")
+
+    async def do_rounds(client):
+        tasks = app._jobs.registry()
+        control = await client.control(client.queue(tasks, press.mails), tasks)
+        for _ in range(3):
+            await Upkeep(control, 0).do_round()
+
+    async with app.sending():
+        await app._jobs.run_connected(do_rounds)
+
+
+@pytest.mark.parametrize("names_all_queues", [True, False])
+async def test_an_app_that_has_only_the_purged_queue_remembers_the_purge(
+    new_app, press, prompt_reviews, monkeypatch, names_all_queues
+):
+    if not names_all_queues:
+        monkeypatch.setattr("openmessaging.tasks.workflows.record._list_queues", lambda _: f"{press.mails},*")
+
+    async with press.app.sending():
+        handle = await press.page.step(1).then(press.report).aenqueue()
+        first = press.app.handle((await handle.amembers())[0].id)
+        await purge_mails(press)
+
+    await upkeep_by_an_app_for_mails(new_app, press)
+    async with press.app:
+        assert await first.aresult(PATIENCE) == 1
+        assert await (await press.report.aenqueue("later")).aresult(PATIENCE) == "sent"
+        assert press.reports == ["later"]
+
+
+async def test_an_app_that_lacks_the_last_queue_keeps_its_part_of_the_record(new_app, press, prompt_reviews):
+    async with press.app.sending():
+        members = [press.report.step([]), press.report.step([])]
+        handle = await group([press.page.step(1), *members]).then(press.summarize).aenqueue()
+        assert await handle.acancel()
+        await press.upkeep()
+
+    await upkeep_by_an_app_for_mails(new_app, press)
+    async with press.app.sending():
+        assert counts(await handle.aworkflow()) == (0, 0, 4, 0)
+
+
+async def test_an_app_that_has_only_a_later_queue_takes_no_waiting_step_for_stranded(new_app, press, prompt_reviews):
+    async with press.app.sending():
+        handle = await press.page.step(1).then(press.report).then(press.page.step(2)).aenqueue()
+
+    await upkeep_by_an_app_for_mails(new_app, press)
+    async with press.app:
+        assert await handle.aresult(PATIENCE) == 2
+
+
+@pytest.mark.parametrize("count", [1, 3, 500])
+def test_a_watch_names_as_many_queues_as_fit_into_its_key(count):
+    queues = [f"shop://größe.{number},*" for number in range(count)]
+    watch = Watch.of(WorkflowPlace("KEY", 2, 2, queues), Concern.NOTES, "order.7")
+
+    assert parse_watch(watch.key) == watch
+    assert watch.key.count("/") == 1
+    assert len(watch.key) < 2_000
+    assert watch.queues == (queues[: len(watch.queues)] if count > 1 else [])
+    assert watch.names_all_queues is (count < 500)
+
+
+async def delete(press, queue):
+    await press.app._jobs.run_connected(lambda at: at.access_point.resource_manager().delete_queue(queue))
+
+
+async def test_a_workflow_shows_no_progress_once_one_of_its_queues_is_deleted(press, prompt_reviews):
     async with press.app.sending():
         handle = await press.pages(3, delay=HOUR).then(press.report).aenqueue()
-        await press.app._jobs.run_connected(lambda at: at.access_point.resource_manager().delete_queue(press.queue))
+        await delete(press, press.queue)
 
+        assert await handle.aworkflow() is None
         assert await state_of(handle) == "cancelled"
-        assert counts(await handle.aworkflow()) == (0, 0, 4, 0)
+
+        later = await press.pages(3, delay=HOUR).then(press.report).aenqueue()
+        assert counts(await later.aworkflow()) == (0, 0, 0, 4)
+
+        await press.purge(press.queue)
+        assert await handle.aworkflow() is None
+        assert counts(await later.aworkflow()) == (0, 0, 4, 0)
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+async def test_a_step_does_not_run_after_the_deletion_of_its_queue(press, prompt_reviews, is_cancelled):
+    async with press.app.sending():
+        handle = await press.page.step(1).then(press.report).then(press.wrap).aenqueue()
+        first, second, _ = [press.app.handle(job.id) for job in await handle.amembers()]
+        if is_cancelled:
+            assert await second.acancel()
+        await press.report.aenqueue([])  # This creates the queue.
+        await delete(press, press.mails)
+
+    async with press.app:
+        assert await first.aresult(PATIENCE) == 1
+        assert await state_of(handle) == "cancelled"
+        assert await (await press.page.step(2).then(press.report).aenqueue()).aresult(PATIENCE) == "sent"
+        assert press.reports == [2]
+
+
+async def test_failed_jobs_are_found_although_their_queue_was_deleted(press):
+    press.broken = {1}
+    async with press.app:
+        handle = await press.page.step(1).then(press.report).aenqueue()
+        assert await state_of(handle) == "failed"
+
+    async with press.app.sending():
+        await delete(press, press.queue)
+
+    async with press.app:
+        assert [job.task for job in await handle.amembers("failed")] == ["page", "report"]
+
+        press.broken.clear()
+        assert await handle.aretry() == 1
+        assert await handle.aresult(PATIENCE) == "sent"
 
 
 async def test_cancelled_jobs_read_the_same_after_a_purge(press):
@@ -293,12 +444,19 @@ async def test_a_purge_succeeds_if_the_records_are_too_large_to_keep(tmp_path, m
     monkeypatch.setattr("openmessaging.broker.jobs.purging._MAX_BYTES", 100)
     press = Press(oms.App(tmp_path))
     async with press.app.sending():
-        await (await press.pages(3).aenqueue()).acancel()
-        waiting = await press.page.aenqueue(1)
-        await press.purge(press.queue)
+        handle = await press.page.step(1).then(press.report).then(press.wrap).aenqueue()
+        first = press.app.handle((await handle.amembers())[0].id)
+        waiting = await press.report.aenqueue([])
+        await press.purge(press.mails)
 
         assert await state_of(waiting, 0) == "unknown"
+        assert await handle.aworkflow() is None
         assert "too large to keep" in caplog.text
+
+    async with press.app:
+        assert await first.aresult(PATIENCE) == 1
+        assert await (await press.report.aenqueue("later")).aresult(PATIENCE) == "sent"
+        assert press.reports == ["later"]
 
 
 async def test_a_purge_takes_the_entries_of_a_group_that_is_being_repaired(press):
@@ -323,8 +481,9 @@ async def test_a_purge_leaves_the_record_of_a_cancelled_workflow_but_a_deletion_
         await press.purge(press.queue)
         assert counts(await handle.aworkflow()) == (0, 0, 3, 0)
 
-        await press.app._jobs.run_connected(lambda at: at.access_point.resource_manager().delete_queue(press.queue))
+        await delete(press, press.queue)
         await press.page.aenqueue(1)
+        assert await handle.aworkflow() is None
         assert await press.notes(WATCHED) == []
 
 

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from openmessaging.broker.draft import Draft
 from openmessaging.broker.engine import Engine
 from openmessaging.broker.entry import Entry, Trim
+from openmessaging.broker.full_disk import Write
 from openmessaging.broker.jobs.index import IndexBehind
 from openmessaging.broker.jobs.indexer import GroupIndex
 from openmessaging.broker.jobs.lookups import list_notes
@@ -31,18 +32,23 @@ from openmessaging.model.message import Record
 _LOG = logging.getLogger("openmessaging.store")
 
 _WATCHED = "workflow:watched"
+_PURGED_WORKFLOWS = "workflow:purged"
+_ALL_PURGED = f"{_PURGED_WORKFLOWS}/all."
 _FAILED_GROUPS = "failed-groups"
 _OPEN_JOBS = "open-jobs"
 _PURGED = "purged"
 _OPEN_LISTS = (_OPEN_JOBS, "doomed-jobs", "open-groups")
-_LASTING_LISTS = ("failed-jobs", "cancelled-jobs", "cancelled-groups", "named-jobs", "named-groups", "stopped", _PURGED)
+_ENDED_LISTS = ("failed-jobs", "cancelled-jobs")
+_LASTING_LISTS = (*_ENDED_LISTS, "cancelled-groups", "named-jobs", "named-groups", "stopped", _PURGED)
 _LISTS = (*_OPEN_LISTS, *_LASTING_LISTS, _FAILED_GROUPS)
 _WORKFLOWS_AT_ONCE = 1000
 _MAX_BYTES = MAX_ENTRY_BYTES // 2
 
+type _Decide = Callable[[Engine, int], Entry]
 
-def purge(runner: Runner, queue_name: str, decide: Callable[[Engine, int], Entry]) -> None:
-    """Apply a step of a purge as `Runner.change` does, and keep the lasting notes if that step trims the queue."""
+
+def purge(runner: Runner, queue_name: str, decide: _Decide, *, keeps_records: bool = True) -> None:
+    """Apply a step of a purge or a deletion as `Runner.change` does. If it trims the queue, add the lasting notes."""
     names = runner.read(partial(_groups_with_notes, queue_name))
     if not names:
         runner.change(decide)
@@ -50,7 +56,7 @@ def purge(runner: Runner, queue_name: str, decide: Callable[[Engine, int], Entry
 
     while True:
         with suppress(IndexBehind):
-            runner.job_index.ask(names, partial(_stage, runner, decide))
+            runner.job_index.ask(names, partial(_stage, runner, decide, keeps_records))
             break
 
     runner.flush()
@@ -66,16 +72,18 @@ def _groups_with_notes(queue_name: str, engine: Engine) -> list[tuple[str, str]]
     return names
 
 
-def _stage(runner: Runner, decide: Callable[[Engine, int], Entry], *indexes: GroupIndex) -> None:
+def _stage(runner: Runner, decide: _Decide, keeps_records: bool, *indexes: GroupIndex) -> None:
     runner.settle_acks_locked()
     entry = decide(runner.engine, runner.clock.now_ms())
 
     is_last_step = any(isinstance(operation, Trim) for operation in entry.operations)
-    if not is_last_step or not _stage_with_notes(runner, entry, indexes):
+    if not is_last_step:
         runner.stage_locked(entry)
+    elif not keeps_records or not _stage_with_records(runner, entry, indexes):
+        _stage_with_loss(runner, entry, indexes)
 
 
-def _stage_with_notes(runner: Runner, entry: Entry, indexes: tuple[GroupIndex, ...]) -> bool:
+def _stage_with_records(runner: Runner, entry: Entry, indexes: tuple[GroupIndex, ...]) -> bool:
     """Stage a purge together with the lasting notes. Returns False if they do not fit, which must not prevent it."""
     draft = Draft(runner.engine, runner.engine.limits, indexes[0].now_ms)
     size = 0
@@ -92,7 +100,7 @@ def _stage_with_notes(runner: Runner, entry: Entry, indexes: tuple[GroupIndex, .
         index.queues.set_cancelled(draft, _cancelled_steps(index), True)
 
     try:
-        runner.stage_locked(replace(draft.entry(), operations=[*entry.operations, *draft.operations]))
+        runner.stage_locked(_joined(entry, draft), write=Write.OUTCOME)
     except OMSRuntimeException as refusal:
         if refusal.kind != ErrorKind.DISK_FULL:
             raise
@@ -102,27 +110,47 @@ def _stage_with_notes(runner: Runner, entry: Entry, indexes: tuple[GroupIndex, .
     return True
 
 
+def _stage_with_loss(runner: Runner, entry: Entry, indexes: tuple[GroupIndex, ...]) -> None:
+    """Stage a purge that keeps no record. One note says so, since workflows would take their lost jobs for done."""
+    draft = Draft(runner.engine, runner.engine.limits, indexes[0].now_ms)
+    for index in indexes:
+        if any(_totals(index, [_WATCHED, _PURGED_WORKFLOWS]).values()):
+            index.queues.put_notes(draft, [Record(b"{}", f"{_ALL_PURGED}{index.now_ms}")])
+
+    runner.stage_locked(_joined(entry, draft), write=Write.COPY)
+
+
+def _joined(entry: Entry, draft: Draft) -> Entry:
+    return replace(draft.entry(), operations=[*entry.operations, *draft.operations])
+
+
 def _lasting_notes(index: GroupIndex) -> Iterator[Record]:
     """Yield the notes that no job would delete. Each of their workflows is watched."""
-    watches = list(_marks(index, _WATCHED))
-    yield from watches
+    oldest = next(_marks(index, _PURGED_WORKFLOWS), None)
+    if oldest is not None and (oldest.message_key or "").startswith(_ALL_PURGED):
+        yield oldest
 
-    workflows = sorted({_name_of(watch).partition(".")[0] for watch in watches})
-    for some in batched(workflows, _WORKFLOWS_AT_ONCE, strict=False):
+    workflows = set()
+    for watch in _marks(index, _WATCHED):
+        workflows.add(_name_of(watch).partition(".")[0])
+        yield watch
+
+    for some in batched(sorted(workflows), _WORKFLOWS_AT_ONCE, strict=False):
         totals = _totals(index, [f"workflow:{workflow}.{name}" for workflow in some for name in _LISTS])
         for workflow in some:
             counts = {name: totals[f"workflow:{workflow}.{name}"] for name in _LISTS}
-            yield from _notes_of_purge(workflow, counts, index.now_ms)
             yield from _lasting_record(index, workflow, counts)
+            yield from _notes_of_purge(workflow, counts, index.now_ms)
 
 
 def _notes_of_purge(workflow: str, counts: dict[str, int], now_ms: int) -> Iterator[Record]:
     """Yield the notes which say that a purge has taken a part of a workflow. `counts` has the sizes of its lists."""
     has_open_jobs = any(counts[name] for name in _OPEN_LISTS)
     if has_open_jobs:
-        yield Record(b"{}", f"workflow:{workflow}.{_PURGED}/{counts[_OPEN_JOBS]}.{now_ms}")
+        ended = sum(counts[name] for name in _ENDED_LISTS)
+        yield Record(b"{}", f"workflow:{workflow}.{_PURGED}/{counts[_OPEN_JOBS]}.{ended}.{now_ms}")
     if has_open_jobs or counts[_PURGED]:
-        yield Record(b"{}", f"workflow:{_PURGED}/{workflow}")
+        yield Record(b"{}", f"{_PURGED_WORKFLOWS}/{workflow}")
 
 
 def _lasting_record(index: GroupIndex, workflow: str, counts: dict[str, int]) -> Iterator[Record]:

@@ -78,12 +78,13 @@ class WorkflowPlace(msgspec.Struct, frozen=True, omit_defaults=True):
     """What a job knows of its workflow. Jobs are numbered from 0, and a group comes after its members."""
 
     key: str
-    """The random name of the workflow's record."""
+    """The name of the workflow's record: the time at which it was made, and random digits."""
     size: int
     """The number of the workflow's jobs, including its groups but not its failure handlers."""
     calls: int
     """How many of them call a task."""
     queues: list[str]
+    """The queues of its jobs, beginning with that of the last one."""
     expires: bool = False
     """Whether one of them has a ttl."""
     number: int = 0

@@ -49,6 +49,8 @@ class Triage:
         self._store = services.store
         self._queue = services.queue
         self._finisher = finisher
+        self._unlimited_tasks: set[str] = set()
+        """The tasks of which it was logged that some jobs evade their limit."""
 
     async def task_to_run(self, job: ClaimedJob) -> TaskDefinition | None:
         """Return the task to call for a job, or None if the job has been dealt with in another way.
@@ -90,7 +92,7 @@ class Triage:
             return None
 
         # The job belongs in another queue: one that its task declares, or the one that keeps its task's limit.
-        if job.is_misplaced or (job.evades_limit and not await self._has_state_here(job)):
+        if job.is_misplaced or (job.evades_limit and not await self._runs_despite_limit(job, task)):
             await self._move(job, task)
             return None
         if job.is_stray and await self._move_if_possible(job, task):
@@ -121,9 +123,20 @@ class Triage:
             return None
         return task.parameters.mismatch(job.call)
 
+    async def _runs_despite_limit(self, job: ClaimedJob, task: TaskDefinition) -> bool:
+        """Return whether a job has to run here, although a deploy has given its task a limit in another queue."""
+        if not await self._has_state_here(job):
+            return False
+
+        if task.name not in self._unlimited_tasks:
+            self._unlimited_tasks.add(task.name)
+            text = "some earlier jobs of %s run in %s without its limit, since they cannot be moved to the queue %s"
+            logger.warning(text, task.name, self._queue.name, task.queues[0])
+        return True
+
     async def _has_state_here(self, job: ClaimedJob) -> bool:
-        """Return whether a job has a burst or a checkpoint, which would be lost if it were moved."""
-        if job.call.burst is not None:
+        """Return whether a job has a burst, a checkpoint or a place in a workflow's record, which a move would lose."""
+        if job.call.burst is not None or job.call.workflow is not None:
             return True
         if job.keep is None:
             return False

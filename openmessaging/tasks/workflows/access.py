@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from openmessaging.model.errors import OMSDestinationException
 from openmessaging.model.jobs.call import GROUP, TaskCall, WorkflowPlace, read_call_or_empty
-from openmessaging.model.jobs.operations import LARGEST_PAGE, JobConditions
+from openmessaging.model.jobs.operations import LARGEST_PAGE, JobConditions, NotePage
 from openmessaging.model.jobs.packing import with_steps
 from openmessaging.model.jobs.types import JobRecord, JobState
 from openmessaging.runtime.clock import now_ms
@@ -18,15 +18,8 @@ from openmessaging.system.batching import Batcher
 from openmessaging.tasks.definition import TaskRegistry
 from openmessaging.tasks.store.changes import Changes
 from openmessaging.tasks.store.interface import JobQueue, JobStore
-from openmessaging.tasks.workflows.record import (
-    OPEN_LISTS,
-    PURGED,
-    Entry,
-    Tally,
-    numbered_id,
-    parse_entry,
-    subject_of_tally,
-)
+from openmessaging.tasks.workflows.purge_notes import PURGED
+from openmessaging.tasks.workflows.record import OPEN_LISTS, Entry, Tally, numbered_id, parse_entry, subject_of_tally
 from openmessaging.tasks.workflows.repairs import RepairLogs, log_subject
 from openmessaging.tasks.workflows.rules import Workflow
 
@@ -79,7 +72,7 @@ class JobAccess:
         self.repair_logs = RepairLogs(store)
         self.reviving = asyncio.Lock()
         """Lets one of the members that are retried together read their group's plan."""
-        self._purge_checks: dict[JobQueue, Batcher[None, bool]] = {}
+        self._purge_checks: dict[JobQueue, Batcher[None, NotePage]] = {}
 
     def queue(self, name: str) -> JobQueue:
         """Return the queue that a step names."""
@@ -154,15 +147,20 @@ class JobAccess:
         except OMSDestinationException:  # The queue was deleted.
             return 0
 
-    async def has_purged_workflows(self, queue: JobQueue) -> bool:
-        """Return whether a purge has taken a part of any workflow from a queue. Concurrent callers share one read."""
+    async def purged_workflows(self, queue: JobQueue) -> NotePage:
+        """Return the first page of a queue's subject `PURGED`. Concurrent callers share one read."""
         if queue not in self._purge_checks:
-            self._purge_checks[queue] = Batcher(partial(self._check_for_purges, queue))
+            self._purge_checks[queue] = Batcher(partial(self._read_purged_workflows, queue))
 
         return await self._purge_checks[queue].submit(None, 0, gather=True)
 
-    async def _check_for_purges(self, queue: JobQueue, callers: list[None]) -> list[bool]:
-        return [await self.total(queue, PURGED) > 0] * len(callers)
+    async def _read_purged_workflows(self, queue: JobQueue, callers: list[None]) -> list[NotePage]:
+        try:
+            page = await self.store.notes(queue, PURGED)
+        except OMSDestinationException:  # The queue was deleted.
+            page = NotePage({}, 0)
+
+        return [page] * len(callers)
 
     async def keys(self, queue: JobQueue, subject: str) -> AsyncIterator[list[str]]:
         """Yield the keys of a subject's notes in pages, the oldest first."""

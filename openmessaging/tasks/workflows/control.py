@@ -55,7 +55,7 @@ class JobControl:
 
         place = job.call.workflow
         if with_workflow and place is not None and place.is_last:
-            return await retry_workflow(self.access, place)
+            return await retry_workflow(self.access, job_id, place)
 
         return int(await retry_job(self.access, job))
 
@@ -71,19 +71,17 @@ class JobControl:
         return await self.access.store.run_now(self._queue, job_id)
 
     async def progress(self, record: JobRecord) -> WorkflowProgress | None:
-        """Return the progress of a job's workflow, or None if it is not part of one that has a record and is known."""
+        """Return the progress of a job's workflow, or None unless it is part of a known one with a whole record."""
         call = FoundJob.of(self._queue, record).call
-        if call.workflow is None:
+        place = call.workflow
+        if place is None:
             return None
 
-        last = record
-        if not call.workflow.is_last:
-            found = await self.access.find(self.access.queues_of(call.workflow), call.part_of)
-            if found is None:  # If a purge has taken that job, the record may count it and others as done.
-                return None
-            last = found.record
+        # If a purge has taken the last job, the record may count it and others as done.
+        if not place.is_last and await self.access.find(self.access.queues_of(place), call.part_of) is None:
+            return None
 
-        return await progress_of(self.access, call.part_of, call.workflow, is_done=last.state is JobState.DONE)
+        return await progress_of(self.access, call.part_of, place)
 
     async def members(self, record: JobRecord, state: JobState | None, limit: int, after: str = "") -> list[FoundJob]:
         """List the jobs of a job's workflow, after the one with the id `after`. Raises `ErrorKind.BAD_ARGUMENT`."""

@@ -178,7 +178,7 @@ class Ending:
     async def stop_workflow(self, workflow_id: str, place: WorkflowPlace) -> None:
         """Cancel all open jobs of a workflow. If this is cut short, a worker goes on with it."""
         queues = self._access.queues_of(place)
-        watch = Watch(place.key, Concern.STOPPED, workflow_id)
+        watch = Watch.of(place, Concern.STOPPED, workflow_id)
         queues = [queue for queue in queues if await self._access.count_open([queue], place.key)]
         for queue in queues:
             marks = [(queue.name, stop_key(place.key)), (queue.name, watch.key)]
@@ -199,7 +199,7 @@ class Ending:
         queues = self._access.queues_of(place)
         with suppress(OMSSecurityException):
             if await self._is_stopping(queues, place.key):
-                await self.finish_stopping(queues, Watch(place.key, Concern.STOPPED, call.part_of))
+                await self.finish_stopping(queues, Watch.of(place, Concern.STOPPED, call.part_of))
 
     async def finish_stopping(self, queues: Sequence[JobQueue], watch: Watch) -> bool:
         """End the pending jobs of a stopped workflow, if nothing can start them any more. Returns whether it has."""

@@ -2,32 +2,37 @@
 
 from __future__ import annotations
 
+from collections import Counter
+
 from openmessaging.model.jobs.call import GROUP, WorkflowPlace
 from openmessaging.model.jobs.records import subject_of
 from openmessaging.model.jobs.types import JobState
 from openmessaging.tasks.store.interface import LIST_STEP, JobFilter, JobQueue
 from openmessaging.tasks.workflows.access import LOOKUPS_AT_ONCE, FoundJob, JobAccess
 from openmessaging.tasks.workflows.outcome import WorkflowProgress
-from openmessaging.tasks.workflows.purges import has_purge, purges_of
+from openmessaging.tasks.workflows.purge_notes import count_purged
+from openmessaging.tasks.workflows.purges import has_lost_record, has_purge, purges_of
 from openmessaging.tasks.workflows.record import Entry, Tally, stop_key, subject_of_tally
 
 
-async def progress_of(access: JobAccess, workflow_id: str, place: WorkflowPlace, *, is_done: bool) -> WorkflowProgress:
-    """Count a workflow's jobs. The cost depends only on the number of its queues.
-
-    A workflow whose last job `is_done` has lost none to a purge. A purge may still have counted a step that was failing
-    at that very moment, and was repaired later.
-    """
-    counts = dict.fromkeys((Tally.OPEN, Tally.FAILED, Tally.CANCELLED), 0)
+async def progress_of(access: JobAccess, workflow_id: str, place: WorkflowPlace) -> WorkflowProgress | None:
+    """Count a workflow's jobs, or return None if its record is lost. The cost depends only on its number of queues."""
+    queues = access.queues_of(place)
+    counts: Counter[Tally] = Counter()
     purged = 0
     is_stopped = False
-    for queue in access.queues_of(place):
+    for queue in queues:
         # The open jobs are counted first, so that one which fails or is purged meanwhile is never taken for done.
-        for tally in counts:
-            counts[tally] += await access.total(queue, subject_of_tally(place.key, tally))
-        if not is_done:
-            purged += sum(purge.jobs for purge in await purges_of(access, queue, place.key))
+        tallies = (Tally.OPEN, Tally.FAILED, Tally.CANCELLED)
+        here = {tally: await access.total(queue, subject_of_tally(place.key, tally)) for tally in tallies}
+        counts.update(here)
+
+        purges = await purges_of(access, queue, place.key)
+        purged += count_purged(purges, here[Tally.FAILED] + here[Tally.CANCELLED])
         is_stopped |= bool(await access.total(queue, subject_of(stop_key(place.key))))
+
+    if await has_lost_record(access, queues, place.key):
+        return None
 
     failed = counts[Tally.FAILED]
     cancelled = min(counts[Tally.CANCELLED] + purged, place.calls - failed)
@@ -64,11 +69,14 @@ async def members_of(
 
 async def _has_entry_for_each(access: JobAccess, place: WorkflowPlace, state: JobState) -> bool:
     """Return whether all jobs in a state can be found in the workflow's lists, without looking up every job."""
-    if state is not JobState.CANCELLED:
-        return state is not JobState.DONE
+    if state is JobState.DONE:
+        return False
 
-    # A cancelled job may be listed as open until its end is stored, and a purge takes those entries.
-    return not await has_purge(access, access.queues_of(place), place.key)
+    queues = access.queues_of(place)
+    if state is JobState.CANCELLED:  # Such a job may be listed as open until its end is stored, and so be purged.
+        return not await has_purge(access, queues, place.key)
+
+    return not await has_lost_record(access, queues, place.key)
 
 
 async def _entries_in_state(access: JobAccess, queue: JobQueue, place: WorkflowPlace, state: JobState) -> list[Entry]:

@@ -1,7 +1,8 @@
 """What a purge of one of its queues means for a workflow.
 
 A purge takes all of a queue's unfinished jobs, and the store notes their number for each watched workflow. A purged job
-counts as cancelled, never runs, and has no outcome. The steps that wait for it are cancelled by `Review`.
+counts as cancelled, never runs, and has no outcome. The steps that wait for it are cancelled by `Review`. If the store
+keeps no record, as when the queue is deleted, it notes only the time. The workflows from before then show no progress.
 
 A step travels with the job before it, which may be in another queue. So whoever ends that job leaves the purged steps
 out. The step's own worker checks once more, since the purge may come between that check and the write.
@@ -17,21 +18,22 @@ from msgspec.structs import replace
 
 from openmessaging.model.errors import OMSSecurityException
 from openmessaging.model.jobs.call import Routing, TaskCall
+from openmessaging.model.jobs.operations import NotePage
 from openmessaging.model.jobs.records import waiting_job_of, waiting_key
 from openmessaging.model.jobs.types import JobState
+from openmessaging.runtime.clock import now_ms
 from openmessaging.tasks.store.changes import Changes, GroupEntry, GroupPlan
 from openmessaging.tasks.store.interface import JobQueue
 from openmessaging.tasks.workflows.access import FoundJob, JobAccess
-from openmessaging.tasks.workflows.record import (
-    Entry,
+from openmessaging.tasks.workflows.purge_notes import (
+    PURGED,
     Purge,
-    Tally,
-    entry_of,
-    parse_entry,
+    count_purged,
+    is_lost_by,
     parse_purge,
-    spans_queues,
     subject_of_purges,
 )
+from openmessaging.tasks.workflows.record import Entry, Tally, entry_of, parse_entry, spans_queues, subject_of_tally
 
 
 class _Step(NamedTuple):
@@ -46,10 +48,29 @@ async def has_purge(access: JobAccess, queues: Sequence[JobQueue], workflow: str
 
     for queue in queues:
         # Each step asks this, so the first read is one that all workflows can share.
-        if await access.has_purged_workflows(queue) and await access.total(queue, subject_of_purges(workflow)):
+        page = await access.purged_workflows(queue)
+        if f"{PURGED}/{workflow}" in page.offsets or _tells_of_loss(page, workflow):
+            return True
+
+        has_more_pages = page.total > len(page.offsets)
+        if has_more_pages and await access.total(queue, subject_of_purges(workflow)):
             return True
 
     return False
+
+
+async def has_lost_record(access: JobAccess, queues: Sequence[JobQueue], workflow: str) -> bool:
+    """Return whether one of some queues may have lost its part of a workflow's record."""
+    if not access.is_indexed:
+        return False
+
+    return any([_tells_of_loss(await access.purged_workflows(queue), workflow) for queue in queues])
+
+
+def _tells_of_loss(page: NotePage, workflow: str) -> bool:
+    # All other notes were deleted when that of a loss was written, so it is the oldest.
+    oldest = next(iter(page.offsets), "")
+    return is_lost_by(oldest, workflow)
 
 
 async def purges_of(access: JobAccess, queue: JobQueue, workflow: str) -> list[Purge]:
@@ -59,6 +80,28 @@ async def purges_of(access: JobAccess, queue: JobQueue, workflow: str) -> list[P
         purges += map(parse_purge, keys)
 
     return purges
+
+
+async def keep_purged_count(access: JobAccess, call: TaskCall) -> None:
+    """Note what `count_purged` has to know of the failed jobs of a call's workflow, before a retry unlists them."""
+    place = call.workflow
+    if place is None:
+        return
+
+    for queue in access.queues_of(place):
+        with suppress(OMSSecurityException):
+            if await has_purge(access, [queue], place.key):
+                await _note_late_endings(access, queue, place.key)
+
+
+async def _note_late_endings(access: JobAccess, queue: JobQueue, workflow: str) -> None:
+    purges = await purges_of(access, queue, workflow)
+    subjects = [subject_of_tally(workflow, tally) for tally in (Tally.FAILED, Tally.CANCELLED)]
+    ended = sum([await access.total(queue, subject) for subject in subjects])
+
+    if count_purged(purges, ended) < count_purged(purges, 0):
+        key = Purge(0, ended).key(workflow, now_ms())
+        await access.store_changes(queue, Changes(marks=[(queue.name, key)]))
 
 
 async def was_purged(access: JobAccess, queue: JobQueue, call: TaskCall) -> bool:
@@ -124,6 +167,9 @@ async def _is_gone(access: JobAccess, step: _Step, job: FoundJob, *, is_revived:
     if job.record.state is JobState.UNKNOWN:
         # A step that failed long before its retry is unknown too.
         return not is_revived or not await access.is_listed(job.queue, entry, Tally.FAILED)
+
+    if job.record.state is JobState.CANCELLED and await has_lost_record(access, [job.queue], entry.workflow):
+        return True  # Nothing may be left that would stop its worker.
 
     # If the user has chosen the id, another job may have taken it since.
     return job.record.call is not None and entry_of(job.call) != entry

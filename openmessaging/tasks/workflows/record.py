@@ -9,18 +9,14 @@ from __future__ import annotations
 
 import hashlib
 import os
-from collections.abc import Container, Iterator
+from collections.abc import Iterator
 from enum import StrEnum
-from itertools import count
+from functools import lru_cache
 from typing import NamedTuple, TypeGuard
-
-import msgspec
-from msgspec.structs import replace
+from urllib.parse import quote, unquote
 
 from openmessaging.model.jobs.call import (
-    WORKFLOWS_VERSION,
     GroupStep,
-    OutcomesStep,
     Steps,
     TaskCall,
     TaskStep,
@@ -33,11 +29,14 @@ from openmessaging.model.jobs.types import JobRecord, JobState
 PREFIX = "workflow:"
 WATCHED = f"{PREFIX}watched"
 """The subject that lists the workflows which a queue's workers look after."""
-PURGED = f"{PREFIX}purged"
-"""The subject that lists the workflows of which a purge has taken a part from a queue."""
 
-_LARGE_BYTES = 1 << 20
-"""A workflow whose steps are longer than this may be stored in several sends."""
+_TIME_DIGITS = 12
+"""A workflow's key begins with so many hexadecimal digits of the time at which it was made."""
+
+_MAX_QUEUES_BYTES = 1_500
+"""How much of a watch's key its queues may take. PostgreSQL cannot index a key of much over 2,000 bytes."""
+_OTHER_QUEUES = "*"
+"""Stands for the queues that a watch does not name."""
 
 
 class Tally(StrEnum):
@@ -94,19 +93,50 @@ class Watch(NamedTuple):
     concern: Concern
     last_id: str
     """The id of the workflow's last job, or an empty string if a worker before 0.6.0 has dropped it."""
+    queue_list: str
+    """The workflow's queues as the key has them. It is empty if the note's own queue is the only one."""
+
+    @classmethod
+    def of(cls, place: WorkflowPlace, concern: Concern, last_id: str) -> Watch:
+        """Return a watch that names a workflow's queues, which the app that finds it may not know."""
+        return cls(place.key, concern, last_id, _list_queues(tuple(place.queues)))
+
+    @classmethod
+    def of_notes(cls, entry: Entry, call: TaskCall) -> Watch:
+        """Return the watch for the lasting notes of a job."""
+        if call.workflow is None:  # A worker before 0.6.0 has dropped it.
+            return cls(entry.workflow, Concern.NOTES, call.part_of, _OTHER_QUEUES)
+
+        return cls.of(call.workflow, Concern.NOTES, call.part_of)
 
     @property
     def key(self) -> str:
         """The key of the note."""
-        return f"{WATCHED}/{self.workflow}.{self.concern}.{self.last_id}"
+        return f"{WATCHED}/{self.workflow}.{self.concern}.{self.queue_list}.{self.last_id}"
+
+    @property
+    def queues(self) -> list[str]:
+        """The queues that the watch names, beginning with that of the last job. A lone queue is not named."""
+        return [unquote(name) for name in self.queue_list.split(",") if name not in ("", _OTHER_QUEUES)]
+
+    @property
+    def names_all_queues(self) -> bool:
+        """Whether the workflow has no other queues than `queues` and that of the note."""
+        return not self.queue_list.endswith(_OTHER_QUEUES)
 
 
-class Purge(NamedTuple):
-    """A purge that has taken a part of a workflow."""
+@lru_cache(64)
+def _list_queues(queues: tuple[str, ...]) -> str:
+    """Write queues as a part of a key, which has neither dots nor slashes."""
+    if len(queues) == 1:
+        return ""
 
-    jobs: int
-    """How many jobs it has deleted, apart from those that were already counted as cancelled."""
-    at_ms: int
+    text = ",".join(quote(name, safe="").replace(".", "%2E") for name in queues)
+    if len(text) <= _MAX_QUEUES_BYTES:
+        return text
+
+    whole_names = text[:_MAX_QUEUES_BYTES].rpartition(",")[0]
+    return f"{whole_names},{_OTHER_QUEUES}"
 
 
 def subject_of_tally(workflow: str, tally: Tally, *, groups: bool = False) -> str:
@@ -120,18 +150,17 @@ def stop_key(workflow: str) -> str:
     return f"{PREFIX}{workflow}.stopped/all"
 
 
-def subject_of_purges(workflow: str) -> str:
-    """Return the subject in which a store notes how many of a workflow's open jobs each purge has taken."""
-    return f"{PREFIX}{workflow}.purged"
+def new_key(now_ms: int) -> str:
+    """Return the key of a new workflow."""
+    return f"{now_ms:0{_TIME_DIGITS}x}{os.urandom(10).hex()}"
 
 
-def parse_purge(key: str) -> Purge:
-    """Read the count and the time of a purge from its note's key. A malformed key counts as no jobs."""
-    jobs, _, at_ms = key.rpartition("/")[2].partition(".")
-    if not jobs.isdecimal() or not at_ms.isdecimal():
-        return Purge(0, 0)
-
-    return Purge(int(jobs), int(at_ms))
+def made_ms(workflow: str) -> int:
+    """Return the time at which a workflow was made, or 0 if its key is malformed."""
+    try:
+        return int(workflow[:_TIME_DIGITS], 16)
+    except ValueError:
+        return 0
 
 
 def parse_entry(key: str) -> Entry | None:
@@ -149,8 +178,8 @@ def parse_entry(key: str) -> Entry | None:
 def parse_watch(key: str) -> Watch | None:
     """Return the watch with this key, or None for a key that a later release has written."""
     try:
-        workflow, concern, last_id = key.removeprefix(f"{WATCHED}/").split(".", 2)
-        return Watch(workflow, Concern(concern), last_id)
+        workflow, concern, queue_list, last_id = key.removeprefix(f"{WATCHED}/").split(".", 3)
+        return Watch(workflow, Concern(concern), last_id, queue_list)
     except ValueError:
         return None
 
@@ -185,86 +214,6 @@ def jobs_in(steps: Steps) -> Iterator[TaskStep | GroupStep]:
             yield step
         elif isinstance(step, TaskStep) and not step.on_failure:
             yield step
-
-
-def with_record(steps: Steps, chosen_ids: Container[str]) -> Steps:
-    """Return the steps of a new workflow, each with its id, its place and the keys of its notes."""
-    return _Numbering(steps, chosen_ids).apply(steps)
-
-
-class _Numbering:
-    """Numbers the jobs of one workflow, in the order of `jobs_in`."""
-
-    def __init__(self, steps: Steps, chosen_ids: Container[str]) -> None:
-        jobs = list(jobs_in(steps))
-        calls = [job for job in jobs if isinstance(job, TaskStep)]
-        self._chosen_ids = chosen_ids
-        self._numbers = count()
-        self._last_id = jobs[-1].id
-        self._last_in_queue = {job.queue: number for number, job in enumerate(jobs)}
-        self._first_in_queue = {job.queue: number for number, job in reversed(list(enumerate(jobs)))}
-        self._task_names = sorted({job.task for job in calls})
-        self._is_watched = len(self._last_in_queue) > 1 or len(msgspec.json.encode(steps)) > _LARGE_BYTES
-        self._has_outcomes = any(isinstance(job, OutcomesStep) for job in jobs)
-        self._place = WorkflowPlace(
-            key=os.urandom(12).hex(),
-            size=len(jobs),
-            calls=len(calls),
-            queues=list(self._last_in_queue),
-            expires=any(job.call.ttl is not None for job in calls),
-        )
-
-    def apply(self, steps: Steps, first: int = 0) -> Steps:
-        """Number a chain whose first job gets the number `first`."""
-        chain = range(first, first + _count_jobs(steps))
-        numbered: Steps = []
-        for step in steps:
-            if isinstance(step, GroupStep):
-                step = self._number_group(step, first, chain)
-                first += _count_jobs([step])
-            elif isinstance(step, TaskStep) and not step.on_failure:
-                step = self._number_job(step, first, chain)
-                first += 1
-            numbered.append(step)
-
-        return numbered
-
-    def _number_group(self, group: GroupStep, first: int, chain: range) -> GroupStep:
-        members = []
-        member_first = first
-        for member in group.members:
-            members.append(self.apply(member, member_first))
-            member_first += _count_jobs(member)
-
-        return self._number_job(replace(group, members=members), first, chain)
-
-    def _number_job[S: (TaskStep, GroupStep)](self, step: S, first: int, chain: range) -> S:
-        number = next(self._numbers)
-        place = replace(self._place, number=number, first=first, last=chain[-1])
-        if isinstance(step, GroupStep):
-            place = replace(place, members=len(step.members))
-
-        job_id = step.id
-        if place.is_last:
-            place = replace(place, tasks=self._task_names)
-        elif job_id not in self._chosen_ids:
-            job_id = numbered_id(place.key, number, step.queue)
-
-        notes = [Entry(place.key, number, job_id, isinstance(step, GroupStep)).key(Tally.OPEN)]
-
-        # A queue's watch must outlast its other jobs. If some of them run beside this one, the upkeep deletes it.
-        ends_last = number == self._last_in_queue[step.queue] and self._first_in_queue[step.queue] in chain
-        if self._is_watched and ends_last:
-            notes.append(Watch(place.key, Concern.STEPS, self._last_id).key)
-
-        call = replace(step.call, notes=notes, part_of=self._last_id, workflow=place)
-        if self._has_outcomes:
-            call = replace(call, version=WORKFLOWS_VERSION)
-        return replace(step, id=job_id, call=call)
-
-
-def _count_jobs(steps: Steps) -> int:
-    return sum(1 for _ in jobs_in(steps))
 
 
 def may_never_run(record: JobRecord) -> bool:

@@ -14,18 +14,16 @@ from openmessaging.tasks.restriction import forbidden_step
 from openmessaging.tasks.store.changes import StepOutcome
 from openmessaging.tasks.store.interface import JobQueue
 from openmessaging.tasks.workflows.access import LOOKUPS_AT_ONCE, FoundJob, JobAccess
+from openmessaging.tasks.workflows.purges import has_lost_record, keep_purged_count
 from openmessaging.tasks.workflows.record import Tally, is_failure_handler
 from openmessaging.tasks.workflows.rules import join_of
 from openmessaging.tasks.workflows.sparing import spare_steps
 
 
-async def retry_workflow(access: JobAccess, place: WorkflowPlace) -> int:
+async def retry_workflow(access: JobAccess, workflow_id: str, place: WorkflowPlace) -> int:
     """Retry all failed jobs of a workflow, and return their number."""
     # They are listed first, since a job that fails again would otherwise be met a second time.
-    failed = []
-    for queue in access.queues_of(place):
-        async for entries in access.entries(queue, place.key, Tally.FAILED):
-            failed += [(queue, entry.job_id) for entry in entries]
+    failed = await _failed_jobs(access, workflow_id, place)
 
     retried = 0
     for start in range(0, len(failed), LOOKUPS_AT_ONCE):
@@ -33,6 +31,21 @@ async def retry_workflow(access: JobAccess, place: WorkflowPlace) -> int:
         retried += sum(await asyncio.gather(*(retry_job(access, job) for job in jobs)))
 
     return retried
+
+
+async def _failed_jobs(access: JobAccess, workflow_id: str, place: WorkflowPlace) -> list[tuple[JobQueue, str]]:
+    """Return the queues and ids of a workflow's failed jobs."""
+    queues = access.queues_of(place)
+    if await has_lost_record(access, queues, place.key):
+        jobs = access.numbered_jobs(place, 0, place.size - 1, workflow_id)
+        return [(job.queue, job.record.id) async for job in jobs if job.record.state is JobState.FAILED]
+
+    failed = []
+    for queue in queues:
+        async for entries in access.entries(queue, place.key, Tally.FAILED):
+            failed += [(queue, entry.job_id) for entry in entries]
+
+    return failed
 
 
 async def retry_job(access: JobAccess, job: FoundJob) -> bool:
@@ -59,6 +72,8 @@ async def retry_job(access: JobAccess, job: FoundJob) -> bool:
 
 async def revive(access: JobAccess, queue: JobQueue, job_id: str, call: TaskCall) -> None:
     """Undo what has followed from a job's failure, up to the outermost group that has failed because of it."""
+    await keep_purged_count(access, call)
+
     workflow = access.workflow()
     workflow.revive(queue.name, job_id, call)
     await access.store_changes(queue, await spare_steps(access, workflow.changes))

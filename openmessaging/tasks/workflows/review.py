@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Sequence
+from contextlib import suppress
 
+from openmessaging.model.errors import OMSSecurityException
 from openmessaging.model.jobs.call import GROUP, WorkflowPlace
 from openmessaging.model.jobs.operations import LARGEST_PAGE
 from openmessaging.model.jobs.types import ENDED, JobState
@@ -12,14 +14,15 @@ from openmessaging.tasks.store.changes import Changes
 from openmessaging.tasks.store.interface import JobQueue
 from openmessaging.tasks.workflows.access import FoundJob, JobAccess
 from openmessaging.tasks.workflows.ending import Ending
-from openmessaging.tasks.workflows.purges import has_purge, purges_of
-from openmessaging.tasks.workflows.record import PURGED, Concern, Entry, Tally, Watch, subject_of_purges
+from openmessaging.tasks.workflows.purge_notes import PURGED, subject_of_purges
+from openmessaging.tasks.workflows.purges import has_purge
+from openmessaging.tasks.workflows.record import Concern, Entry, Tally, Watch, made_ms
 
 _YOUNG_MS = 60_000
 """A worker leaves a workflow alone for so long, since its sender may store it in several steps."""
 
-_PURGE_KEPT_MS = 86_400_000
-"""How long a purge is remembered. Until then, a job in a queue unknown to this app cannot start a purged step."""
+_UNSEEN_MS = 30 * 86_400_000
+"""How long a worker keeps its part of a workflow's record if it cannot see the rest."""
 
 
 class Review:
@@ -31,11 +34,18 @@ class Review:
 
     async def follow_up(self, queue: JobQueue, watch: Watch) -> bool:
         """Do what a watched workflow needs now. Returns False if it has ended, and is only kept for its time."""
-        last = await self._last_job(queue, watch)
-        queues = self._app_queues(queue)
-        if last is not None and last.call.workflow is not None:
-            queues = self._access.queues_of(last.call.workflow)
+        with suppress(OMSSecurityException):  # A worker needs no rights in the other queues of a workflow.
+            queues = list(map(self._access.queue, watch.queues)) or [queue]
+            last = await self._last_job(queues, watch)
+            if last is not None and last.call.workflow is not None:
+                return await self._review(queue, self._access.queues_of(last.call.workflow), watch, last)
+            if watch.names_all_queues:
+                return await self._review(queue, queues, watch, last)
 
+        await self._review_alone(queue, watch)
+        return True
+
+    async def _review(self, queue: JobQueue, queues: Sequence[JobQueue], watch: Watch, last: FoundJob | None) -> bool:
         if watch.concern is Concern.STOPPED:
             await self._ending.finish_stopping(queues, watch)
             return True
@@ -49,21 +59,31 @@ class Review:
             await self._review_open(queues, watch)
         elif watch.concern is Concern.STEPS:
             await self._stop_watching_steps(queue, watch)
-        elif last is None:
-            return await self._forget_if_unneeded(queue, queues, watch)
+        elif last is None and not await self._has_failed_job(queues, watch):
+            await self._forget(queue, watch)
 
         return True
 
-    def _app_queues(self, queue: JobQueue) -> list[JobQueue]:
-        return list(dict.fromkeys([queue, *map(self._access.queue, self._access.tasks.queues)]))
+    async def _review_alone(self, queue: JobQueue, watch: Watch) -> None:
+        """Review a workflow whose other queues cannot be seen. It is taken to go on there until it is very old."""
+        is_very_old = now_ms() - made_ms(watch.workflow) >= _UNSEEN_MS
+        if watch.concern is not Concern.STEPS and not is_very_old:
+            return
 
-    async def _last_job(self, queue: JobQueue, watch: Watch) -> FoundJob | None:
+        if watch.concern is Concern.STOPPED:
+            await self._ending.finish_stopping([queue], watch)
+        elif await self._access.count_open([queue], watch.workflow):
+            return
+        elif watch.concern is Concern.STEPS:
+            await self._stop_watching_steps(queue, watch)
+        elif not await self._has_failed_job([queue], watch):
+            await self._forget(queue, watch)
+
+    async def _last_job(self, queues: Sequence[JobQueue], watch: Watch) -> FoundJob | None:
         """Return the job whose id stands for a workflow, unless that is gone or another job has the id by now."""
         if not watch.last_id:
             return None
 
-        known_queue = self._access.tasks.queue_of(watch.last_id)
-        queues = self._app_queues(queue) if known_queue is None else [self._access.queue(known_queue)]
         job = await self._access.find(queues, watch.last_id)
         if job is None or (job.call.workflow is not None and job.call.workflow.key != watch.workflow):
             return None
@@ -160,7 +180,7 @@ class Review:
                 return
 
     async def _list_missing_jobs(self, home: JobQueue, workflow_id: str, place: WorkflowPlace) -> None:
-        """List the jobs as cancelled that were never sent, or whose queue was deleted. They would count as done."""
+        """List the jobs as cancelled that were never sent. They would count as done."""
         queues = self._access.queues_of(place)
         numbers = set(range(place.size))
         calls = 0
@@ -176,23 +196,14 @@ class Review:
                 numbers -= gone
                 listed += len(gone)
 
+        watch = Watch.of(place, Concern.NOTES, workflow_id)
         missing = sorted(numbers)[: max(place.calls - calls - listed, 0)]
         for start in range(0, len(missing), LARGEST_PAGE):
             entries = [Entry(place.key, number, "", is_group=False) for number in missing[start : start + LARGEST_PAGE]]
-            keys = [Watch(place.key, Concern.NOTES, workflow_id).key, *(each.key(Tally.CANCELLED) for each in entries)]
+            keys = [watch.key, *(each.key(Tally.CANCELLED) for each in entries)]
             await self._access.store_changes(home, Changes(marks=[(home.name, key) for key in keys]))
 
     # ---- forgetting --------------------------------------------------------------------------------------------------
-
-    async def _forget_if_unneeded(self, queue: JobQueue, queues: Sequence[JobQueue], watch: Watch) -> bool:
-        """Forget a workflow whose last job is unknown. Returns False if it is only kept for its time."""
-        purges = await purges_of(self._access, queue, watch.workflow)
-        if any(now_ms() - purge.at_ms < _PURGE_KEPT_MS for purge in purges):
-            return False
-
-        if not await self._has_failed_job(queues, watch):
-            await self._forget(queue, watch)
-        return True
 
     async def _has_failed_job(self, queues: Sequence[JobQueue], watch: Watch) -> bool:
         """Return whether a failed job of a workflow is still known, and so may be retried."""

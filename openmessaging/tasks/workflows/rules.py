@@ -173,7 +173,7 @@ class Workflow:
             self.changes.marks.append((queue, entry.key(Tally.DOOMED)))
 
         self.changes.marks.append((queue, entry.key(Tally.CANCELLED)))
-        self._watch(queue, Watch(entry.workflow, Concern.NOTES, call.part_of))
+        self._watch(queue, Watch.of_notes(entry, call))
 
     def cancel_pending(self, step: PendingJob) -> None:
         """Cancel a step in the same write that has it wait."""
@@ -198,11 +198,11 @@ class Workflow:
 
         self._list_as_open(queue, job.call)
         if spans_queues(job.call):
-            self._watch(queue, Watch(place.key, Concern.STEPS, job.call.part_of))
+            self._watch(queue, Watch.of(place, Concern.STEPS, job.call.part_of))
 
         if not place.is_last and job.id != numbered_id(place.key, place.number, job.queue):
             self.changes.marks.append((queue, entry.key(Tally.NAMED)))
-            self._watch(queue, Watch(place.key, Concern.NOTES, job.call.part_of))
+            self._watch(queue, Watch.of_notes(entry, job.call))
 
     def _close(self, queue: str, call: TaskCall, state: JobState) -> None:
         """Delete the notes of a job that has ended, and list it in the record unless it is done."""
@@ -214,7 +214,7 @@ class Workflow:
 
         self.free(queue, [key for key in entry.open_keys if key not in call.notes])
         self.changes.marks.append((queue, entry.key(Tally(state))))
-        self._watch(queue, Watch(entry.workflow, Concern.NOTES, call.part_of))
+        self._watch(queue, Watch.of_notes(entry, call))
 
     def _reopen(self, queue: str, call: TaskCall) -> None:
         """List a job as open again."""

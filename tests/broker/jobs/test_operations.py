@@ -336,6 +336,22 @@ async def test_results_leave_the_room_that_a_purge_needs(open_jobs):
     await jobs.send("again", body=bytes(20_000))
 
 
+@pytest.mark.parametrize(("failed_jobs", "kept"), [(10, True), (8_000, False)])
+async def test_a_purge_of_a_full_disk_keeps_the_record_of_a_workflow_or_notes_its_loss(open_jobs, failed_jobs, kept):
+    jobs = await open_jobs("/store", disk=simulated(8 << 20), segment_bytes=256 << 10).create()
+    keys = ["workflow:watched/w.notes..z", *(f"workflow:w.failed-jobs/{at}.{'a' * 200}" for at in range(failed_jobs))]
+    await jobs.driver.send([jobs.note(key) for key in keys])
+    with pytest.raises(OMSRuntimeException, match="is full"):
+        for number in range(1_000):
+            await jobs.send(str(number), body=bytes(20_000))
+
+    await jobs.driver.purge_queue(QUEUE)
+
+    record = await jobs.driver.list_job_notes(QUEUE, GROUP, "workflow:w.failed-jobs", -1)
+    losses = await jobs.driver.list_job_notes(QUEUE, GROUP, "workflow:purged", -1)
+    assert (record.total, losses.total) == ((failed_jobs, 0) if kept else (0, 1))
+
+
 @pytest.mark.parametrize("mark", [only_for(QUEUE, GROUP), {REQUEUES: 1}], ids=["marked", "copy-of-0.5.0"])
 async def test_what_a_worker_sends_to_its_own_group_is_never_delivered_to_another(jobs, mark):
     other = await Jobs(jobs.driver, jobs.clock).create("other")

@@ -27,7 +27,7 @@ from openmessaging.tasks.store.emulated.listing import Scan
 from openmessaging.tasks.store.external.lookup import ExternalLookup
 from openmessaging.tasks.store.interface import JobFilter, JobQueue
 from openmessaging.tasks.store.queues import outline, stem_of
-from openmessaging.tasks.workflows.record import Concern, Tally, Watch, entry_of
+from openmessaging.tasks.workflows.record import Tally, Watch, entry_of
 
 logger = logging.getLogger("openmessaging.app")
 
@@ -198,7 +198,7 @@ async def _list_as_cancelled(lookup: ExternalLookup, call: TaskCall) -> None:
     if entry is None:
         return
 
-    for key in (Watch(entry.workflow, Concern.NOTES, call.part_of).key, entry.key(Tally.CANCELLED)):
+    for key in (Watch.of_notes(entry, call).key, entry.key(Tally.CANCELLED)):
         await lookup.notes.write(key, b"{}")
     for key in entry.open_keys:
         await lookup.notes.delete(key)

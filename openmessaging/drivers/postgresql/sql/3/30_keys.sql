@@ -124,8 +124,13 @@ BEGIN
 
     -- A purge keeps these for workflows that have ended.
     DELETE FROM job_group_entries WHERE queue = _name;
-    DELETE FROM job_marks WHERE queue = _name AND number >= 0;
     DELETE FROM job_mark_counts WHERE queue = _name;
+    DELETE FROM job_marks WHERE queue = _name AND number >= 0;
+
+    -- Workflows that outlive the queue must not take the jobs that it has lost for done.
+    IF FOUND THEN
+        PERFORM add_marks(_name, ARRAY['workflow:purged/all.' || now_ms()], _is_joined => false);
+    END IF;
 END $$;
 
 -- ---- the rows that version 2 made of notes --------------------------------------------------------------------------

@@ -73,12 +73,20 @@ BEGIN
         AND subject NOT IN (SELECT subject FROM lasting_subjects)
         RETURNING subject
     ), workflows AS ( -- A grouping finds those that are watched, whereas a join would be a nested loop here.
-        SELECT workflow_of(name) AS key, sum(count) FILTER (WHERE name LIKE '%.open-jobs') AS open_jobs FROM (
-            SELECT subject, count(*), false FROM purged_marks WHERE subject NOT LIKE '%.repairs' GROUP BY subject
+        SELECT
+            workflow_of(name) AS key,
+            sum(count) FILTER (WHERE name LIKE '%.open-jobs') AS open_jobs,
+            sum(count) FILTER (WHERE kind = 'ended') AS ended_jobs
+        FROM (
+            SELECT subject, count(*), 'purged' FROM purged_marks WHERE subject NOT LIKE '%.repairs' GROUP BY subject
             UNION ALL
-            SELECT key, 0, true FROM job_marks WHERE queue = _name AND subject = 'workflow:watched' AND number >= 0
-        ) lists (name, count, is_watch)
-        GROUP BY 1 HAVING bool_or(is_watch) AND NOT bool_and(is_watch)
+            SELECT subject, count(*), 'ended' FROM job_marks
+            WHERE queue = _name AND number >= 0 AND subject LIKE ANY ('{%.failed-jobs,%.cancelled-jobs}')
+            GROUP BY subject
+            UNION ALL
+            SELECT key, 0, 'watch' FROM job_marks WHERE queue = _name AND subject = 'workflow:watched' AND number >= 0
+        ) lists (name, count, kind)
+        GROUP BY 1 HAVING bool_or(kind = 'watch') AND bool_or(kind = 'purged')
     ), purged_counts AS (
         DELETE FROM job_mark_counts WHERE queue = _name AND NOT outlasts_purges(subject)
         AND subject NOT IN (SELECT subject FROM lasting_subjects)
@@ -87,7 +95,7 @@ BEGIN
     )
     SELECT
         (SELECT count(*) FROM purged_messages),
-        array_agg(format('workflow:%s.purged/%s.%s', key, coalesce(open_jobs, 0), now_ms()))
+        array_agg(format('workflow:%s.purged/%s.%s.%s', key, coalesce(open_jobs, 0), coalesce(ended_jobs, 0), now_ms()))
             || array_agg('workflow:purged/' || key)
     INTO _count, _notes FROM workflows;
 

@@ -8,11 +8,21 @@ local function marks_of(queue, subject)
   if Note.was_purged(queue, key) then return {0, {}} end
 
   local marks = call('ZRANGE', key, '(' .. request.after, '+inf', 'BYSCORE', 'LIMIT', 0, request.limit, 'WITHSCORES')
-  local total = call('ZCARD', key)
-  if subject == 'purged' then -- Each list that sweep.lua has yet to drop may add a workflow.
-    total = total + call('ZCOUNT', Queue.key(queue, 'groups'), '-inf', queue.state.purges - 1)
+  return {call('ZCARD', key), marks}
+end
+
+local function purged_workflows(queue)
+  local total, marks = unpack(marks_of(queue, 'purged'))
+
+  -- The note of a deletion has a key of its own, which outlasts the queue's table.
+  local lost_ms = call('HGET', Queue.key(queue, 'lost'), 'ms')
+  if lost_ms then total = total + 1 end
+  if lost_ms and tonumber(request.after) < 0 then
+    marks = {'all.' .. lost_ms, '0', unpack(marks, 1, math.min(#marks, 2 * request.limit - 2))}
   end
-  return {total, marks}
+
+  -- Each list that sweep.lua has yet to drop may add a workflow.
+  return {total + call('ZCOUNT', Queue.key(queue, 'groups'), '-inf', queue.state.purges - 1), marks}
 end
 
 -- Returns some fields of a hash, and the cursor of the next ones. An account that lacks HSCAN gets all at once.
@@ -46,5 +56,6 @@ return run(function(queue)
   if Queue.is_shared(queue) and not Feed.catch_up(queue) then return AGAIN end
 
   if request.kind == 'group' then return entries_of(queue, request.subject) end
+  if request.subject == 'purged' then return purged_workflows(queue) end
   return marks_of(queue, request.subject)
 end)

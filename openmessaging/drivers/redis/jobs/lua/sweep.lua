@@ -6,7 +6,11 @@
 local function delete_purged_groups(queue)
   local groups = Queue.key(queue, 'groups')
   local is_deleted = #queue.streams == 0
-  if is_deleted then unlink(Queue.key(queue, 'watches')) end
+  if is_deleted and call('EXISTS', Queue.key(queue, 'watches')) == 1 then
+    -- Workflows that outlive the queue must not take the jobs that it has lost for done.
+    call('HSET', Queue.key(queue, 'lost'), 'ms', string.format('%013d', now))
+    unlink(Queue.key(queue, 'watches'))
+  end
 
   local purged = call('ZRANGE', groups, '-inf', is_deleted and '+inf' or queue.state.purges - 1, 'BYSCORE', 'LIMIT', 0, STEP)
   for _, key in ipairs(purged) do Note.drop_purged(queue, key) end

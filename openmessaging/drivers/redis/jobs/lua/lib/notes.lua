@@ -4,6 +4,7 @@
 local LOCK_MS = 10000 -- how long a lock holds without its job
 local LASTING = 1e12 -- in place of a number of purges, the score of a key that outlasts them all
 local OPEN_LISTS = {['open-jobs'] = true, ['doomed-jobs'] = true, ['open-groups'] = true}
+local ENDED_LISTS = {['failed-jobs'] = true, ['cancelled-jobs'] = true}
 
 local Note = {}
 
@@ -163,11 +164,24 @@ local function count_watches(queue, name, change)
   if call('HINCRBY', watches, workflow, change) <= 0 then call('HDEL', watches, workflow) end
 end
 
+-- The note of a purge tells how many jobs had failed or were cancelled then. So it is written before that changes.
+local function note_purges_before_change(queue, subject)
+  if queue.state.purges == 0 then return end
+
+  local workflow, list = string.match(subject, '^([^.]*)%.(.*)')
+  if ENDED_LISTS[list] then Note.note_purges(queue, workflow) end
+end
+
+local function list_key(queue, workflow, list)
+  return Queue.item_key(queue, 'marks', workflow .. '.' .. list)
+end
+
 -- The marks of a subject are a sorted set. Their offsets are counted for the whole queue, so they never go back.
 local function add_mark(queue, subject, name)
   local key = Queue.item_key(queue, 'marks', subject)
   if queue.last_marked ~= key then
     if Note.was_purged(queue, key) then Note.drop_purged(queue, key) end
+    note_purges_before_change(queue, subject)
 
     call('ZADD', Queue.key(queue, 'groups'), 'NX', outlasts_purges(subject) and LASTING or queue.state.purges, key)
     queue.last_marked = key
@@ -190,19 +204,24 @@ function Note.drop_purged(queue, key)
   call('ZREM', Queue.key(queue, 'groups'), key)
   if not is_watched then return end
 
-  add_mark(queue, workflow .. '.purged', string.format('%d.%013d', count, now))
+  local ended = 0
+  for ended_list in pairs(ENDED_LISTS) do ended = ended + call('ZCARD', list_key(queue, workflow, ended_list)) end
+
+  add_mark(queue, workflow .. '.purged', string.format('%d.%d.%013d', count, ended, now))
   add_mark(queue, 'purged', workflow)
 end
 
 -- Writes the notes of a workflow's purges that sweep.lua has yet to write.
 function Note.note_purges(queue, workflow)
   for list in pairs(OPEN_LISTS) do
-    local key = Queue.item_key(queue, 'marks', workflow .. '.' .. list)
+    local key = list_key(queue, workflow, list)
     if Note.was_purged(queue, key) then Note.drop_purged(queue, key) end
   end
 end
 
 local function delete_mark(queue, subject, name)
+  note_purges_before_change(queue, subject)
+
   local key = Queue.item_key(queue, 'marks', subject)
   if Note.was_purged(queue, key) or call('ZREM', key, name) == 0 then return end
 

@@ -1,0 +1,63 @@
+"""The notes that a store leaves in the records of workflows when it purges a queue. Nothing here does I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from openmessaging.tasks.workflows.record import PREFIX, made_ms
+
+PURGED = f"{PREFIX}purged"
+"""The subject that lists the workflows of which a purge has taken a part from a queue."""
+_ALL_PURGED = f"{PURGED}/all."
+"""Begins the key of the note which says until when a queue's records are lost, as with the deletion of that queue."""
+
+
+class Purge(NamedTuple):
+    """A purge that has taken a part of a workflow from one of its queues."""
+
+    jobs: int
+    """How many jobs it has deleted, apart from those that were already counted as cancelled."""
+    ended: int
+    """How many of the workflow's jobs were listed there as failed or cancelled at that time."""
+
+    def key(self, workflow: str, now_ms: int) -> str:
+        """Return the key of the purge's note."""
+        return f"{subject_of_purges(workflow)}/{self.jobs}.{self.ended}.{now_ms}"
+
+
+def subject_of_purges(workflow: str) -> str:
+    """Return the subject in which a store notes how many of a workflow's open jobs each purge has taken."""
+    return f"{PREFIX}{workflow}.purged"
+
+
+def parse_purge(key: str) -> Purge:
+    """Read the counts of a purge from its note's key. A malformed key counts as no jobs."""
+    try:
+        jobs, ended, _ = map(int, key.rpartition("/")[2].split("."))
+    except ValueError:
+        return Purge(0, 0)
+
+    return Purge(jobs, ended)
+
+
+def count_purged(purges: Sequence[Purge], ended: int) -> int:
+    """Count the jobs that a queue's purges have taken, given how many are listed there as failed or cancelled now.
+
+    A job that fails or is cancelled at the very moment of a purge may be listed after the purge has counted it. Nothing
+    else makes those lists longer than the purge has found them, since it leaves no job that could end.
+    """
+    purged = 0
+    most_ended = 0
+    for purge in [*purges, Purge(0, ended)]:
+        listed_late = max(purge.ended - most_ended, 0)
+        purged = max(purged - listed_late, 0) + purge.jobs
+        most_ended = purge.ended if purge.jobs else max(purge.ended, most_ended)
+
+    return purged
+
+
+def is_lost_by(key: str, workflow: str) -> bool:
+    """Return whether a note of the subject `PURGED` says that its queue has lost the record of a workflow."""
+    lost_ms = key.removeprefix(_ALL_PURGED)
+    return lost_ms.isdecimal() and made_ms(workflow) < int(lost_ms)
