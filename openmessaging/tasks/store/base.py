@@ -114,6 +114,10 @@ class QueueJobStore(ABC):
         subscription = await self._driver.subscribe(spec)
         return QueueSubscription(self._driver, subscription, queue, self._access_point)
 
+    async def needs_upkeep(self, queue: JobQueue) -> bool:  # noqa: ARG002
+        """Return True, since asking would cost about as much as the upkeep itself."""
+        return True
+
     # ---- changes as messages -----------------------------------------------------------------------------------------
 
     async def messages(self, queue: JobQueue, changes: Changes) -> list[Message] | None:

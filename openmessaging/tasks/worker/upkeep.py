@@ -42,6 +42,9 @@ class Upkeep:
 
     async def do_round(self) -> None:
         """End the queue's expired jobs, and follow up some of its watched workflows."""
+        if not await self._control.access.store.needs_upkeep(self._queue):
+            return
+
         with self._unless_forbidden():
             await self._control.ending.end_expired(self._queue)
 

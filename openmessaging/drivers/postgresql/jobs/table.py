@@ -193,6 +193,10 @@ class PostgresJobTable:
         rows = await self._pool.call("expired_jobs", queue, limit)
         return list(dict.fromkeys(job_id for (job_id,) in rows))  # A debounced job may have several deadlines.
 
+    async def needs_upkeep(self, queue: str) -> bool:  # noqa: ARG002
+        """Return True, since asking would cost about as much as the upkeep itself."""
+        return True
+
     async def withdraw(self, queue: str, group: str, withdrawals: Sequence[JobWithdrawal]) -> list[WithdrawalStatus]:
         """See `JobTable.withdraw`."""
         rows = await self._pool.call("withdraw_jobs", queue, group, *to_withdrawals(withdrawals, group, self._create))

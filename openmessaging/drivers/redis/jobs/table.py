@@ -27,7 +27,7 @@ from openmessaging.drivers.redis.jobs.runner import Call, Runner
 from openmessaging.drivers.redis.jobs.signals import POLL_INTERVAL, wait_for_event
 from openmessaging.drivers.redis.jobs.source import Receipt, RedisJobSource
 from openmessaging.drivers.redis.jobs.writer import Writer
-from openmessaging.drivers.redis.node import as_dict
+from openmessaging.drivers.redis.node import Command, as_dict
 from openmessaging.model.errors import Code, OMSRuntimeException, OMSSecurityException, error
 from openmessaging.model.jobs.operations import JobConditions, NotePage
 from openmessaging.model.jobs.records import STATES
@@ -94,6 +94,8 @@ class RedisJobTable:
         self._appender = Appender(connection)
         self._join = join
         self._endings: dict[str, Endings] = {}
+        self._indexed_until: dict[str, list[bytes]] = {}
+        """For each queue, the last entries of its streams that had their rows when expired jobs were looked for."""
         self._sources: WeakSet[RedisJobSource] = WeakSet()
 
         self.commands = QueueCommands(self._runner, self._importer)
@@ -331,7 +333,22 @@ class RedisJobTable:
 
     async def expired(self, queue: str, limit: int) -> list[str]:
         """See `JobTable.expired`."""
-        return [_text(job_id) for job_id in await self._importer.ask(scripts.EXPIRED, queue, limit=limit)]
+        ids, self._indexed_until[queue] = await self._importer.ask(scripts.EXPIRED, queue, limit=limit)
+        return [_text(job_id) for job_id in ids]
+
+    async def needs_upkeep(self, queue: str) -> bool:
+        """See `JobTable.needs_upkeep`. It uses no script, since some hosts bill each command that one runs."""
+        layout = await self._runner.layout(queue)
+        cursors = self._indexed_until.get(queue)
+        if not cursors or len(cursors) != len(layout.streams):
+            return True
+
+        watches = layout.keys.of("job-marks") + "/watched"
+        commands: list[Command] = [("EXISTS", layout.keys.of("job-deadlines"), watches)]
+        for stream, cursor in zip(layout.streams, cursors, strict=True):
+            commands.append(("XRANGE", stream, b"(" + cursor, "+", "COUNT", 1))  # Such a job may have no row yet.
+
+        return any(await self._runner.connection.replies(*commands))
 
     # ---- changing jobs without a lease -------------------------------------------------------------------------------
 

@@ -49,6 +49,11 @@ class Ownership:
         is_owner, _ = self._known[queue]
         return is_owner
 
+    def had_rows(self, queue: JobQueue) -> bool:
+        """Return whether a queue's jobs were in the table when that was last looked up, however long ago."""
+        is_owner, _ = self._known.get(queue, (False, 0.0))
+        return is_owner
+
     def _is_known(self, queue: JobQueue) -> bool:
         return queue in self._known and self._now() < self._known[queue][1]
 

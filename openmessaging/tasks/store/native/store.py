@@ -372,6 +372,10 @@ class NativeJobStore:
         """See `JobStore.expired`."""
         return await self._table.expired(queue.name, limit)
 
+    async def needs_upkeep(self, queue: JobQueue) -> bool:
+        """See `JobStore.needs_upkeep`. Looking the queue's owner up again would cost more than the answer saves."""
+        return not self._ownership.had_rows(queue) or await self._table.needs_upkeep(queue.name)
+
     @_emulated_without_rows
     async def withdraw(self, queue: JobQueue, withdrawals: Sequence[Withdrawal]) -> list[WithdrawalStatus]:
         """See `JobStore.withdraw`."""

@@ -8,10 +8,12 @@ import pytest
 import openmessaging as oms
 from openmessaging.app.run.polling import QueuePoller
 from openmessaging.drivers.redis.node import Node
+from openmessaging.tasks.worker.upkeep import Upkeep
 from tests.drivers.redis.jobs.tables import commands_since_reset
 from tests.drivers.redis.test_plain import ALL_FEATURES
 from tests.tasks.test_job_table import catalog_of, reaches
 from tests.tasks.test_systems import shop_on
+from tests.tasks.test_workflows import Press
 from tests.waiting import ENDLESS, PATIENCE, until_async
 
 
@@ -71,16 +73,38 @@ async def test_waiters_share_a_connection_and_are_woken(server, client, queue):
 
 @pytest.mark.soak
 async def test_an_idle_worker_costs_what_the_manual_says(server, client, queue):
-    """It sends 30 commands a minute, and the script that lists it among the queue's workers runs 10 more."""
+    """It sends 34 commands a minute, and the script that lists it among the queue's workers runs 10 more."""
     shop = shop_on(server.url, queue)
     async with shop.app:
         await shop.double.using(delay=ENDLESS).aenqueue(0)
         await (await shop.double.aenqueue(1)).aresult(PATIENCE)
-        await asyncio.sleep(25)  # The worker looks once more when that job's lease would have ended.
+        await asyncio.sleep(46)  # The worker looks once more when that job's lease would end, and so does its upkeep.
 
         client.config_resetstat()
         await asyncio.sleep(58)  # The idle time is what is measured. A whole minute could hold one round more.
-        assert commands_since_reset(client) <= 30 + 10
+        assert commands_since_reset(client) <= 34 + 10 + 4, "the pauses of the upkeep vary, and may be half as long"
+
+
+async def test_the_upkeep_of_a_queue_takes_two_commands_until_there_is_work(server, client, queue):
+    press = Press(oms.App(server.url, tasks={"queue": queue}), queue)
+
+    async def commands_of_a_round():
+        client.config_resetstat()
+        await press.on_control(queue, lambda control: Upkeep(control, 0).do_round())
+        return commands_since_reset(client)
+
+    async with press.app.sending():
+        await press.page.aenqueue(1)
+        await commands_of_a_round()
+        assert await commands_of_a_round() == 2
+
+        await press.app.send(queue, {"args": [2], "ttl": 0.001}, properties={"task.name": "page", "task.id": "late"})
+        await until_async(commands_of_a_round, lambda commands: commands == 2)
+        assert client.keys(f"*job-index/*{queue}/failed:*") != []
+
+        await (await press.pages(2, delay=ENDLESS).aenqueue()).acancel()
+        await commands_of_a_round()
+        assert await commands_of_a_round() > 2
 
 
 @pytest.mark.parametrize("options", ["", "?emulate=all"])

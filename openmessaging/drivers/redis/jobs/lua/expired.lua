@@ -1,4 +1,5 @@
 -- Returns the ids of up to `limit` jobs that wait without a lease, although their ttl has passed.
+-- It also returns the id up to which each of the queue's streams has been indexed.
 
 local function is_leased(queue, row)
   local holder = row.entry and Stream.holder(row.stream, queue.state.group, row.entry)
@@ -21,7 +22,7 @@ local function check_deadline(queue, job)
 end
 
 return run(function(queue)
-  if Queue.is_shared(queue) then return {} end -- None of them could be withdrawn.
+  if Queue.is_shared(queue) then return {{}, {}} end -- None of them could be withdrawn.
   if not Feed.catch_up(queue) then return AGAIN end
 
   local expired, passed, corrected = {}, 0, 0
@@ -38,5 +39,8 @@ return run(function(queue)
     end
     if corrected == STEP then return AGAIN end
   end
-  return expired
+
+  local cursors = {}
+  for partition, stream in ipairs(queue.streams) do cursors[partition] = queue.state.cursors[stream] or '0-0' end
+  return {expired, cursors}
 end)
