@@ -98,6 +98,13 @@ class AppTaskOwner:
         """See `TaskOwner.registry`."""
         return self.app._declared().tasks
 
+    def full_name(self, queue: str) -> str:
+        """See `TaskOwner.full_name`."""
+        if self.registry().is_eager:
+            return queue
+
+        return self.app._connection(reopen=True).access_point.full(queue)
+
     def client(self) -> JobClient:
         """See `TaskOwner.client`."""
         return self.app._connection(reopen=True).jobs

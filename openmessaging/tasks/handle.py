@@ -242,7 +242,7 @@ class JobHandle(Generic[R_co]):
 
         Returns:
             None if the job is unknown or is not part of a workflow, if a release before 0.6.0 has enqueued it, or if
-            one of the workflow's queues was deleted.
+            its counts were deleted with one of its queues.
         """
         return self._app.block(self.aworkflow)
 

@@ -52,6 +52,9 @@ class TaskOwner(Protocol):
     def registry(self) -> TaskRegistry:
         """Return the app's tasks."""
 
+    def full_name(self, queue: str) -> str:
+        """Add the namespace of this process's connection to a queue's name. The eager mode leaves it as it is."""
+
     def client(self) -> JobClient:
         """Return the client of this process's connection."""
 

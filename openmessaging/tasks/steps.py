@@ -202,7 +202,7 @@ class Step(Generic[R_co]):
         unique = unique_digest(first.name, first._parameters, options[0].unique, calls[0].arguments)
         chosen_ids = frozenset(each.job_id for each in options if each.job_id)
         if earlier:
-            steps = with_record(steps, chosen_ids, now_ms())
+            steps = with_record(steps, chosen_ids, now_ms(), first._owner.full_name)
 
         request = EnqueueRequest(steps, chosen_ids, unique)
         if options[0].debounce is not None and isinstance(last, TaskStep):

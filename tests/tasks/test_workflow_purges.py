@@ -1,6 +1,7 @@
 """A purge takes the unfinished jobs of one queue. Their workflows count them as cancelled, and strand no step."""
 
 import asyncio
+from contextlib import suppress
 
 import pytest
 from hypothesis import given
@@ -123,18 +124,25 @@ async def test_a_step_that_a_retry_brings_back_after_a_purge_runs(press):
         assert press.reports == [1]
 
 
+@pytest.mark.parametrize("is_deleted", [False, True])
 @pytest.mark.parametrize("kind", ["job", "group"])
-async def test_a_group_goes_on_despite_a_step_that_was_cancelled_before_a_purge(press, prompt_reviews, kind):
+async def test_a_group_goes_on_despite_a_step_that_was_cancelled_before_a_purge(
+    press, prompt_reviews, kind, is_deleted
+):
     step = press.report.step([])
     member = press.page.step(1).then(group([step]) if kind == "group" else step)
     async with press.app.sending():
         handle = await group([member], despite_failures=True).then(press.summarize).aenqueue()
         assert await press.app.handle((await handle.amembers())[1].id).acancel()
         await purge_mails(press)
+        if is_deleted:
+            await delete(press, press.mails)
 
     async with press.app:
         assert await state_of(handle) == "done"
-        assert counts(await handle.aworkflow()) == (2, 0, 1, 0)
+        assert [outcome.state for outcome in press.reports[0]] == ["cancelled"]
+        if not is_deleted:
+            assert counts(await handle.aworkflow()) == (2, 0, 1, 0)
 
 
 async def test_a_purged_step_leaves_a_new_job_with_its_id_alone(press):
@@ -203,7 +211,10 @@ def test_purged_jobs_are_counted_through_late_failures_retries_and_further_purge
         assert count_purged(purges, states.count("failed")) == states.count("purged")
 
 
-async def test_a_step_that_failed_long_before_its_retry_is_not_taken_for_a_purged_one(new_app, prompt_reviews):
+@pytest.mark.parametrize("is_deleted", [False, True])
+async def test_a_step_that_failed_long_before_its_retry_is_not_taken_for_a_purged_one(
+    new_app, prompt_reviews, is_deleted
+):
     app = new_app(tasks={"keep_results": 0.5})
     press = Press(app, new_app.queue)
     press.broken = {1}
@@ -213,7 +224,11 @@ async def test_a_step_that_failed_long_before_its_retry_is_not_taken_for_a_purge
 
     async with app:
         assert await state_of(first) == "failed"
-        await press.purge(press.mails)
+
+    async with app.sending():
+        await (delete(press, press.mails) if is_deleted else press.purge(press.mails))
+
+    async with app:
         await until_async(lambda: state_of(second, 0), lambda state: state == "unknown")
 
         press.broken.clear()
@@ -238,9 +253,9 @@ async def test_the_notes_of_purges_are_deleted_with_their_workflow(press, prompt
         assert await press.notes(WATCHED) == []
 
 
-async def upkeep_by_an_app_for_mails(new_app, press):
+async def upkeep_by_an_app_for_mails(new_app, press, **options):
     """Do the rounds of a worker whose app knows nothing of the first queue."""
-    app = new_app()
+    app = new_app(**options)
     app.task(name="report", queue=press.mails)(lambda pages: "sent")
 
     async def do_rounds(client):
@@ -293,6 +308,24 @@ async def test_an_app_that_has_only_a_later_queue_takes_no_waiting_step_for_stra
         assert await handle.aresult(PATIENCE) == 2
 
 
+@pytest.mark.parametrize("namespace", ["default", "post"])
+async def test_an_app_in_another_namespace_takes_no_waiting_step_for_stranded(new_app, prompt_reviews, namespace):
+    press = Press(new_app(grace=1), new_app.queue)
+    press.mails = f"{namespace}://{press.mails}"
+    report = press.report
+    if namespace == "post":
+        report = press.app.task(name="post", queue=press.mails, run_in="thread")(lambda page: "sent")
+
+    async with press.app.sending():
+        with suppress(oms.OMSRuntimeException):  # Another test may have created it on this server.
+            await press.app._jobs.run_connected(lambda at: at.access_point.resource_manager().create_namespace("post"))
+        handle = await press.page.step(1).then(report).aenqueue()
+
+    await upkeep_by_an_app_for_mails(new_app, press, namespace="post")
+    async with press.app:
+        assert await handle.aresult(PATIENCE) == "sent"
+
+
 @pytest.mark.parametrize("count", [1, 3, 500])
 def test_a_watch_names_as_many_queues_as_fit_into_its_key(count):
     queues = [f"shop://größe.{number},*" for number in range(count)]
@@ -340,6 +373,29 @@ async def test_a_step_does_not_run_after_the_deletion_of_its_queue(press, prompt
         assert await state_of(handle) == "cancelled"
         assert await (await press.page.step(2).then(press.report).aenqueue()).aresult(PATIENCE) == "sent"
         assert press.reports == [2]
+
+
+async def test_a_purge_is_remembered_for_a_failed_job_whose_queue_was_deleted(press, prompt_reviews):
+    press.broken = {1}
+    async with press.app.sending():
+        handle = await press.page.step(1).then(press.report).aenqueue()
+        first = press.app.handle((await handle.amembers())[0].id)
+        await purge_mails(press)
+
+    async with press.app:
+        assert await state_of(first) == "failed"
+
+    async with press.app.sending():
+        await delete(press, press.queue)
+        for _ in range(2):
+            await press.upkeep()
+
+    async with press.app:
+        press.broken.clear()
+        assert await first.aretry() == 1
+        assert await first.aresult(PATIENCE) == 1
+        assert await (await press.report.aenqueue("later")).aresult(PATIENCE) == "sent"
+        assert press.reports == ["later"]
 
 
 async def test_failed_jobs_are_found_although_their_queue_was_deleted(press):

@@ -84,7 +84,7 @@ class WorkflowPlace(msgspec.Struct, frozen=True, omit_defaults=True):
     calls: int
     """How many of them call a task."""
     queues: list[str]
-    """The queues of its jobs, beginning with that of the last one."""
+    """The queues of its jobs, beginning with that of the last one. Either all names have a namespace, or none has."""
     expires: bool = False
     """Whether one of them has a ttl."""
     number: int = 0

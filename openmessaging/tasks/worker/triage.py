@@ -35,7 +35,7 @@ from openmessaging.tasks.worker.claimed import ClaimedJob
 from openmessaging.tasks.worker.finisher import Finisher
 from openmessaging.tasks.worker.joining import Joining
 from openmessaging.tasks.worker.services import WorkerServices
-from openmessaging.tasks.workflows.purges import was_purged
+from openmessaging.tasks.workflows.purges import Fate, fate_of
 from openmessaging.tasks.workflows.record import spans_queues
 
 logger = logging.getLogger("openmessaging.app")
@@ -71,9 +71,8 @@ class Triage:
             await Joining(self._services, self._finisher, job).run()
             return None
 
-        # The job is a step that was sent although a purge has taken it, as at the very moment of that purge.
-        if spans_queues(job.call) and await self._was_purged(job):
-            await self._finisher.finish(job, JobOutcome(JobState.CANCELLED), Changes())
+        # The job is a step whose queue was purged while it waited for its turn.
+        if spans_queues(job.call) and await self._end_if_purged(job):
             return None
 
         # The job is too old to run.
@@ -111,10 +110,18 @@ class Triage:
 
         return task
 
-    async def _was_purged(self, job: ClaimedJob) -> bool:
+    async def _end_if_purged(self, job: ClaimedJob) -> bool:
+        """End a step that must not run after a purge. Returns whether it has."""
         if job.was_redriven:  # It may not be listed as open again before it starts.
             return False
-        return await self._services.outages.retry(was_purged, self._services.control.access, self._queue, job.call)
+
+        fate = await self._services.outages.retry(fate_of, self._services.control.access, self._queue, job.call)
+        if fate is Fate.CANCELLED:
+            await self._finisher.finish(job, JobOutcome(JobState.CANCELLED))
+        elif fate is Fate.PURGED:
+            await self._finisher.finish(job, JobOutcome(JobState.CANCELLED), Changes())
+
+        return fate is not Fate.RUNS
 
     def _argument_mismatch(self, job: ClaimedJob, task: TaskDefinition) -> str | None:
         """Return why a job's arguments do not fit its task. Returns None if they do, or middleware may adapt them."""

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections import defaultdict
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import NamedTuple
@@ -12,6 +13,7 @@ from openmessaging.model.errors import OMSDestinationException
 from openmessaging.model.jobs.call import GROUP, TaskCall, WorkflowPlace, read_call_or_empty
 from openmessaging.model.jobs.operations import LARGEST_PAGE, JobConditions, NotePage
 from openmessaging.model.jobs.packing import with_steps
+from openmessaging.model.jobs.records import subject_of
 from openmessaging.model.jobs.types import JobRecord, JobState
 from openmessaging.runtime.clock import now_ms
 from openmessaging.system.batching import Batcher
@@ -80,7 +82,11 @@ class JobAccess:
 
     def queues_of(self, place: WorkflowPlace) -> list[JobQueue]:
         """Return the queues of a workflow."""
-        return [self.queue(name) for name in place.queues]
+        return self.queues_named(place.queues)
+
+    def queues_named(self, names: Iterable[str]) -> list[JobQueue]:
+        """Return the queues that a record names. Without a namespace, they are in that of `home`, which is one."""
+        return [self.home.sibling(in_namespace_of(self.home.name, name)) for name in names]
 
     def workflow(self) -> Workflow:
         """Return a `Workflow` that has no changes yet."""
@@ -184,14 +190,21 @@ class JobAccess:
         async for keys in self.keys(queue, subject_of_tally(workflow, tally, groups=groups)):
             yield [entry for key in keys if (entry := parse_entry(key))]
 
-    async def is_listed(self, queue: JobQueue, entry: Entry, *tallies: Tally) -> bool:
-        """Return whether one of some tallies has a job. This may read all of their entries."""
-        for tally in tallies:
-            async for entries in self.entries(queue, entry.workflow, tally, groups=entry.is_group):
-                if entry in entries:
-                    return True
+    async def listed(self, jobs: Iterable[tuple[JobQueue, Entry]], tally: Tally) -> set[Entry]:
+        """Return those of some jobs that a tally has. This may read all of its entries, but only once."""
+        wanted: dict[tuple[JobQueue, str], dict[str, Entry]] = defaultdict(dict)
+        for queue, entry in jobs:
+            key = entry.key(tally)
+            wanted[queue, subject_of(key)][key] = entry
 
-        return False
+        found: set[Entry] = set()
+        for (queue, subject), missing in wanted.items():
+            async for keys in self.keys(queue, subject):
+                found.update(missing.pop(key) for key in keys if key in missing)
+                if not missing:
+                    break
+
+        return found
 
     async def all_entries(self, queue: JobQueue, workflow: str, tally: Tally) -> AsyncIterator[list[Entry]]:
         """Yield the jobs of a tally in pages, and then its groups."""
@@ -215,3 +228,11 @@ class JobAccess:
         for subject in (f"group:{group_id}", log_subject(group_id)):
             while keys := list((await self.store.notes(queue, subject)).offsets):
                 await self.store_changes(queue, Changes(freed=[(queue.name, key) for key in keys]))
+
+
+def in_namespace_of(queue: str, name: str) -> str:
+    """Return the full name of a queue. If `name` has no namespace, it gets that of `queue`."""
+    if "://" in name:
+        return name
+
+    return f"{queue.partition('://')[0]}://{name}"

@@ -15,7 +15,7 @@ from openmessaging.tasks.definition import TaskRegistry
 from openmessaging.tasks.options import Options
 from openmessaging.tasks.store.interface import JobQueue, JobStore
 from openmessaging.tasks.store.peers import Peers
-from openmessaging.tasks.workflows.access import FoundJob, JobAccess
+from openmessaging.tasks.workflows.access import FoundJob, JobAccess, in_namespace_of
 from openmessaging.tasks.workflows.ending import Ending
 from openmessaging.tasks.workflows.outcome import WorkflowProgress
 from openmessaging.tasks.workflows.progress import members_of, progress_of
@@ -143,15 +143,7 @@ def new_control(
     if tasks is None:
         tasks = TaskRegistry(Options())
         tasks.keep_results = tasks.defaults.keep_results
-        full_name = partial(_in_namespace_of, queue.name)
+        full_name = partial(in_namespace_of, queue.name)
 
     access = JobAccess(store, queue, tasks, full_name, is_indexed=is_indexed)
     return JobControl(access, Peers(access_point, store, queue))
-
-
-def _in_namespace_of(queue: str, name: str) -> str:
-    """Return the full name of a step's queue, as the workers of `queue` would."""
-    if "://" in name:
-        return name
-
-    return f"{queue.partition('://')[0]}://{name}"

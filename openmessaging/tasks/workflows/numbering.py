@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Container
+from collections.abc import Callable, Container
 from itertools import count
 
 import msgspec
@@ -15,15 +15,24 @@ _LARGE_BYTES = 1 << 20
 """A workflow whose steps are longer than this may be stored in several sends."""
 
 
-def with_record(steps: Steps, chosen_ids: Container[str], now_ms: int) -> Steps:
+def with_record(steps: Steps, chosen_ids: Container[str], now_ms: int, full_name: Callable[[str], str]) -> Steps:
     """Return the steps of a new workflow, each with its id, its place and the keys of its notes."""
-    return _Numbering(new_key(now_ms), steps, chosen_ids).apply(steps)
+    return _Numbering(new_key(now_ms), steps, chosen_ids, full_name).apply(steps)
+
+
+def _queues_of(jobs: list[TaskStep | GroupStep], full_name: Callable[[str], str]) -> list[str]:
+    """Return the queues of a workflow's jobs, as `WorkflowPlace.queues` has them."""
+    names = list(dict.fromkeys(job.queue for job in [jobs[-1], *jobs]))
+    if not any("://" in name for name in names):
+        return names
+
+    return list(dict.fromkeys(map(full_name, names)))
 
 
 class _Numbering:
     """Numbers the jobs of one workflow, in the order of `jobs_in`."""
 
-    def __init__(self, key: str, steps: Steps, chosen_ids: Container[str]) -> None:
+    def __init__(self, key: str, steps: Steps, chosen_ids: Container[str], full_name: Callable[[str], str]) -> None:
         jobs = list(jobs_in(steps))
         calls = [job for job in jobs if isinstance(job, TaskStep)]
         self._chosen_ids = chosen_ids
@@ -38,7 +47,7 @@ class _Numbering:
             key=key,
             size=len(jobs),
             calls=len(calls),
-            queues=list(dict.fromkeys([jobs[-1].queue, *self._last_in_queue])),
+            queues=_queues_of(jobs, full_name),
             expires=any(job.call.ttl is not None for job in calls),
         )
 

@@ -49,9 +49,12 @@ def count_purged(purges: Sequence[Purge], ended: int) -> int:
     """
     purged = 0
     most_ended = 0
-    for purge in [*purges, Purge(0, ended)]:
+    present = Purge(0, ended)  # Like the note of a retry, it takes no jobs and only tells how long the lists are.
+    for purge in [*purges, present]:
         listed_late = max(purge.ended - most_ended, 0)
         purged = max(purged - listed_late, 0) + purge.jobs
+
+        # Retried jobs may fill the lists again, unless a further purge has taken them.
         most_ended = purge.ended if purge.jobs else max(purge.ended, most_ended)
 
     return purged

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from enum import Enum, auto
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -24,7 +25,7 @@ from openmessaging.model.jobs.types import JobState
 from openmessaging.runtime.clock import now_ms
 from openmessaging.tasks.store.changes import Changes, GroupEntry, GroupPlan
 from openmessaging.tasks.store.interface import JobQueue
-from openmessaging.tasks.workflows.access import FoundJob, JobAccess
+from openmessaging.tasks.workflows.access import JobAccess
 from openmessaging.tasks.workflows.purge_notes import (
     PURGED,
     Purge,
@@ -34,6 +35,16 @@ from openmessaging.tasks.workflows.purge_notes import (
     subject_of_purges,
 )
 from openmessaging.tasks.workflows.record import Entry, Tally, entry_of, parse_entry, spans_queues, subject_of_tally
+
+
+class Fate(Enum):
+    """What becomes of a step that has reached its worker."""
+
+    RUNS = auto()
+    CANCELLED = auto()
+    """It was cancelled before a purge, which the store may have forgotten. It ends, and so do its later steps."""
+    PURGED = auto()
+    """It was sent although a purge has taken it, as at the very moment of that purge. Nothing follows from its end."""
 
 
 class _Step(NamedTuple):
@@ -104,18 +115,24 @@ async def _note_late_endings(access: JobAccess, queue: JobQueue, workflow: str) 
         await access.store_changes(queue, Changes(marks=[(queue.name, key)]))
 
 
-async def was_purged(access: JobAccess, queue: JobQueue, call: TaskCall) -> bool:
-    """Return whether a job that a worker has claimed was purged while it waited for its turn."""
+async def fate_of(access: JobAccess, queue: JobQueue, call: TaskCall) -> Fate:
+    """Return what a purge means for a job that a worker has claimed."""
     entry = entry_of(call)
     if entry is None or waiting_key(entry.job_id) not in call.notes:
-        return False
+        return Fate.RUNS
 
     with suppress(OMSSecurityException):
-        if await has_purge(access, [queue], entry.workflow):
-            # After a purge, only those steps are open that are cancelled, or that a retry has brought back.
-            return not await access.is_listed(queue, entry, Tally.OPEN, Tally.DOOMED)
+        if not await has_purge(access, [queue], entry.workflow):
+            return Fate.RUNS
 
-    return False
+        # After a purge, only those steps are listed that a retry has brought back, or that are cancelled.
+        if await access.listed([(queue, entry)], Tally.OPEN):
+            return Fate.RUNS
+        if await access.listed([(queue, entry)], Tally.DOOMED):
+            return Fate.CANCELLED
+        return Fate.PURGED
+
+    return Fate.RUNS
 
 
 async def without_purged_steps(access: JobAccess, changes: Changes) -> Changes:
@@ -124,16 +141,24 @@ async def without_purged_steps(access: JobAccess, changes: Changes) -> Changes:
     if not steps:
         return changes
 
-    revived_ids = {job.id for job in changes.pending if job.is_revived}
     jobs = await access.get_many([(access.home.sibling(step.queue), step.entry.job_id) for step in steps])
-
-    purged_ids = set()
+    unknown = []
     cancelled = []
+    purged_ids = set()
     for step, job in zip(steps, jobs, strict=True):
-        if await _is_gone(access, step, job, is_revived=job.record.id in revived_ids):
-            purged_ids.add(job.record.id)
+        # If the user has chosen the id, another job may have taken it since.
+        is_another_job = job.record.call is not None and entry_of(job.call) != step.entry
+        if job.record.state is JobState.UNKNOWN:
+            unknown.append(step)
+        elif is_another_job:
+            purged_ids.add(step.entry.job_id)
         elif job.record.state is JobState.CANCELLED:
             cancelled.append(step)
+
+    # A step that failed long before its retry is unknown too.
+    revived_ids = {job.id for job in changes.pending if job.is_revived}
+    failed = await _may_have_failed(access, [step for step in unknown if step.entry.job_id in revived_ids])
+    purged_ids.update(step.entry.job_id for step in unknown if step.entry not in failed)
 
     return _counted_once(_without(changes, purged_ids), cancelled)
 
@@ -161,18 +186,16 @@ async def _in_purged_queues(access: JobAccess, steps: set[_Step]) -> list[_Step]
     return [step for step in steps if (step.queue, step.entry.workflow) in purged]
 
 
-async def _is_gone(access: JobAccess, step: _Step, job: FoundJob, *, is_revived: bool) -> bool:
-    """Return whether a purge has taken a step. `job` is what has the step's id now."""
-    entry = step.entry
-    if job.record.state is JobState.UNKNOWN:
-        # A step that failed long before its retry is unknown too.
-        return not is_revived or not await access.is_listed(job.queue, entry, Tally.FAILED)
+async def _may_have_failed(access: JobAccess, steps: list[_Step]) -> set[Entry]:
+    """Return those steps that are listed as failed, and those whose queue has lost that list."""
+    jobs = [(access.home.sibling(step.queue), step.entry) for step in steps]
+    failed = await access.listed(jobs, Tally.FAILED)
 
-    if job.record.state is JobState.CANCELLED and await has_lost_record(access, [job.queue], entry.workflow):
-        return True  # Nothing may be left that would stop its worker.
+    for queue, workflow in {(queue, entry.workflow) for queue, entry in jobs}:
+        if await has_lost_record(access, [queue], workflow):
+            failed.update(entry for each, entry in jobs if each == queue)
 
-    # If the user has chosen the id, another job may have taken it since.
-    return job.record.call is not None and entry_of(job.call) != entry
+    return failed
 
 
 def _without(changes: Changes, ids: set[str]) -> Changes:

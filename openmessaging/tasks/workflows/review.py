@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Sequence
-from contextlib import suppress
 
 from openmessaging.model.errors import OMSSecurityException
 from openmessaging.model.jobs.call import GROUP, WorkflowPlace
@@ -15,7 +14,7 @@ from openmessaging.tasks.store.interface import JobQueue
 from openmessaging.tasks.workflows.access import FoundJob, JobAccess
 from openmessaging.tasks.workflows.ending import Ending
 from openmessaging.tasks.workflows.purge_notes import PURGED, subject_of_purges
-from openmessaging.tasks.workflows.purges import has_purge
+from openmessaging.tasks.workflows.purges import has_lost_record, has_purge
 from openmessaging.tasks.workflows.record import Concern, Entry, Tally, Watch, made_ms
 
 _YOUNG_MS = 60_000
@@ -34,13 +33,15 @@ class Review:
 
     async def follow_up(self, queue: JobQueue, watch: Watch) -> bool:
         """Do what a watched workflow needs now. Returns False if it has ended, and is only kept for its time."""
-        with suppress(OMSSecurityException):  # A worker needs no rights in the other queues of a workflow.
-            queues = list(map(self._access.queue, watch.queues)) or [queue]
+        try:
+            queues = self._access.queues_named(watch.queues) or [queue]
             last = await self._last_job(queues, watch)
             if last is not None and last.call.workflow is not None:
                 return await self._review(queue, self._access.queues_of(last.call.workflow), watch, last)
             if watch.names_all_queues:
                 return await self._review(queue, queues, watch, last)
+        except OMSSecurityException:
+            pass  # A worker needs no rights in the other queues of a workflow.
 
         await self._review_alone(queue, watch)
         return True
@@ -59,13 +60,17 @@ class Review:
             await self._review_open(queues, watch)
         elif watch.concern is Concern.STEPS:
             await self._stop_watching_steps(queue, watch)
-        elif last is None and not await self._has_failed_job(queues, watch):
+        elif last is not None:
+            return True
+        elif await has_lost_record(self._access, queues, watch.workflow):  # A failed job may no longer be listed.
+            await self._review_alone(queue, watch)
+        elif not await self._has_failed_job(queues, watch):
             await self._forget(queue, watch)
 
         return True
 
     async def _review_alone(self, queue: JobQueue, watch: Watch) -> None:
-        """Review a workflow whose other queues cannot be seen. It is taken to go on there until it is very old."""
+        """Review a workflow of whose record only this part can be seen. It is kept until it is very old."""
         is_very_old = now_ms() - made_ms(watch.workflow) >= _UNSEEN_MS
         if watch.concern is not Concern.STEPS and not is_very_old:
             return

@@ -48,11 +48,12 @@ async def _spare_cancelled(access: JobAccess, changes: Changes) -> Changes:
 
 async def _cancel_again(access: JobAccess, changes: Changes, steps: list[PendingJob]) -> Changes:
     """Of some steps that are no longer kept but wait again, cancel those that the record lists as cancelled."""
+    by_entry = {entry: step for step in steps if (entry := entry_of(step.call))}
+    jobs = [(access.home.sibling(step.queue), entry) for entry, step in by_entry.items()]
+
     workflow = access.workflow()
-    for step in steps:
-        entry = entry_of(step.call)
-        if entry is not None and await access.is_listed(access.home.sibling(step.queue), entry, Tally.CANCELLED):
-            workflow.cancel_pending(step)
+    for entry in sorted(await access.listed(jobs, Tally.CANCELLED)):
+        workflow.cancel_pending(by_entry[entry])
 
     added = workflow.changes
     return replace(
