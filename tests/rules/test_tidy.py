@@ -140,7 +140,7 @@ def test_every_folder_is_a_layer_without_an_exception() -> None:
     (layers,) = [contract for contract in contracts if contract["type"] == "layers"]
     folders = {path.parent.name for path in PACKAGE.glob("*/__init__.py")}
     assert set(re.findall(r"\w+", " ".join(layers["layers"]))) == folders
-    assert "ignore_imports" not in layers
+    assert not {"ignored_imports", "ignore_imports"} & set(layers)
 
 
 def test_folders_are_packages() -> None:

@@ -65,7 +65,8 @@ class Provider:
         now = int(time.time())
         said = {"iss": self.url, "aud": "openmessaging", "sub": "alice", "exp": now + 300, **claims}
         said = {name: value for name, value in said.items() if value is not None}
-        return jwt.encode(said, self.keys[kid], algorithm, {"kid": kid})
+        private_key = jwt.get_algorithm_by_name(algorithm).to_jwk(self.keys[kid], as_dict=True)
+        return jwt.encode(said, jwt.PyJWK(private_key, algorithm), algorithm, {"kid": kid})
 
 
 @pytest.fixture(scope="module")
