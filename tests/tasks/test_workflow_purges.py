@@ -469,6 +469,21 @@ async def test_a_purge_cancels_the_steps_that_it_strands(press):
         assert await state_of(other, 0) == "waiting"
 
 
+async def test_a_member_that_has_ended_twice_does_not_stand_in_for_a_purged_one(press, prompt_reviews):
+    press.broken = {1}
+    async with press.app:
+        members = [press.page.step(1), press.report.using(delay=HOUR).step([])]
+        handle = await group(members).then(press.summarize).aenqueue()
+        await counted(handle, 0, 1, 0, 2)
+
+        press.broken.clear()
+        assert await handle.aretry() == 1
+        await counted(handle, 1, 0, 0, 2)
+        await press.purge(press.mails)
+
+        assert await state_of(handle) == "cancelled"
+
+
 async def test_a_purge_spares_a_workflow_whose_jobs_there_are_done(press, monkeypatch):
     monkeypatch.setattr("openmessaging.tasks.workflows.control._YOUNG_MS", 0)
     monkeypatch.setattr("openmessaging.tasks.workflows.review._YOUNG_MS", 0)

@@ -165,12 +165,14 @@ class Review:
         if place is None:
             return True
 
-        entries = await self._access.total(job.queue, f"group:{job.record.id}") - 1  # One of them is the plan.
-        if entries < max(place.members, 1):
+        # The log is read first, so that a member which ends again meanwhile is not missed.
+        log = await self._access.repair_logs.read(job.queue, job.record.id)
+        if log.has_open_members:
             return False
 
-        log = await self._access.repair_logs.read(job.queue, job.record.id)
-        return not log.has_open_members
+        repeated = log.count_repeated_ends()
+        entries = await self._access.total(job.queue, f"group:{job.record.id}") - 1  # One of them is the plan.
+        return entries - repeated >= max(place.members, 1)
 
     async def _cancel_stranded(self, workflow_id: str, place: WorkflowPlace) -> None:
         await self._ending.stop_workflow(workflow_id, place)
