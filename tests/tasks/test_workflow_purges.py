@@ -544,6 +544,20 @@ async def test_a_purge_takes_the_entries_of_a_group_that_is_being_repaired(press
         assert await press.notes(f"workflow:{handle.id}.repairs") == []
 
 
+async def test_a_retry_leaves_no_repair_log_for_a_purged_group(press):
+    press.broken = {1}
+    async with press.app:
+        members = [press.report.using(delay=HOUR).step([]), press.page.step(1).then(press.report)]
+        handle = await group(members).aenqueue()
+        await counted(handle, 0, 2, 0, 1)
+        failed, _ = await handle.amembers("failed")
+        await press.purge(press.mails)
+
+    async with press.app.sending():
+        assert await press.app.handle(failed.id).aretry() == 1
+        assert await press.notes(f"workflow:{handle.id}.repairs") == []
+
+
 async def test_a_purge_leaves_the_record_of_a_cancelled_workflow_but_a_deletion_does_not(press):
     async with press.app.sending():
         handle = await press.pages(3).aenqueue()

@@ -9,13 +9,15 @@ from msgspec.structs import replace
 
 from openmessaging.model.errors import OMSSecurityException
 from openmessaging.model.jobs.call import GROUP, JoinStep, TaskCall, WorkflowPlace
+from openmessaging.model.jobs.records import subject_of
 from openmessaging.model.jobs.types import EXPIRED, JobRecord, JobState
 from openmessaging.tasks.restriction import forbidden_step
-from openmessaging.tasks.store.changes import StepOutcome
+from openmessaging.tasks.store.changes import Changes, StepOutcome
 from openmessaging.tasks.store.interface import JobQueue
 from openmessaging.tasks.workflows.access import LOOKUPS_AT_ONCE, FoundJob, JobAccess
 from openmessaging.tasks.workflows.purges import has_lost_record, keep_purged_count
 from openmessaging.tasks.workflows.record import Tally, is_failure_handler
+from openmessaging.tasks.workflows.repairs import log_subject
 from openmessaging.tasks.workflows.rules import join_of
 from openmessaging.tasks.workflows.sparing import spare_steps
 
@@ -76,9 +78,9 @@ async def revive(access: JobAccess, queue: JobQueue, job_id: str, call: TaskCall
 
     workflow = access.workflow()
     workflow.revive(queue.name, job_id, call)
-    await access.store_changes(queue, await spare_steps(access, workflow.changes))
-
     join = join_of(call.then)
+    await _store_revival(access, queue, workflow.changes, join)
+
     async with access.reviving:
         while join is not None:
             join = await _revive_group(access, join)
@@ -101,8 +103,26 @@ async def _revive_group(access: JobAccess, join: JoinStep) -> JoinStep | None:
 
     workflow = access.workflow()
     workflow.revive_group(queue.name, join.id, group.plan)
-    await access.store_changes(queue, await spare_steps(access, workflow.changes))
-    return join_of(group.plan.later_steps)
+    outer_join = join_of(group.plan.later_steps)
+    await _store_revival(access, queue, workflow.changes, outer_join)
+    return outer_join
+
+
+async def _store_revival(access: JobAccess, queue: JobQueue, changes: Changes, join: JoinStep | None) -> None:
+    """Store that a job or a group waits again. `join` leads to the group of which its chain is a member."""
+    if join is not None and await _is_group_gone(access, join):
+        # If a purge has also taken the rest of the chain, no join would ever delete the note of this repair.
+        marks = [mark for mark in changes.marks if subject_of(mark[1]) != log_subject(join.id)]
+        changes = replace(changes, marks=marks)
+
+    await access.store_changes(queue, await spare_steps(access, changes))
+
+
+async def _is_group_gone(access: JobAccess, join: JoinStep) -> bool:
+    with suppress(OMSSecurityException):
+        return access.is_indexed and not await access.total(access.queue(join.queue), f"group:{join.id}")
+
+    return False
 
 
 async def _fail_again(access: JobAccess, job: FoundJob) -> None:
