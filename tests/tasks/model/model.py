@@ -307,9 +307,7 @@ class Model:
             self._end(job, End("failed", cause=job, error=error))
             return
 
-        # A worker stores a job again once it knows the key of its limit. The copy says from when its ttl counts.
-        if job.takes_result and "ttl" in job.options and getattr(job.options.get("limit"), "key", None):
-            job.due = "past"
+        self._add_key(job)
 
         act = job.script[min(job.runs, len(job.script) - 1)]
         job.runs += 1
@@ -328,6 +326,11 @@ class Model:
         elif act != "hang":
             error, exception = FAILURES[act]
             self._fail(job, error.replace("TASK", job.task), exception, is_final=act == "reject")
+
+    def _add_key(self, job):
+        """A worker stores a job again once it knows the key of its limit. The copy says from when its ttl counts."""
+        if job.takes_result and "ttl" in job.options and getattr(job.options.get("limit"), "key", None):
+            job.due = "past"
 
     def _fail(self, job, error, exception, *, is_final=False):
         job.history[-1] = job.history[-1]._replace(has_ended=True, error=error, exception=exception)
@@ -389,6 +392,7 @@ class Model:
         if step.options.get("deliver_at", 0) < 0:
             step.due = "past"
 
+        self._add_key(step)
         self._begin_members(step)
 
     def _skip(self, step, end):
