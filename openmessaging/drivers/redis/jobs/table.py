@@ -339,9 +339,9 @@ class RedisJobTable:
     async def needs_upkeep(self, queue: str) -> bool:
         """See `JobTable.needs_upkeep`. It uses no script, since some hosts bill each command that one runs."""
         layout = await self._runner.layout(queue)
-        cursors = self._indexed_until.get(queue)
-        if not cursors or len(cursors) != len(layout.streams):
-            return True
+        cursors = self._indexed_until.get(queue, [])
+        if len(cursors) != len(layout.streams):
+            cursors = [b"0-0"] * len(layout.streams)
 
         watches = layout.keys.of("job-marks") + "/watched"
         commands: list[Command] = [("EXISTS", layout.keys.of("job-deadlines"), watches)]
