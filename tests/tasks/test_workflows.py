@@ -10,6 +10,7 @@ import openmessaging as oms
 from openmessaging.jobs import Limit, Outcome, WorkflowProgress, group
 from openmessaging.tasks.worker.joining import Joining
 from openmessaging.tasks.worker.upkeep import Upkeep
+from openmessaging.tasks.workflows import retrying
 from openmessaging.tasks.workflows.record import WATCHED, Tally, subject_of_tally
 from openmessaging.tasks.workflows.repairs import log_subject
 from openmessaging.tasks.workflows.review import Review
@@ -423,6 +424,29 @@ async def test_retrying_a_workflow_repeats_only_what_has_failed(press):
         assert press.calls == {0: 1, 1: 2, 2: 1, 3: 2, 4: 1}
         assert press.alerts == ["page 1 is broken"]
         assert counts(await handle.aworkflow()) == (6, 0, 0, 0)
+
+
+async def test_a_group_does_not_fail_again_while_its_workflow_is_retried_in_batches(press, monkeypatch):
+    send_back = retrying._send_back
+
+    async def send_back_and_wait(access, job):
+        is_retried = await send_back(access, job)
+        await press.app.handle(job.record.id).aresult(PATIENCE)
+        await (await press.page.aenqueue(9)).aresult(PATIENCE)  # The member's join comes before this job.
+        return is_retried
+
+    monkeypatch.setattr(retrying, "LOOKUPS_AT_ONCE", 1)
+    monkeypatch.setattr(retrying, "_send_back", send_back_and_wait)
+    press.broken = {0, 1, 2}
+    async with press.app:
+        handle = await press.pages(3).then(press.report).on_failure(press.alert).aenqueue()
+        assert await state_of(handle) == "failed"
+        await until_async(lambda: asyncio.sleep(0, press.alerts))
+
+        press.broken.clear()
+        assert await handle.aretry() == 3
+        assert await handle.aresult(PATIENCE) == "sent"
+        assert press.alerts == ["page 0 is broken"]
 
 
 async def test_a_group_fails_again_until_its_last_member_is_repaired(press):

@@ -14,7 +14,7 @@ import msgspec
 from msgspec.structs import replace
 
 from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, bad_argument
-from openmessaging.model.jobs.call import GROUP
+from openmessaging.model.jobs.call import GROUP, read_call_or_empty
 from openmessaging.model.jobs.types import JobRow, JobState
 from openmessaging.runtime.clock import now_ms
 from openmessaging.tasks.admin.selection import PAGE, Selection, select
@@ -139,8 +139,17 @@ async def change_by_id(
             return None
         if job.state not in _STATES[action]:
             return 0
+
+        # If a member were repaired before the others, its group would fail once more.
+        workflow_id = read_call_or_empty(job.call).part_of
+        if action is Action.RETRY and workflow_id in given and workflow_id != job_id:
+            _, last = await catalog.record(workflow_id, queue, group)
+            if stands_for_workflow(last):
+                return None
+
         return await _change(catalog, action, job_id, found_in, group, by_id=True)
 
+    given = set(ids)
     distinct = list(dict.fromkeys(ids))
     result = BulkResult()
     for start in range(0, len(distinct), _CONCURRENCY):

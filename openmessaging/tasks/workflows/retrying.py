@@ -7,7 +7,7 @@ from contextlib import suppress
 
 from msgspec.structs import replace
 
-from openmessaging.model.errors import OMSSecurityException
+from openmessaging.model.errors import OMSRuntimeException, OMSSecurityException
 from openmessaging.model.jobs.call import GROUP, JoinStep, TaskCall, WorkflowPlace
 from openmessaging.model.jobs.records import subject_of
 from openmessaging.model.jobs.types import EXPIRED, JobRecord, JobState
@@ -28,15 +28,32 @@ async def retry_workflow(access: JobAccess, workflow_id: str, place: WorkflowPla
     failed = await _failed_jobs(access, workflow_id, place)
 
     retried = 0
-    for start in range(0, len(failed), LOOKUPS_AT_ONCE):
-        jobs = await access.get_many(failed[start : start + LOOKUPS_AT_ONCE])
-        retried += sum(await asyncio.gather(*(retry_job(access, job) for job in jobs)))
+    revived: list[FoundJob] = []
+    try:
+        for start in range(0, len(failed), LOOKUPS_AT_ONCE):
+            jobs = await access.get_many(failed[start : start + LOOKUPS_AT_ONCE])
+            others = [job for job in jobs if not _needs_revival(access, job)]
+            retried += sum(await asyncio.gather(*(retry_job(access, job) for job in others)))
 
-    return retried
+            # A job is sent back only when later ones wait again. Otherwise their group would fail once more with it.
+            upcoming = [job for job in jobs if _needs_revival(access, job)]
+            if upcoming:
+                earlier = len(revived)
+                revived += upcoming
+                await asyncio.gather(*(_revive_job(access, job) for job in upcoming))
+
+                ready, revived = revived[:earlier], upcoming
+                retried += await _send_all_back(access, ready)
+    except Exception:
+        with suppress(OMSRuntimeException):
+            await asyncio.gather(*(_fail_again(access, job) for job in revived))
+        raise
+
+    return retried + await _send_all_back(access, revived)
 
 
 async def _failed_jobs(access: JobAccess, workflow_id: str, place: WorkflowPlace) -> list[tuple[JobQueue, str]]:
-    """Return the queues and ids of a workflow's failed jobs."""
+    """Return the queues and ids of a workflow's failed jobs in their order, which keeps each group together."""
     queues = access.queues_of(place)
     if await has_lost_record(access, queues, place.key):
         jobs = access.numbered_jobs(place, 0, place.size - 1, workflow_id)
@@ -45,23 +62,40 @@ async def _failed_jobs(access: JobAccess, workflow_id: str, place: WorkflowPlace
     failed = []
     for queue in queues:
         async for entries in access.entries(queue, place.key, Tally.FAILED):
-            failed += [(queue, entry.job_id) for entry in entries]
+            failed += [(entry, queue) for entry in entries]
 
-    return failed
+    failed.sort(key=lambda each: each[0].number)
+    return [(queue, entry.job_id) for entry, queue in failed]
 
 
 async def retry_job(access: JobAccess, job: FoundJob) -> bool:
     """Send a failed job's dead letter back. Returns False if it has none, and raises as `JobStore.retry`."""
-    is_in_workflow = bool(job.call.then or job.call.part_of)
-    is_forbidden = forbidden_step(access.tasks, job.call.then, job.queue.name, access.full_name) is not None
-    if not is_in_workflow or is_forbidden or not _may_have_dead_letter(job.record):
+    if not _needs_revival(access, job):
         return await access.store.retry(job.queue, job.record.id)
 
     # The later steps wait again first, since the job may end at any moment once it is back in its queue.
+    await _revive_job(access, job)
+    return await _send_back(access, job)
+
+
+def _needs_revival(access: JobAccess, job: FoundJob) -> bool:
+    is_in_workflow = bool(job.call.then or job.call.part_of)
+    is_forbidden = forbidden_step(access.tasks, job.call.then, job.queue.name, access.full_name) is not None
+    return is_in_workflow and not is_forbidden and _may_have_dead_letter(job.record)
+
+
+async def _revive_job(access: JobAccess, job: FoundJob) -> None:
     with suppress(OMSSecurityException):  # The job's worker does it then.
         without_locks = [key for key in job.call.notes if not key.startswith("unique:")]
         await revive(access, job.queue, job.record.id, replace(job.call, notes=without_locks))
 
+
+async def _send_all_back(access: JobAccess, jobs: list[FoundJob]) -> int:
+    return sum(await asyncio.gather(*(_send_back(access, job) for job in jobs)))
+
+
+async def _send_back(access: JobAccess, job: FoundJob) -> bool:
+    """Retry a job that was revived. If that does not succeed, its later steps fail again."""
     is_retried = False
     try:
         is_retried = await access.store.retry(job.queue, job.record.id)
