@@ -16,6 +16,7 @@ from openmessaging.model.access_point import AccessPoint, parse
 from openmessaging.model.spi import Driver
 from openmessaging.runtime.aio.primitives import call
 from tests.servers import serving
+from tests.waiting import PATIENCE
 
 
 class Still:
@@ -43,6 +44,13 @@ def still_server(http: bool) -> Iterator[Still]:
             yield Still(url, lambda: server.loop.call_soon_threadsafe(going.wait))
         finally:
             going.set()
+            asyncio.run_coroutine_threadsafe(_accept_waiting_clients(), server.loop).result(PATIENCE)
+
+
+async def _accept_waiting_clients() -> None:
+    """Give the loop a few turns. asyncio leaks a connection that it accepts in the turn in which its server closes."""
+    for _ in range(5):
+        await asyncio.sleep(0)
 
 
 @contextmanager
