@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, bad_argument
 from openmessaging.model.jobs.call import GROUP, read_call_or_empty
-from openmessaging.model.jobs.types import JobRow, JobState
+from openmessaging.model.jobs.types import JobRecord, JobRow, JobState
 from openmessaging.runtime.clock import now_ms
 from openmessaging.tasks.admin.selection import PAGE, Selection, select
 from openmessaging.tasks.admin.waiting import task_of_a_member
@@ -141,13 +141,18 @@ async def change_by_id(
             return 0
 
         # If a member were repaired before the others, its group would fail once more.
-        workflow_id = read_call_or_empty(job.call).part_of
-        if action is Action.RETRY and workflow_id in given and workflow_id != job_id:
-            _, last = await catalog.record(workflow_id, queue, group)
-            if stands_for_workflow(last):
-                return None
+        if action is Action.RETRY and await is_in_given_workflow(job):
+            return None
 
         return await _change(catalog, action, job_id, found_in, group, by_id=True)
+
+    async def is_in_given_workflow(job: JobRecord) -> bool:
+        workflow_id = read_call_or_empty(job.call).part_of
+        if workflow_id not in given or workflow_id == job.id:
+            return False
+
+        _, last = await catalog.record(workflow_id, queue, group)
+        return stands_for_workflow(last)
 
     given = set(ids)
     distinct = list(dict.fromkeys(ids))

@@ -146,12 +146,15 @@ class JobAccess:
 
     # ---- notes -------------------------------------------------------------------------------------------------------
 
+    async def _page(self, queue: JobQueue, subject: str, after: int = -1) -> NotePage:
+        try:
+            return await self.store.notes(queue, subject, after)
+        except OMSDestinationException:  # The queue was deleted.
+            return NotePage({}, 0)
+
     async def total(self, queue: JobQueue, subject: str) -> int:
         """Count the notes of a subject."""
-        try:
-            return (await self.store.notes(queue, subject, _PAST_ALL_NOTES)).total
-        except OMSDestinationException:  # The queue was deleted.
-            return 0
+        return (await self._page(queue, subject, _PAST_ALL_NOTES)).total
 
     async def purged_workflows(self, queue: JobQueue) -> NotePage:
         """Return the first page of a queue's subject `PURGED`. Concurrent callers share one read."""
@@ -161,22 +164,13 @@ class JobAccess:
         return await self._purge_checks[queue].submit(None, 0, gather=True)
 
     async def _read_purged_workflows(self, queue: JobQueue, callers: list[None]) -> list[NotePage]:
-        try:
-            page = await self.store.notes(queue, PURGED)
-        except OMSDestinationException:  # The queue was deleted.
-            page = NotePage({}, 0)
-
-        return [page] * len(callers)
+        return [await self._page(queue, PURGED)] * len(callers)
 
     async def keys(self, queue: JobQueue, subject: str) -> AsyncIterator[list[str]]:
         """Yield the keys of a subject's notes in pages, the oldest first."""
         after = -1
         while True:
-            try:
-                page = await self.store.notes(queue, subject, after)
-            except OMSDestinationException:  # The queue was deleted.
-                return
-
+            page = await self._page(queue, subject, after)
             if page.offsets:
                 after = max(page.offsets.values())
                 yield list(page.offsets)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from openmessaging.model.jobs.operations import NotePage
 from openmessaging.tasks.workflows.record import PREFIX, made_ms
 
 PURGED = f"{PREFIX}purged"
@@ -60,7 +61,9 @@ def count_purged(purges: Sequence[Purge], ended: int) -> int:
     return purged
 
 
-def is_lost_by(key: str, workflow: str) -> bool:
-    """Return whether a note of the subject `PURGED` says that its queue has lost the record of a workflow."""
-    lost_ms = key.removeprefix(_ALL_PURGED)
+def is_record_lost(page: NotePage, workflow: str) -> bool:
+    """Return whether a queue has dropped its records since a workflow was made. `page` is the first of `PURGED`."""
+    # The note of a loss is the oldest, because all others were deleted when it was written.
+    oldest = next(iter(page.offsets), "")
+    lost_ms = oldest.removeprefix(_ALL_PURGED)
     return lost_ms.isdecimal() and made_ms(workflow) < int(lost_ms)

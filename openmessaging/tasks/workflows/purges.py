@@ -19,7 +19,6 @@ from msgspec.structs import replace
 
 from openmessaging.model.errors import OMSSecurityException
 from openmessaging.model.jobs.call import Routing, TaskCall
-from openmessaging.model.jobs.operations import NotePage
 from openmessaging.model.jobs.records import waiting_job_of, waiting_key
 from openmessaging.model.jobs.types import JobState
 from openmessaging.runtime.clock import now_ms
@@ -30,7 +29,7 @@ from openmessaging.tasks.workflows.purge_notes import (
     PURGED,
     Purge,
     count_purged,
-    is_lost_by,
+    is_record_lost,
     parse_purge,
     subject_of_purges,
 )
@@ -60,7 +59,7 @@ async def has_purge(access: JobAccess, queues: Sequence[JobQueue], workflow: str
     for queue in queues:
         # Each step asks this, so the first read is one that all workflows can share.
         page = await access.purged_workflows(queue)
-        if f"{PURGED}/{workflow}" in page.offsets or _tells_of_loss(page, workflow):
+        if f"{PURGED}/{workflow}" in page.offsets or is_record_lost(page, workflow):
             return True
 
         has_more_pages = page.total > len(page.offsets)
@@ -75,13 +74,7 @@ async def has_lost_record(access: JobAccess, queues: Sequence[JobQueue], workflo
     if not access.is_indexed:
         return False
 
-    return any([_tells_of_loss(await access.purged_workflows(queue), workflow) for queue in queues])
-
-
-def _tells_of_loss(page: NotePage, workflow: str) -> bool:
-    # All other notes were deleted when that of a loss was written, so it is the oldest.
-    oldest = next(iter(page.offsets), "")
-    return is_lost_by(oldest, workflow)
+    return any([is_record_lost(await access.purged_workflows(queue), workflow) for queue in queues])
 
 
 async def purges_of(access: JobAccess, queue: JobQueue, workflow: str) -> list[Purge]:

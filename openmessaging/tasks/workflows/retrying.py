@@ -29,6 +29,7 @@ async def retry_workflow(access: JobAccess, workflow_id: str, place: WorkflowPla
 
     retried = 0
     revived: list[FoundJob] = []
+    upcoming: list[FoundJob] = []
     try:
         for start in range(0, len(failed), LOOKUPS_AT_ONCE):
             jobs = await access.get_many(failed[start : start + LOOKUPS_AT_ONCE])
@@ -38,15 +39,13 @@ async def retry_workflow(access: JobAccess, workflow_id: str, place: WorkflowPla
             # A job is sent back only when later ones wait again. Otherwise their group would fail once more with it.
             upcoming = [job for job in jobs if _needs_revival(access, job)]
             if upcoming:
-                earlier = len(revived)
-                revived += upcoming
                 await asyncio.gather(*(_revive_job(access, job) for job in upcoming))
 
-                ready, revived = revived[:earlier], upcoming
+                ready, revived, upcoming = revived, upcoming, []
                 retried += await _send_all_back(access, ready)
     except Exception:
         with suppress(OMSRuntimeException):
-            await asyncio.gather(*(_fail_again(access, job) for job in revived))
+            await asyncio.gather(*(_fail_again(access, job) for job in [*revived, *upcoming]))
         raise
 
     return retried + await _send_all_back(access, revived)
