@@ -254,7 +254,7 @@ async def test_the_notes_of_purges_are_deleted_with_their_workflow(press, prompt
 
 
 async def upkeep_by_an_app_for_mails(new_app, press, **options):
-    """Do the rounds of a worker whose app knows nothing of the first queue."""
+    """Run the periodic cleanup as a worker whose app declares only the queue of mails."""
     app = new_app(**options)
     app.task(name="report", queue=press.mails)(lambda pages: "sent")
 

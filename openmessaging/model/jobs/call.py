@@ -78,7 +78,7 @@ class WorkflowPlace(msgspec.Struct, frozen=True, omit_defaults=True):
     """What a job knows of its workflow. Jobs are numbered from 0, and a group comes after its members."""
 
     key: str
-    """The name of the workflow's record: the time at which it was made, and random digits."""
+    """The workflow's internal id. It consists of the time of its creation and random digits."""
     size: int
     """The number of the workflow's jobs, including its groups but not its failure handlers."""
     calls: int

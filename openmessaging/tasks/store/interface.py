@@ -211,7 +211,7 @@ class JobStore(Protocol):
         """Return the ids of up to `limit` queued jobs whose ttl has passed. A store without an index finds none."""
 
     async def needs_upkeep(self, queue: JobQueue) -> bool:
-        """Return False if the store can cheaply tell that a queue has no expired job and no watched workflow."""
+        """Return whether a queue may have expired jobs or workflows to clean up. If unsure, return True."""
 
     async def withdraw(self, queue: JobQueue, withdrawals: Sequence[Withdrawal]) -> list[WithdrawalStatus]:
         """End up to `LIST_STEP` jobs whose messages no worker has, each together with its changes.

@@ -50,7 +50,7 @@ class Triage:
         self._queue = services.queue
         self._finisher = finisher
         self._unlimited_tasks: set[str] = set()
-        """The tasks of which it was logged that some jobs evade their limit."""
+        """The tasks for which a warning has said that some of their jobs run without the limit."""
 
     async def task_to_run(self, job: ClaimedJob) -> TaskDefinition | None:
         """Return the task to call for a job, or None if the job has been dealt with in another way.

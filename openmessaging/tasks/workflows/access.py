@@ -85,7 +85,7 @@ class JobAccess:
         return self.queues_named(place.queues)
 
     def queues_named(self, names: Iterable[str]) -> list[JobQueue]:
-        """Return the queues that a record names. Without a namespace, they are in that of `home`, which is one."""
+        """Return a workflow's queues by name. A name without a namespace gets that of the `home` queue."""
         return [self.home.sibling(in_namespace_of(self.home.name, name)) for name in names]
 
     def workflow(self) -> Workflow:
@@ -157,7 +157,7 @@ class JobAccess:
         return (await self._page(queue, subject, _PAST_ALL_NOTES)).total
 
     async def purged_workflows(self, queue: JobQueue) -> NotePage:
-        """Return the first page of a queue's subject `PURGED`. Concurrent callers share one read."""
+        """List the first workflows that have lost jobs in a purge of a queue. Concurrent callers share one read."""
         if queue not in self._purge_checks:
             self._purge_checks[queue] = Batcher(partial(self._read_purged_workflows, queue))
 
@@ -185,7 +185,7 @@ class JobAccess:
             yield [entry for key in keys if (entry := parse_entry(key))]
 
     async def listed(self, jobs: Iterable[tuple[JobQueue, Entry]], tally: Tally) -> set[Entry]:
-        """Return those of some jobs that a tally has. This may read all of its entries, but only once."""
+        """Return the given jobs that their workflow lists as open, failed and so on. Each list is read once."""
         wanted: dict[tuple[JobQueue, str], dict[str, Entry]] = defaultdict(dict)
         for queue, entry in jobs:
             key = entry.key(tally)

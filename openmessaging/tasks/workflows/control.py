@@ -71,7 +71,7 @@ class JobControl:
         return await self.access.store.run_now(self._queue, job_id)
 
     async def progress(self, record: JobRecord) -> WorkflowProgress | None:
-        """Return the progress of a job's workflow, or None unless it is part of a known one with a whole record."""
+        """Return the progress of a job's workflow. Returns None if it has none, or if that was purged or deleted."""
         call = FoundJob.of(self._queue, record).call
         place = call.workflow
         if place is None:

@@ -68,7 +68,7 @@ async def members_of(
 
 
 async def _has_entry_for_each(access: JobAccess, place: WorkflowPlace, state: JobState) -> bool:
-    """Return whether all jobs in a state can be found in the workflow's lists, without looking up every job."""
+    """Return whether the workflow's record lists every job in this state. If not, each job must be looked up."""
     if state is JobState.DONE:
         return False
 

@@ -9,13 +9,13 @@ from openmessaging.model.jobs.operations import NotePage
 from openmessaging.tasks.workflows.record import PREFIX, made_ms
 
 PURGED = f"{PREFIX}purged"
-"""The subject that lists the workflows of which a purge has taken a part from a queue."""
+"""The subject under which a queue lists the workflows that have lost jobs in a purge."""
 _ALL_PURGED = f"{PURGED}/all."
-"""Begins the key of the note which says until when a queue's records are lost, as with the deletion of that queue."""
+"""The key prefix of the note that says when a queue dropped all records of workflows, as when it was deleted."""
 
 
 class Purge(NamedTuple):
-    """A purge that has taken a part of a workflow from one of its queues."""
+    """A purge of one queue that has deleted some of a workflow's jobs."""
 
     jobs: int
     """How many jobs it has deleted, apart from those that were already counted as cancelled."""
@@ -43,8 +43,9 @@ def parse_purge(key: str) -> Purge:
 
 
 def count_purged(purges: Sequence[Purge], ended: int) -> int:
-    """Count the jobs that a queue's purges have taken, given how many are listed there as failed or cancelled now.
+    """Count how many of a workflow's jobs were deleted by purges of one queue.
 
+    `ended` is the number of its jobs that this queue now lists as failed or cancelled.
     A job that fails or is cancelled at the very moment of a purge may be listed after the purge has counted it. Nothing
     else makes those lists longer than the purge has found them, since it leaves no job that could end.
     """

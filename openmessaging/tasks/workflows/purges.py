@@ -70,7 +70,7 @@ async def has_purge(access: JobAccess, queues: Sequence[JobQueue], workflow: str
 
 
 async def has_lost_record(access: JobAccess, queues: Sequence[JobQueue], workflow: str) -> bool:
-    """Return whether one of some queues may have lost its part of a workflow's record."""
+    """Return whether any of these queues may have lost its part of a workflow's record, as by being deleted."""
     if not access.is_indexed:
         return False
 
@@ -87,7 +87,7 @@ async def purges_of(access: JobAccess, queue: JobQueue, workflow: str) -> list[P
 
 
 async def keep_purged_count(access: JobAccess, call: TaskCall) -> None:
-    """Note what `count_purged` has to know of the failed jobs of a call's workflow, before a retry unlists them."""
+    """Keep a workflow's count of purged jobs right before a retry removes jobs from its list of failed ones."""
     place = call.workflow
     if place is None:
         return
@@ -109,7 +109,7 @@ async def _note_late_endings(access: JobAccess, queue: JobQueue, workflow: str) 
 
 
 async def fate_of(access: JobAccess, queue: JobQueue, call: TaskCall) -> Fate:
-    """Return what a purge means for a job that a worker has claimed."""
+    """Decide whether a step that a worker has received may run, since its queue may have been purged."""
     entry = entry_of(call)
     if entry is None or waiting_key(entry.job_id) not in call.notes:
         return Fate.RUNS

@@ -94,16 +94,16 @@ class Watch(NamedTuple):
     last_id: str
     """The id of the workflow's last job, or an empty string if a worker before 0.6.0 has dropped it."""
     queue_list: str
-    """The workflow's queues as the key has them. It is empty if the note's own queue is the only one."""
+    """The encoded names of the workflow's queues, separated by commas. It is empty if there is only one queue."""
 
     @classmethod
     def of(cls, place: WorkflowPlace, concern: Concern, last_id: str) -> Watch:
-        """Return a watch that names a workflow's queues, which the app that finds it may not know."""
+        """Make a watch for a workflow. It lists all queues, because a worker's app may declare only some."""
         return cls(place.key, concern, last_id, _list_queues(tuple(place.queues)))
 
     @classmethod
     def of_notes(cls, entry: Entry, call: TaskCall) -> Watch:
-        """Return the watch for the lasting notes of a job."""
+        """Make the watch that has workers delete a job's notes once its workflow is over."""
         if call.workflow is None:  # A worker before 0.6.0 has dropped it.
             return cls(entry.workflow, Concern.NOTES, call.part_of, _OTHER_QUEUES)
 
@@ -121,13 +121,13 @@ class Watch(NamedTuple):
 
     @property
     def names_all_queues(self) -> bool:
-        """Whether the workflow has no other queues than `queues` and that of the note."""
+        """Whether the list of queues is complete. It is not if the names were too long or unknown."""
         return not self.queue_list.endswith(_OTHER_QUEUES)
 
 
 @lru_cache(64)
 def _list_queues(queues: tuple[str, ...]) -> str:
-    """Write queues as a part of a key, which has neither dots nor slashes."""
+    """Encode the names of queues for the key of a watch, in which dots and slashes are separators."""
     if len(queues) == 1:
         return ""
 

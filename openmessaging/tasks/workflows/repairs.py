@@ -71,7 +71,7 @@ class RepairLog:
         return bool(self._members[Repair.OPEN])
 
     def count_repeated_ends(self) -> int:
-        """Count the times that a member has ended once more. Each of them has added an entry to the group."""
+        """Count how often members have ended again after a retry. Each such end adds an entry to the group."""
         names = [key.rpartition("/")[2].split(".") for key in self.keys]
         members = [name[0] for name in names if name[1:2] in ([Repair.FAILED], [Repair.DONE])]
         return len(members) - len(set(members))

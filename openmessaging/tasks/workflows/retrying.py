@@ -94,7 +94,7 @@ async def _send_all_back(access: JobAccess, jobs: list[FoundJob]) -> int:
 
 
 async def _send_back(access: JobAccess, job: FoundJob) -> bool:
-    """Retry a job that was revived. If that does not succeed, its later steps fail again."""
+    """Move a job's dead letter back to its queue. If that fails, mark its later steps as failed again."""
     is_retried = False
     try:
         is_retried = await access.store.retry(job.queue, job.record.id)

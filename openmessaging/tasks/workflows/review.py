@@ -70,7 +70,7 @@ class Review:
         return True
 
     async def _review_alone(self, queue: JobQueue, watch: Watch) -> None:
-        """Review a workflow of whose record only this part can be seen. It is kept until it is very old."""
+        """Clean up a workflow's notes in one queue without seeing the others. Most are kept for `_UNSEEN_MS`."""
         is_very_old = now_ms() - made_ms(watch.workflow) >= _UNSEEN_MS
         if watch.concern is not Concern.STEPS and not is_very_old:
             return

@@ -73,7 +73,7 @@ async def test_waiters_share_a_connection_and_are_woken(server, client, queue):
 
 @pytest.mark.soak
 async def test_an_idle_worker_costs_what_the_manual_says(server, client, queue):
-    """It sends 34 commands a minute, and the script that lists it among the queue's workers runs 10 more."""
+    """An idle worker sends Redis 34 commands a minute, and its heartbeat script runs 10 more on the server."""
     shop = shop_on(server.url, queue)
     async with shop.app:
         await shop.double.using(delay=ENDLESS).aenqueue(0)
