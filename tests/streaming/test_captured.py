@@ -7,6 +7,7 @@ import pyarrow as pa
 import pytest
 
 import openmessaging.blocking as oms
+from openmessaging.broker.maintenance.compaction import REVIEW_INTERVAL
 from openmessaging.connectors.captured import ADDED, NO_SNAPSHOT, UNLOGGED, write_added
 from openmessaging.connectors.interface import Checkpoint, ConnectException
 from openmessaging.streaming import Scan, sql
@@ -112,7 +113,8 @@ def test_every_converter_gives_the_rows_and_its_sinks_the_changes(mq, kind, comp
         assert {each.key for each in mq.table("q")} == {f'{{"id":{row["id"]}}}' for row in states[-1]}
 
 
-def test_compaction_frees_deleted_and_truncated_rows(tmp_path):
+@pytest.mark.parametrize("is_compacted_early", [False, True])
+def test_compaction_frees_deleted_and_truncated_rows(tmp_path, is_compacted_early):
     table = Table(text="string")
     with oms.connect(tmp_path) as mq:
         mq.resource_manager().create_queue("q", compact=True)
@@ -121,7 +123,9 @@ def test_compaction_frees_deleted_and_truncated_rows(tmp_path):
         records = table.truncate() + table.insert(id=2, text="c") + table.delete(id=2) + table.insert(id=1, text="b")
         pipe(mq, records)
         assert (before := rows(mq)) == [{"id": -1, "text": "by hand"}, {"id": 1, "text": "b"}]
-    maintain(tmp_path, 2 * 86_400_000)
+    if is_compacted_early:
+        maintain(tmp_path, 0)
+    maintain(tmp_path, 2 * 86_400_000, pause=REVIEW_INTERVAL)
     with oms.connect(tmp_path) as mq:
         assert (rows(mq), mq.resource_manager().describe_queue("q").messages) == (before, 2)
         refused(mq, "is compacted", as_of=at(1))

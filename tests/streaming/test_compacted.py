@@ -4,6 +4,7 @@ import pytest
 from confluent_kafka.admin import AdminClient, NewPartitions
 
 import openmessaging.blocking as oms
+from openmessaging.broker.maintenance.compaction import REVIEW_INTERVAL
 from openmessaging.connectors.interface import Checkpoint, ConnectException
 from openmessaging.connectors.worker.sender import Sender
 from openmessaging.testing.servers import OmsServer
@@ -53,7 +54,8 @@ def test_a_truncate_that_is_cut_short_is_done_again(tmp_path, monkeypatch, sends
             pipe(mq, [], source=source)
         assert rows(mq) == []
         pipe(mq, [], source=source)
-    maintain(tmp_path, DAYS)
+    # If the store has already compacted the table above, its tombstones wait for a review.
+    maintain(tmp_path, DAYS, pause=REVIEW_INTERVAL)
     with oms.connect(tmp_path) as mq:
         assert (rows(mq), mq.resource_manager().describe_queue("q").messages) == ([{"id": 1}], 1)
 

@@ -34,8 +34,11 @@ def opened(path):
         yield wire, native
 
 
-def maintain(path, after_ms):
-    """Run retention and compaction at a later time; return the bytes that count for a quota."""
+def maintain(path, after_ms, pause=0):
+    """Run retention and compaction at a later time, with `pause` seconds between rounds.
+
+    Returns the bytes that count for a quota.
+    """
     clock = SimulatedClock(SystemClock().now_ms() + after_ms)
     store = open_store(str(path), StoreOptions(segment_bytes=SEGMENT_BYTES), clock=clock, background=False)
     try:
@@ -43,6 +46,7 @@ def maintain(path, after_ms):
         sizes.of(bool)
         for _ in range(3):
             store.maintenance.work(full_round=True)
+            clock.advance(pause)
         return sizes.of(bool)
     finally:
         store.close()
