@@ -1,7 +1,7 @@
 """A purge takes the unfinished jobs of one queue. Their workflows count them as cancelled, and strand no step."""
 
 import asyncio
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 
 import pytest
 from hypothesis import given
@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 import openmessaging as oms
 from openmessaging.jobs import group
 from openmessaging.model.jobs.call import WorkflowPlace
+from openmessaging.runtime.clock import now_ms
 from openmessaging.tasks.worker.upkeep import Upkeep
 from openmessaging.tasks.workflows import sparing
 from openmessaging.tasks.workflows.purge_notes import PURGED, Purge, count_purged, subject_of_purges
@@ -358,10 +359,62 @@ async def test_a_workflow_shows_no_progress_once_one_of_its_queues_is_deleted(pr
         assert counts(await later.aworkflow()) == (0, 0, 4, 0)
 
 
-@pytest.mark.parametrize("is_cancelled", [False, True])
-async def test_a_step_does_not_run_after_the_deletion_of_its_queue(press, prompt_reviews, is_cancelled):
+@contextmanager
+def wrong_clock(seconds):
+    """Make workflows as a sender does whose clock is ahead."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("openmessaging.tasks.steps.now_ms", lambda: now_ms() + 1000 * seconds)
+        yield
+
+
+async def test_deletions_cover_their_workflows_whatever_the_clock_of_the_sender_says(press):
     async with press.app.sending():
-        handle = await press.page.step(1).then(press.report).then(press.wrap).aenqueue()
+        with wrong_clock(-2 * HOUR):
+            slow = [await press.pages(1, delay=HOUR).then(press.report).aenqueue() for _ in range(250)]
+        await delete(press, press.queue)
+
+        with wrong_clock(-HOUR):
+            later = await press.pages(1, delay=HOUR).then(press.report).aenqueue()
+        assert [await each.aworkflow() for each in (slow[0], slow[-1])] == [None, None]
+        assert counts(await later.aworkflow()) == (0, 0, 0, 2)
+
+        with wrong_clock(HOUR):
+            fast = await press.pages(1, delay=HOUR).then(press.report).aenqueue()
+        for _ in range(2):
+            await press.pages(1, delay=HOUR).then(press.report).aenqueue()
+            await delete(press, press.queue)
+            assert await fast.aworkflow() is None
+
+
+async def test_a_workflow_runs_whole_although_it_seems_older_than_a_deletion(press, prompt_reviews):
+    async with press.app.sending():
+        with wrong_clock(HOUR):
+            await press.page.using(delay=HOUR).step(0).then(press.report).aenqueue()
+        await press.report.aenqueue([])
+        await delete(press, press.mails)
+
+        members = [press.page.step(number).then(press.report) for number in (1, 2, 3)]
+        handle = await group(members, despite_failures=True).aenqueue()
+        assert await press.app.handle((await handle.amembers())[1].id).acancel()
+        repaired = await press.page.step(4).then(press.report).aenqueue()
+
+    press.broken = {4}
+    async with press.app:
+        assert await state_of(handle) == "done"
+        assert await state_of(repaired) == "failed"
+
+        press.broken.clear()
+        assert await repaired.aretry() == 1
+        assert await repaired.aresult(PATIENCE) == "sent"
+        assert sorted(press.reports) == [2, 3, 4]
+
+
+@pytest.mark.parametrize("clock_error", [0, HOUR])
+@pytest.mark.parametrize("is_cancelled", [False, True])
+async def test_a_step_does_not_run_after_the_deletion_of_its_queue(press, prompt_reviews, is_cancelled, clock_error):
+    async with press.app.sending():
+        with wrong_clock(clock_error):
+            handle = await press.page.step(1).then(press.report).then(press.wrap).aenqueue()
         first, second, _ = [press.app.handle(job.id) for job in await handle.amembers()]
         if is_cancelled:
             assert await second.acancel()
@@ -515,7 +568,8 @@ async def test_a_purge_succeeds_if_the_records_are_too_large_to_keep(tmp_path, m
     monkeypatch.setattr("openmessaging.broker.jobs.purging._MAX_BYTES", 100)
     press = Press(oms.App(tmp_path))
     async with press.app.sending():
-        handle = await press.page.step(1).then(press.report).then(press.wrap).aenqueue()
+        with wrong_clock(HOUR):
+            handle = await press.page.step(1).then(press.report).then(press.wrap).aenqueue()
         first = press.app.handle((await handle.amembers())[0].id)
         waiting = await press.report.aenqueue([])
         await press.purge(press.mails)

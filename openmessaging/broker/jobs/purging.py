@@ -39,7 +39,7 @@ _OPEN_JOBS = "open-jobs"
 _PURGED = "purged"
 _OPEN_LISTS = (_OPEN_JOBS, "doomed-jobs", "open-groups")
 _ENDED_LISTS = ("failed-jobs", "cancelled-jobs")
-_LASTING_LISTS = (*_ENDED_LISTS, "cancelled-groups", "named-jobs", "named-groups", "stopped", _PURGED)
+_LASTING_LISTS = (*_ENDED_LISTS, "cancelled-groups", "named-jobs", "named-groups", "stopped", "moves", _PURGED)
 _LISTS = (*_OPEN_LISTS, *_LASTING_LISTS, _FAILED_GROUPS)
 _WORKFLOWS_AT_ONCE = 1000
 _MAX_BYTES = MAX_ENTRY_BYTES // 2
@@ -114,10 +114,18 @@ def _stage_with_loss(runner: Runner, entry: Entry, indexes: tuple[GroupIndex, ..
     """Stage a purge that keeps no record. One note says so, since workflows would take their lost jobs for done."""
     draft = Draft(runner.engine, runner.engine.limits, indexes[0].now_ms)
     for index in indexes:
-        if any(_totals(index, [_WATCHED, _PURGED_WORKFLOWS]).values()):
-            index.queues.put_notes(draft, [Record(b"{}", f"{_ALL_PURGED}{index.now_ms}")])
+        keys = (_workflow_of(key) for key, _ in _offsets(index, _WATCHED))
+        newest = max(max(keys, default=""), _newest_lost(index))
+        if newest:
+            index.queues.put_notes(draft, [Record(b"{}", _ALL_PURGED + newest)])
 
     runner.stage_locked(_joined(entry, draft), write=Write.COPY)
+
+
+def _newest_lost(index: GroupIndex) -> str:
+    """Return the key of the newest workflow whose record was lost earlier, or an empty string."""
+    oldest_note, _ = next(_offsets(index, _PURGED_WORKFLOWS), ("", 0))
+    return oldest_note.removeprefix(_ALL_PURGED) if oldest_note.startswith(_ALL_PURGED) else ""
 
 
 def _joined(entry: Entry, draft: Draft) -> Entry:
@@ -126,13 +134,12 @@ def _joined(entry: Entry, draft: Draft) -> Entry:
 
 def _lasting_notes(index: GroupIndex) -> Iterator[Record]:
     """Yield the notes that no job would delete. Each of their workflows is watched."""
-    oldest = next(_marks(index, _PURGED_WORKFLOWS), None)
-    if oldest is not None and (oldest.message_key or "").startswith(_ALL_PURGED):
-        yield oldest
+    if newest_lost := _newest_lost(index):
+        yield Record(b"{}", _ALL_PURGED + newest_lost)
 
     workflows = set()
     for watch in _marks(index, _WATCHED):
-        workflows.add(_name_of(watch).partition(".")[0])
+        workflows.add(_workflow_of(watch.message_key or ""))
         yield watch
 
     for some in batched(sorted(workflows), _WORKFLOWS_AT_ONCE, strict=False):
@@ -193,6 +200,10 @@ def _cancelled_steps(index: GroupIndex) -> list[str]:
 
     jobs = index.find_all(ids).values()
     return [job.id for job, status in jobs if status.state is JobState.CANCELLED and not job.messages]
+
+
+def _workflow_of(watch_key: str) -> str:
+    return watch_key.removeprefix(f"{_WATCHED}/").partition(".")[0]
 
 
 def _name_of(note: Record) -> str:

@@ -6,12 +6,12 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from openmessaging.model.jobs.operations import NotePage
-from openmessaging.tasks.workflows.record import PREFIX, made_ms
+from openmessaging.tasks.workflows.record import PREFIX
 
 PURGED = f"{PREFIX}purged"
 """The subject under which a queue lists the workflows that have lost jobs in a purge."""
 _ALL_PURGED = f"{PURGED}/all."
-"""The key prefix of the note that says when a queue dropped all records of workflows, as when it was deleted."""
+"""The key prefix of the note that a queue leaves when it drops the records of all workflows, as when it is deleted."""
 
 
 class Purge(NamedTuple):
@@ -63,8 +63,11 @@ def count_purged(purges: Sequence[Purge], ended: int) -> int:
 
 
 def is_record_lost(page: NotePage, workflow: str) -> bool:
-    """Return whether a queue has dropped its records since a workflow was made. `page` is the first of `PURGED`."""
+    """Return whether a queue may have dropped a workflow's record. `page` is the first page of `PURGED`.
+
+    The note of a loss names the greatest key of the workflows that it has affected. So it covers them all, whatever the
+    clocks say. A later workflow has a greater key, unless its sender's clock is behind that of an earlier sender.
+    """
     # The note of a loss is the oldest, because all others were deleted when it was written.
     oldest = next(iter(page.offsets), "")
-    lost_ms = oldest.removeprefix(_ALL_PURGED)
-    return lost_ms.isdecimal() and made_ms(workflow) < int(lost_ms)
+    return oldest.startswith(_ALL_PURGED) and workflow <= oldest.removeprefix(_ALL_PURGED)

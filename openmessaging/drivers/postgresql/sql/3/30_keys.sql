@@ -117,6 +117,7 @@ CREATE OR REPLACE FUNCTION delete_queue(_name text) RETURNS void LANGUAGE plpgsq
 DECLARE
     _queue queues = lock_queue(_name);
     _group_ids bigint[] = ARRAY(SELECT id FROM groups WHERE queue = _queue.name);
+    _newest_workflow text;
 BEGIN
     PERFORM drop_queue(_name);
     PERFORM forget_limits(id) FROM unnest(_group_ids) id;
@@ -125,11 +126,12 @@ BEGIN
     -- A purge keeps these for workflows that have ended.
     DELETE FROM job_group_entries WHERE queue = _name;
     DELETE FROM job_mark_counts WHERE queue = _name;
-    DELETE FROM job_marks WHERE queue = _name AND number >= 0;
+    WITH deleted AS (DELETE FROM job_marks WHERE queue = _name AND number >= 0 RETURNING key)
+    SELECT max(substring(key FROM '^workflow:(?:watched/|purged/all\.)([^.]*)')) INTO _newest_workflow FROM deleted;
 
     -- Workflows that outlive the queue must not take the jobs that it has lost for done.
-    IF FOUND THEN
-        PERFORM add_marks(_name, ARRAY['workflow:purged/all.' || now_ms()], _is_joined => false);
+    IF _newest_workflow IS NOT NULL THEN
+        PERFORM add_marks(_name, ARRAY['workflow:purged/all.' || _newest_workflow], _is_joined => false);
     END IF;
 END $$;
 

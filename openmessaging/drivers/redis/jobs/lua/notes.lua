@@ -15,10 +15,10 @@ local function purged_workflows(queue)
   local total, marks = unpack(marks_of(queue, 'purged'))
 
   -- The note of a deletion has a key of its own, which outlasts the queue's table.
-  local lost_ms = call('HGET', Queue.key(queue, 'lost'), 'ms')
-  if lost_ms then total = total + 1 end
-  if lost_ms and tonumber(request.after) < 0 then
-    marks = {'all.' .. lost_ms, '0', unpack(marks, 1, math.min(#marks, 2 * request.limit - 2))}
+  local newest_lost = call('HGET', Queue.key(queue, 'lost'), 'workflow')
+  if newest_lost then total = total + 1 end
+  if newest_lost and tonumber(request.after) < 0 then
+    marks = {'all.' .. newest_lost, '0', unpack(marks, 1, math.min(#marks, 2 * request.limit - 2))}
   end
 
   -- Each list that sweep.lua has yet to drop may add a workflow.

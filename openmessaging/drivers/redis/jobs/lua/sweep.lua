@@ -2,15 +2,32 @@
 --
 -- Returns the position at which to go on, or nil at the end. With `rewinds`, the stream is indexed again.
 
+-- Drops some watches of a deleted queue, and notes the newest of their workflows. Those that outlive the queue would
+-- otherwise take the jobs that it has lost for done. Returns whether all watches are gone.
+local function drop_watches(queue)
+  local watched, lost = Queue.item_key(queue, 'marks', 'watched'), Queue.key(queue, 'lost')
+  local names = call('ZRANGE', watched, 0, STEP - 1)
+  if #names == 0 then
+    unlink(Queue.key(queue, 'watches'))
+    return true
+  end
+
+  local newest = call('HGET', lost, 'workflow') or ''
+  for _, name in ipairs(names) do
+    local workflow = string.match(name, '^[^.]*')
+    if workflow > newest then newest = workflow end
+  end
+
+  call('HSET', lost, 'workflow', newest)
+  call('ZREM', watched, unpack(names))
+  return false
+end
+
 -- The marks of workflows are listed among the groups. Some outlast a purge, but none their queue.
 local function delete_purged_groups(queue)
   local groups = Queue.key(queue, 'groups')
   local is_deleted = #queue.streams == 0
-  if is_deleted and call('EXISTS', Queue.key(queue, 'watches')) == 1 then
-    -- Workflows that outlive the queue must not take the jobs that it has lost for done.
-    call('HSET', Queue.key(queue, 'lost'), 'ms', string.format('%013d', now))
-    unlink(Queue.key(queue, 'watches'))
-  end
+  if is_deleted and not drop_watches(queue) then return false end
 
   local purged = call('ZRANGE', groups, '-inf', is_deleted and '+inf' or queue.state.purges - 1, 'BYSCORE', 'LIMIT', 0, STEP)
   for _, key in ipairs(purged) do Note.drop_purged(queue, key) end
