@@ -246,7 +246,7 @@ class Catalog:
                 continue
 
             control = await self.client.control(queue)
-            for other in control.access.queues_of(place):
+            for other in await control.access.queues_of(place):
                 if not self.is_in_scope(other):
                     text = f"the workflow has jobs in {other.name}, which does not belong to this app"
                     step = "Import the tasks of that queue, or give the system's URL instead of the app"

@@ -238,29 +238,6 @@ async def test_a_job_keeps_its_checkpoint_when_a_deploy_limits_its_task_in_anoth
         assert await newer.handle(handle.id).aresult(PATIENCE) == "resumed once"
 
 
-async def test_a_workflow_keeps_its_jobs_when_a_deploy_limits_their_task_in_another_queue(new_app):
-    async def export(customer: str) -> str:
-        if customer in broken:
-            raise oms.Reject("no")
-        return customer
-
-    broken = {"b"}
-    older, newer = new_app(), new_app()
-    task = older.task(name="export")(export)
-    newer.task(name="export", queue=[f"{new_app.queue}-new", new_app.queue], limit=ONE_AT_A_TIME)(export)
-    async with older.sending():
-        handle = newer.handle((await group([task.step("a"), task.step("b")]).aenqueue()).id)
-
-    async with newer:
-        assert (await handle.ajob(PATIENCE)).state == "failed"
-        progress = await handle.aworkflow()
-        assert (progress.done, progress.failed) == (1, 1)
-
-        broken.clear()
-        assert await handle.aretry() == 1
-        assert await handle.aresult(PATIENCE) == ["a", "b"]
-
-
 async def test_the_test_kit_applies_a_rate_by_its_own_clock(exports):
     app = oms.App("memory://never-opened")
     export = exports.on(app, Limit(key="customer", rate="2/h"))

@@ -265,11 +265,11 @@ class JobAttempt:
     async def _start(self, job: ClaimedJob, task: TaskDefinition, execution: Execution) -> None:
         """Record the start of the attempt. If it must not start after all, this stops the execution."""
         services = self._services
-        if job.was_redriven and (job.call.then or job.call.notes):
+        if job.was_redriven:
             await services.outages.retry(revive, services, job)
 
         was_moved = job.call.routing is Routing.MOVED
-        if was_moved and await services.outages.retry(self._was_cancelled_before_move, job):
+        if was_moved and await services.outages.retry(self._was_cancelled_before_move, job, task):
             execution.cancel()
             return
 
@@ -284,14 +284,18 @@ class JobAttempt:
         if job.message.arrival.at_most_once and not await settle_first([job.message]):
             execution.apply_status(ClaimStatus.LOST)
 
-    async def _was_cancelled_before_move(self, job: ClaimedJob) -> bool:
-        """Return whether a job was cancelled in the default queue, from which a worker has moved it here."""
+    async def _was_cancelled_before_move(self, job: ClaimedJob, task: TaskDefinition) -> bool:
+        """Return whether a job was cancelled at the moment of its move, in the default queue or one of its task's."""
         if job.keep is None:
             return False
 
-        source = self._services.client.queue(self._services.tasks, DEFAULT_QUEUE)
         inquiry = JobHeartbeat(replace(job.claim(), lease_id=0, keep=None))
-        return await self._store.heartbeat(source, job.message, inquiry) is ClaimStatus.CANCELLED
+        for name in dict.fromkeys([DEFAULT_QUEUE, *task.queues[1:]]):
+            source = self._services.client.queue(self._services.tasks, name)
+            if await self._store.heartbeat(source, job.message, inquiry) is ClaimStatus.CANCELLED:
+                return True
+
+        return False
 
 
 def _is_at_most_once(job: ClaimedJob) -> bool:

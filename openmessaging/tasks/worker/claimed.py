@@ -101,6 +101,11 @@ class ClaimedJob(msgspec.Struct):
         return REDRIVES in (self.message.record.properties or {})
 
     @property
+    def repairs(self) -> int:
+        """How often it was retried by hand."""
+        return self.redrives if self.was_redriven else 0
+
+    @property
     def max_attempts(self) -> int:
         """How many attempts it gets.
 

@@ -24,8 +24,7 @@ def changes_after(services: WorkerServices, job: ClaimedJob, outcome: JobOutcome
         step_outcome = StepOutcome(outcome.state, job_id=job.id, error=outcome.error or "")
 
     workflow = services.workflow()
-    repairs = job.redrives if job.was_redriven else 0
-    workflow.end_job(services.queue.name, job.id, job.call, step_outcome, repairs)
+    workflow.end_job(services.queue.name, job.id, job.call, step_outcome, job.repairs)
     if not has_called_task:
         workflow.end_burst(services.queue.name, job.id, job.call)
 
@@ -34,5 +33,8 @@ def changes_after(services: WorkerServices, job: ClaimedJob, outcome: JobOutcome
 
 async def revive(services: WorkerServices, job: ClaimedJob) -> None:
     """Restore the unique lock and the later steps of a failed job. A redrive of its dead letter has not done that."""
+    if not job.call.then and not job.call.notes:
+        return
+
     await services.control.ending.prepare_retry(job.call)
     await retrying.revive(services.control.access, services.queue, job.id, job.call)

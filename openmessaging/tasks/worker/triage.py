@@ -35,6 +35,7 @@ from openmessaging.tasks.worker.claimed import ClaimedJob
 from openmessaging.tasks.worker.finisher import Finisher
 from openmessaging.tasks.worker.joining import Joining
 from openmessaging.tasks.worker.services import WorkerServices
+from openmessaging.tasks.worker.steps import revive
 from openmessaging.tasks.workflows.purges import Fate, fate_of
 from openmessaging.tasks.workflows.record import spans_queues
 
@@ -142,8 +143,8 @@ class Triage:
         return True
 
     async def _has_state_here(self, job: ClaimedJob) -> bool:
-        """Return whether a job has a burst, a checkpoint or a place in a workflow's record, which a move would lose."""
-        if job.call.burst is not None or job.call.workflow is not None:
+        """Return whether a job has a burst or a checkpoint, which a move would lose."""
+        if job.call.burst is not None:
             return True
         if job.keep is None:
             return False
@@ -237,11 +238,13 @@ class Triage:
             await self._store.prepare(target)  # Its own worker may not have run yet.
 
         call = replace(job.call, routing=Routing.MOVED)
-        if call.ttl is not None:
+        if job.was_redriven:  # A job that was retried by hand never expires.
+            call = replace(call, ttl=None)
+            await self._services.outages.retry(revive, self._services, job)
+        elif call.ttl is not None:
             call = replace(call, due_ms=due_ms_of(job.message, call))
 
+        moved = NewJob(target.name, job.id, task.name, call, priority_of(job.message))
         workflow = self._services.workflow()
-        workflow.restore(target.name, job.id, call)
-        workflow.changes.jobs.append(NewJob(target.name, job.id, task.name, call, priority_of(job.message)))
-        workflow.free(self._queue.name, call.notes)
+        workflow.move(self._queue.name, job.id, moved, job.repairs)
         await self._finisher.finish(job, JobOutcome(JobState.FAILED, moved_to=target.name), workflow.changes)

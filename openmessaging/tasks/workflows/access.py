@@ -21,7 +21,17 @@ from openmessaging.tasks.definition import TaskRegistry
 from openmessaging.tasks.store.changes import Changes
 from openmessaging.tasks.store.interface import JobQueue, JobStore
 from openmessaging.tasks.workflows.purge_notes import PURGED
-from openmessaging.tasks.workflows.record import OPEN_LISTS, Entry, Tally, numbered_id, parse_entry, subject_of_tally
+from openmessaging.tasks.workflows.record import (
+    OPEN_LISTS,
+    Entry,
+    Tally,
+    in_namespace_of,
+    numbered_id,
+    parse_entry,
+    subject_of_moves,
+    subject_of_tally,
+    target_of_move,
+)
 from openmessaging.tasks.workflows.repairs import RepairLogs, log_subject
 from openmessaging.tasks.workflows.rules import Workflow
 
@@ -80,9 +90,22 @@ class JobAccess:
         """Return the queue that a step names."""
         return self.home.sibling(self.full_name(name))
 
-    def queues_of(self, place: WorkflowPlace) -> list[JobQueue]:
-        """Return the queues of a workflow."""
-        return self.queues_named(place.queues)
+    async def queues_of(self, place: WorkflowPlace) -> list[JobQueue]:
+        """Return the queues of a workflow, including those to which its jobs were moved."""
+        return await self.with_move_targets(self.queues_named(place.queues), place.key)
+
+    async def with_move_targets(self, queues: Sequence[JobQueue], workflow: str) -> list[JobQueue]:
+        """Return some queues of a workflow, followed by any others to which its jobs were moved from them."""
+        return list(dict.fromkeys([*queues, *await self.move_targets(queues, workflow)]))
+
+    async def move_targets(self, queues: Sequence[JobQueue], workflow: str) -> list[JobQueue]:
+        """Return the queues to which workers have moved a workflow's jobs from some queues."""
+        names: set[str] = set()
+        for queue in queues:
+            async for keys in self.keys(queue, subject_of_moves(workflow)):
+                names.update(map(target_of_move, keys))
+
+        return self.queues_named(sorted(names))
 
     def queues_named(self, names: Iterable[str]) -> list[JobQueue]:
         """Return a workflow's queues by name. A name without a namespace gets that of the `home` queue."""
@@ -128,7 +151,7 @@ class JobAccess:
 
     async def numbered_jobs(self, place: WorkflowPlace, first: int, last: int, last_id: str) -> AsyncIterator[FoundJob]:
         """Yield a workflow's jobs with the numbers from `first` to `last`, leaving out those that are not kept."""
-        queues = self.queues_of(place)
+        queues = await self.queues_of(place)
         chosen_ids = {place.size - 1: last_id}
         for queue in queues:
             async for entries in self.entries(queue, place.key, Tally.NAMED):
@@ -222,11 +245,3 @@ class JobAccess:
         for subject in (f"group:{group_id}", log_subject(group_id)):
             while keys := list((await self.store.notes(queue, subject)).offsets):
                 await self.store_changes(queue, Changes(freed=[(queue.name, key) for key in keys]))
-
-
-def in_namespace_of(queue: str, name: str) -> str:
-    """Return the full name of a queue. If `name` has no namespace, it gets that of `queue`."""
-    if "://" in name:
-        return name
-
-    return f"{queue.partition('://')[0]}://{name}"

@@ -15,10 +15,11 @@ from openmessaging.tasks.definition import TaskRegistry
 from openmessaging.tasks.options import Options
 from openmessaging.tasks.store.interface import JobQueue, JobStore
 from openmessaging.tasks.store.peers import Peers
-from openmessaging.tasks.workflows.access import FoundJob, JobAccess, in_namespace_of
+from openmessaging.tasks.workflows.access import FoundJob, JobAccess
 from openmessaging.tasks.workflows.ending import Ending
 from openmessaging.tasks.workflows.outcome import WorkflowProgress
 from openmessaging.tasks.workflows.progress import members_of, progress_of
+from openmessaging.tasks.workflows.record import in_namespace_of
 from openmessaging.tasks.workflows.retrying import retry_job, retry_workflow
 from openmessaging.tasks.workflows.review import Review
 
@@ -78,7 +79,7 @@ class JobControl:
             return None
 
         # If a purge has taken the last job, the record may count it and others as done.
-        if not place.is_last and await self.access.find(self.access.queues_of(place), call.part_of) is None:
+        if not place.is_last and await self.access.find(await self.access.queues_of(place), call.part_of) is None:
             return None
 
         return await progress_of(self.access, call.part_of, place)
@@ -91,7 +92,7 @@ class JobControl:
 
         start = 0
         if after:
-            previous = await self.access.find(self.access.queues_of(call.workflow), after)
+            previous = await self.access.find(await self.access.queues_of(call.workflow), after)
             place = None if previous is None else previous.call.workflow
             if place is None or place.key != call.workflow.key:
                 step = "Give the id of the last job of the previous page"
@@ -120,7 +121,7 @@ class JobControl:
             return
 
         if place.expires:
-            for queue in self.access.queues_of(place):
+            for queue in await self.access.queues_of(place):
                 await self.ending.end_expired(queue, _MOST_ENDED)
 
         if len(place.queues) > 1 and now_ms() - job.record.enqueued_ms >= _YOUNG_MS:

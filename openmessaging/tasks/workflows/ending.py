@@ -177,17 +177,25 @@ class Ending:
 
     async def stop_workflow(self, workflow_id: str, place: WorkflowPlace) -> None:
         """Cancel all open jobs of a workflow. If this is cut short, a worker goes on with it."""
-        queues = self._access.queues_of(place)
+        queues = self._access.queues_named(place.queues)
         watch = Watch.of(place, Concern.STOPPED, workflow_id)
-        queues = [queue for queue in queues if await self._access.count_open([queue], place.key)]
+        await self._stop_in(queues, watch)
+
+        # These queues come last, since a job may move there until it is cancelled.
+        if targets := await self._access.move_targets(queues, place.key):
+            names = [queue.name for queue in dict.fromkeys([*queues, *targets])]
+            await self._stop_in(targets, watch.naming(names))
+
+    async def _stop_in(self, queues: Sequence[JobQueue], watch: Watch) -> None:
+        queues = [queue for queue in queues if await self._access.count_open([queue], watch.workflow)]
         for queue in queues:
-            marks = [(queue.name, stop_key(place.key)), (queue.name, watch.key)]
+            marks = [(queue.name, stop_key(watch.workflow)), (queue.name, watch.key)]
             await self._access.store_changes(queue, Changes(marks=marks))
 
         # A marked group starts nothing, however its members end.
         for groups in (True, False):
             for queue in queues:
-                async for entries in self._access.entries(queue, place.key, Tally.OPEN, groups=groups):
+                async for entries in self._access.entries(queue, watch.workflow, Tally.OPEN, groups=groups):
                     await self._cancel_entries(queue, entries)
 
     async def prepare_retry(self, call: TaskCall) -> None:
@@ -196,9 +204,9 @@ class Ending:
         if place is None:
             return
 
-        queues = self._access.queues_of(place)
         with suppress(OMSSecurityException):
-            if await self._is_stopping(queues, place.key):
+            queues = await self._access.queues_of(place)
+            if await self.is_stopping(queues, place.key):
                 await self.finish_stopping(queues, Watch.of(place, Concern.STOPPED, call.part_of))
 
     async def finish_stopping(self, queues: Sequence[JobQueue], watch: Watch) -> bool:
@@ -214,6 +222,7 @@ class Ending:
         async for queue, entries in self._entries_to_stop(queues, watch.workflow):
             await self._end_pending(queue, entries)
 
+        watch = watch.naming([queue.name for queue in queues])
         for queue in queues:
             if await self._access.total(queue, subject_of(stop_key(watch.workflow))):
                 await self._access.store_changes(queue, _end_of_stopping(queue, watch))
@@ -225,11 +234,12 @@ class Ending:
         """Yield a stopped workflow's open jobs. Once another process has finished that, they are retried ones."""
         for queue in queues:
             async for entries in self._access.open_entries(queue, workflow):
-                if not await self._is_stopping(queues, workflow):
+                if not await self.is_stopping(queues, workflow):
                     return
                 yield queue, entries
 
-    async def _is_stopping(self, queues: Sequence[JobQueue], workflow: str) -> bool:
+    async def is_stopping(self, queues: Sequence[JobQueue], workflow: str) -> bool:
+        """Return whether a workflow's cancellation has begun in one of some queues, and is not finished."""
         subject = subject_of(stop_key(workflow))
         return any([await self._access.total(queue, subject) for queue in queues])
 
@@ -246,7 +256,7 @@ class Ending:
             # One write for all is much cheaper. If it is lost, the next pass finds these jobs over, and repeats it.
             pairs = zip(batch, answers, strict=True)
             withdrawn = [entry for entry, answer in pairs if answer is WithdrawalStatus.WITHDRAWN]
-            await self._access.store_changes(queue, _moved(queue, withdrawn, JobState.CANCELLED))
+            await self._access.store_changes(queue, _relisted(queue, withdrawn, JobState.CANCELLED))
 
         over = [entry for entry, status in zip(entries, statuses, strict=True) if status is WithdrawalStatus.OVER]
         for entry, job in zip(over, await self._access.get_many([(queue, each.job_id) for each in over]), strict=True):
@@ -268,10 +278,11 @@ class Ending:
 
     async def close_entry(self, entry: Entry, job: FoundJob) -> None:
         """Correct the record for a job that is listed as open, but was lost or has ended under an earlier release."""
-        await self._access.store_changes(job.queue, _moved(job.queue, [entry], job.record.state))
+        if not job.record.moved_to:  # Its entry has moved with it.
+            await self._access.store_changes(job.queue, _relisted(job.queue, [entry], job.record.state))
 
 
-def _moved(queue: JobQueue, entries: Sequence[Entry], state: JobState) -> Changes:
+def _relisted(queue: JobQueue, entries: Sequence[Entry], state: JobState) -> Changes:
     """Return the changes that take jobs from the open ones to those in a state. An unknown job counts as cancelled."""
     freed = [(queue.name, key) for entry in entries for key in (*entry.open_keys, waiting_key(entry.job_id))]
     if state is JobState.DONE:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import Counter
+from typing import NamedTuple
 
 from openmessaging.model.jobs.call import GROUP, WorkflowPlace
 from openmessaging.model.jobs.records import subject_of
@@ -15,33 +15,45 @@ from openmessaging.tasks.workflows.purges import has_lost_record, has_purge, pur
 from openmessaging.tasks.workflows.record import Entry, Tally, stop_key, subject_of_tally
 
 
+class _Part(NamedTuple):
+    """What one queue's part of a record says. Purged jobs are among the cancelled ones."""
+
+    open: int
+    failed: int
+    cancelled: int
+    is_stopped: bool
+
+
 async def progress_of(access: JobAccess, workflow_id: str, place: WorkflowPlace) -> WorkflowProgress | None:
     """Count a workflow's jobs, or return None if its record is lost. The cost depends only on its number of queues."""
-    queues = access.queues_of(place)
-    counts: Counter[Tally] = Counter()
-    purged = 0
-    is_stopped = False
-    for queue in queues:
-        # The open jobs are counted first, so that one which fails or is purged meanwhile is never taken for done.
-        tallies = (Tally.OPEN, Tally.FAILED, Tally.CANCELLED)
-        here = {tally: await access.total(queue, subject_of_tally(place.key, tally)) for tally in tallies}
-        counts.update(here)
+    queues = access.queues_named(place.queues)
+    parts = {queue: await _read_part(access, queue, place.key) for queue in queues}
 
-        purges = await purges_of(access, queue, place.key)
-        purged += count_purged(purges, here[Tally.FAILED] + here[Tally.CANCELLED])
-        is_stopped |= bool(await access.total(queue, subject_of(stop_key(place.key))))
+    # These queues are read last, so that a job which moves meanwhile is never taken for done.
+    for queue in await access.move_targets(queues, place.key):
+        parts[queue] = await _read_part(access, queue, place.key)
 
-    if await has_lost_record(access, queues, place.key):
+    if await has_lost_record(access, list(parts), place.key):
         return None
 
-    failed = counts[Tally.FAILED]
-    cancelled = min(counts[Tally.CANCELLED] + purged, place.calls - failed)
-    unfinished = max(min(counts[Tally.OPEN], place.calls - failed - cancelled), 0)
+    failed = sum(part.failed for part in parts.values())
+    cancelled = min(sum(part.cancelled for part in parts.values()), place.calls - failed)
+    unfinished = max(min(sum(part.open for part in parts.values()), place.calls - failed - cancelled), 0)
     done = max(place.calls - failed - cancelled - unfinished, 0)
-    if is_stopped:
+    if any(part.is_stopped for part in parts.values()):
         return WorkflowProgress(workflow_id, place.calls, done, failed, cancelled + unfinished, 0)
 
     return WorkflowProgress(workflow_id, place.calls, done, failed, cancelled, unfinished)
+
+
+async def _read_part(access: JobAccess, queue: JobQueue, workflow: str) -> _Part:
+    # The open jobs are counted first, so that one which fails or is purged meanwhile is never taken for done.
+    tallies = (Tally.OPEN, Tally.FAILED, Tally.CANCELLED)
+    still_open, failed, cancelled = [await access.total(queue, subject_of_tally(workflow, each)) for each in tallies]
+
+    purged = count_purged(await purges_of(access, queue, workflow), failed + cancelled)
+    is_stopped = bool(await access.total(queue, subject_of(stop_key(workflow))))
+    return _Part(still_open, failed, cancelled + purged, is_stopped)
 
 
 async def members_of(
@@ -52,7 +64,7 @@ async def members_of(
         return await _numbered_members(access, workflow_id, place, state, limit, start)
 
     listed = set()
-    for queue in access.queues_of(place):
+    for queue in await access.queues_of(place):
         entries = await _entries_in_state(access, queue, place, state)
         listed |= {(entry.number, entry.job_id, queue.name) for entry in entries if entry.number >= start}
 
@@ -72,7 +84,7 @@ async def _has_entry_for_each(access: JobAccess, place: WorkflowPlace, state: Jo
     if state is JobState.DONE:
         return False
 
-    queues = access.queues_of(place)
+    queues = await access.queues_of(place)
     if state is JobState.CANCELLED:  # Such a job may be listed as open until its end is stored, and so be purged.
         return not await has_purge(access, queues, place.key)
 

@@ -2,7 +2,7 @@
 
 A purge takes all of a queue's unfinished jobs, and the store notes their number for each watched workflow. A purged job
 counts as cancelled, never runs, and has no outcome. The steps that wait for it are cancelled by `Review`. If the store
-keeps no record, as when the queue is deleted, it notes only the time. The workflows from before then show no progress.
+keeps no record, as when the queue is deleted, it notes only the newest workflow. Those up to it show no progress.
 
 A step travels with the job before it, which may be in another queue. So whoever ends that job leaves the purged steps
 out. The step's own worker checks once more, since the purge may come between that check and the write.
@@ -92,7 +92,7 @@ async def keep_purged_count(access: JobAccess, call: TaskCall) -> None:
     if place is None:
         return
 
-    for queue in access.queues_of(place):
+    for queue in access.queues_named(place.queues):
         with suppress(OMSSecurityException):
             if await has_purge(access, [queue], place.key):
                 await _note_late_endings(access, queue, place.key)

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import hashlib
 import os
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from enum import StrEnum
 from functools import lru_cache
 from typing import NamedTuple, TypeGuard
@@ -109,6 +109,11 @@ class Watch(NamedTuple):
 
         return cls.of(call.workflow, Concern.NOTES, call.part_of)
 
+    def naming(self, queues: Sequence[str]) -> Watch:
+        """Return a watch for use in any of a workflow's queues, which are more than this one names after a move."""
+        is_complete = len(queues) <= max(len(self.queues), 1)
+        return self if is_complete else self._replace(queue_list=_list_queues(tuple(queues)))
+
     @property
     def key(self) -> str:
         """The key of the note."""
@@ -148,6 +153,29 @@ def subject_of_tally(workflow: str, tally: Tally, *, groups: bool = False) -> st
 def stop_key(workflow: str) -> str:
     """Return the key of the note which says that a workflow's open jobs are all cancelled."""
     return f"{PREFIX}{workflow}.stopped/all"
+
+
+def subject_of_moves(workflow: str) -> str:
+    """Return the subject that lists the queues to which workers have moved some of a workflow's jobs."""
+    return f"{PREFIX}{workflow}.moves"
+
+
+def move_key(workflow: str, target: str) -> str:
+    """Return the key of the note which says that a job has left for the queue with the full name `target`."""
+    return f"{subject_of_moves(workflow)}/{quote(target, safe='')}"
+
+
+def target_of_move(key: str) -> str:
+    """Return the full name of the queue that the note of a move names."""
+    return unquote(key.rpartition("/")[2])
+
+
+def in_namespace_of(queue: str, name: str) -> str:
+    """Return the full name of a queue. If `name` has no namespace, it gets that of `queue`."""
+    if "://" in name:
+        return name
+
+    return f"{queue.partition('://')[0]}://{name}"
 
 
 def new_key(now_ms: int) -> str:

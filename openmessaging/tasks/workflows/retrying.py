@@ -53,7 +53,7 @@ async def retry_workflow(access: JobAccess, workflow_id: str, place: WorkflowPla
 
 async def _failed_jobs(access: JobAccess, workflow_id: str, place: WorkflowPlace) -> list[tuple[JobQueue, str]]:
     """Return the queues and ids of a workflow's failed jobs in their order, which keeps each group together."""
-    queues = access.queues_of(place)
+    queues = await access.queues_of(place)
     if await has_lost_record(access, queues, place.key):
         jobs = access.numbered_jobs(place, 0, place.size - 1, workflow_id)
         return [(job.queue, job.record.id) async for job in jobs if job.record.state is JobState.FAILED]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator, Sequence
 
 from openmessaging.model.errors import OMSSecurityException
@@ -15,7 +16,7 @@ from openmessaging.tasks.workflows.access import FoundJob, JobAccess
 from openmessaging.tasks.workflows.ending import Ending
 from openmessaging.tasks.workflows.purge_notes import PURGED, subject_of_purges
 from openmessaging.tasks.workflows.purges import has_lost_record, has_purge
-from openmessaging.tasks.workflows.record import Concern, Entry, Tally, Watch, made_ms
+from openmessaging.tasks.workflows.record import Concern, Entry, Tally, Watch, made_ms, subject_of_moves
 
 _YOUNG_MS = 60_000
 """A worker leaves a workflow alone for so long, since its sender may store it in several steps."""
@@ -34,12 +35,13 @@ class Review:
     async def follow_up(self, queue: JobQueue, watch: Watch) -> bool:
         """Do what a watched workflow needs now. Returns False if it has ended, and is only kept for its time."""
         try:
-            queues = self._access.queues_named(watch.queues) or [queue]
+            named = self._access.queues_named(watch.queues) or [queue]
+            queues = await self._access.with_move_targets(named, watch.workflow)
             last = await self._last_job(queues, watch)
-            if last is not None and last.call.workflow is not None:
-                return await self._review(queue, self._access.queues_of(last.call.workflow), watch, last)
             if watch.names_all_queues:
                 return await self._review(queue, queues, watch, last)
+            if last is not None and last.call.workflow is not None:
+                return await self._review(queue, await self._access.queues_of(last.call.workflow), watch, last)
         except OMSSecurityException:
             pass  # A worker needs no rights in the other queues of a workflow.
 
@@ -48,7 +50,7 @@ class Review:
 
     async def _review(self, queue: JobQueue, queues: Sequence[JobQueue], watch: Watch, last: FoundJob | None) -> bool:
         if watch.concern is Concern.STOPPED:
-            await self._ending.finish_stopping(queues, watch)
+            await self._finish_stopping(queue, queues, watch)
             return True
 
         # A cancelled step that still names the job before it is kept until that job has ended.
@@ -68,6 +70,16 @@ class Review:
             await self._forget(queue, watch)
 
         return True
+
+    async def _finish_stopping(self, queue: JobQueue, queues: Sequence[JobQueue], watch: Watch) -> None:
+        if await self._ending.is_stopping(queues, watch.workflow):
+            await self._ending.finish_stopping(queues, watch)
+            return
+
+        # After a job's move, watches may name different queues. Whoever has finished the stop has deleted only its own.
+        remaining = watch._replace(concern=Concern.NOTES)
+        changes = Changes(marks=[(queue.name, remaining.key)], freed=[(queue.name, watch.key)])
+        await self._access.store_changes(queue, changes)
 
     async def _review_alone(self, queue: JobQueue, watch: Watch) -> None:
         """Clean up a workflow's notes in one queue without seeing the others. Most are kept for `_UNSEEN_MS`."""
@@ -115,7 +127,7 @@ class Review:
 
     async def cancel_if_stranded(self, workflow_id: str, place: WorkflowPlace) -> None:
         """Cancel a workflow's pending steps if nothing is left that could start them, as after a purge."""
-        if await self._stranded_step(self._access.queues_of(place), place.key) is not None:
+        if await self._stranded_step(await self._access.queues_of(place), place.key) is not None:
             await self._cancel_stranded(workflow_id, place)
 
     async def _stranded_step(self, queues: Sequence[JobQueue], workflow: str) -> FoundJob | None:
@@ -123,7 +135,7 @@ class Review:
         if not self._access.is_indexed:
             return None
 
-        open_before = await self._access.count_open(queues, workflow)
+        open_before = await self._open_by_queue(queues, workflow)
         pending = None
         async for entry, queue in self._open_entries(queues, workflow):
             job = await self._access.get(queue, entry.job_id)
@@ -137,9 +149,16 @@ class Review:
                     return None
                 pending = job
 
-        # A job that has ended meanwhile may have started one that was seen as pending.
-        is_unchanged = await self._access.count_open(queues, workflow) == open_before
-        return pending if is_unchanged else None
+        if pending is None:
+            return None
+
+        # A job that has ended meanwhile may have started one that was seen as pending. One that has moved was missed.
+        open_now = await self._open_by_queue(queues, workflow)
+        has_further_queue = await self._access.with_move_targets(queues, workflow) != list(queues)
+        return None if open_now != open_before or has_further_queue else pending
+
+    async def _open_by_queue(self, queues: Sequence[JobQueue], workflow: str) -> list[int]:
+        return await asyncio.gather(*(self._access.count_open([queue], workflow) for queue in queues))
 
     async def _open_entries(self, queues: Sequence[JobQueue], workflow: str) -> AsyncIterator[tuple[Entry, JobQueue]]:
         """Yield a workflow's open jobs. The first is nearly always one that has a message, if any has."""
@@ -177,7 +196,7 @@ class Review:
     async def _cancel_stranded(self, workflow_id: str, place: WorkflowPlace) -> None:
         await self._ending.stop_workflow(workflow_id, place)
 
-        queues = self._access.queues_of(place)
+        queues = await self._access.queues_of(place)
         if await has_purge(self._access, queues, place.key):
             return
 
@@ -188,7 +207,7 @@ class Review:
 
     async def _list_missing_jobs(self, home: JobQueue, workflow_id: str, place: WorkflowPlace) -> None:
         """List the jobs as cancelled that were never sent. They would count as done."""
-        queues = self._access.queues_of(place)
+        queues = await self._access.queues_of(place)
         numbers = set(range(place.size))
         calls = 0
         async for job in self._access.numbered_jobs(place, 0, place.size - 1, workflow_id):
@@ -246,4 +265,7 @@ class Review:
             keys.append(f"{PURGED}/{watch.workflow}")
             await self._access.store_changes(queue, Changes(freed=[(queue.name, key) for key in keys]))
 
-        await self._access.store_changes(queue, Changes(freed=[(queue.name, watch.key)]))
+        last_keys = [watch.key]
+        async for keys in self._access.keys(queue, subject_of_moves(watch.workflow)):
+            last_keys += keys
+        await self._access.store_changes(queue, Changes(freed=[(queue.name, key) for key in last_keys]))

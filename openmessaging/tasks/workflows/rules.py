@@ -56,8 +56,10 @@ from openmessaging.tasks.workflows.record import (
     Tally,
     Watch,
     entry_of,
+    in_namespace_of,
     is_failure_handler,
     jobs_in,
+    move_key,
     numbered_id,
     spans_queues,
 )
@@ -139,8 +141,28 @@ class Workflow:
         if error or not _can_be_repaired(group):
             self.free(queue, group.keys)
 
-    def restore(self, queue: str, job_id: str, call: TaskCall) -> None:
-        """Store the notes of a job and of its later steps again, as when it moves to another queue."""
+    def move(self, source: str, job_id: str, job: NewJob, repairs: int = 0) -> None:
+        """Hand a job over from the queue `source` to its own, together with its notes. `repairs` is as in `end_job`."""
+        call = _with_queue(job.call, source, job.queue)
+        if repairs:  # Its new message does not tell that it was retried.
+            call = replace(call, then=_repeated(call.then, seed=f"{job_id}\n{repairs}"))
+
+        self._restore(job.queue, job_id, call)
+        self.changes.jobs.append(replace(job, call=call))
+        self.free(source, call.notes)
+
+        entry = entry_of(call)
+        if entry is None:
+            return
+
+        # The other jobs do not know of the new queue, and the job's id does not follow from that queue's name.
+        self.changes.marks.append((source, move_key(entry.workflow, job.queue)))
+        self.changes.marks.append((job.queue, entry.key(Tally.NAMED)))
+        for queue in (source, job.queue):
+            self._watch(queue, Watch.of_notes(entry, call))
+
+    def _restore(self, queue: str, job_id: str, call: TaskCall) -> None:
+        """Store the notes of a job and of its later steps again."""
         self._reopen(queue, call)
         for job in jobs_in(call.then):
             self._reopen(self._full_name(job.queue), job.call)
@@ -151,7 +173,7 @@ class Workflow:
     def revive(self, queue: str, job_id: str, call: TaskCall) -> None:
         """Undo what has followed from the failure of a job, which is retried by hand. Its later steps wait again."""
         first = len(self.changes.pending)
-        self.restore(queue, job_id, call)
+        self._restore(queue, job_id, call)
         self.changes.pending[first:] = [replace(job, is_revived=True) for job in self.changes.pending[first:]]
 
         if (join := join_of(call.then)) is not None:
@@ -376,6 +398,31 @@ def _for_new_workers(steps: Steps) -> Steps:
         marked.append(step)
 
     return marked
+
+
+def _with_queue(call: TaskCall, home: str, queue: str) -> TaskCall:
+    """Add a queue to the places of a job and of its later steps, which a purge may now take without each other."""
+    if call.workflow is None:
+        return call
+
+    queues = [in_namespace_of(home, name) for name in call.workflow.queues]
+    if queue in queues:
+        return call
+
+    place = replace(call.workflow, queues=[*queues, queue])
+    return replace(call, workflow=place, then=_steps_with_queue(call.then, home, queue))
+
+
+def _steps_with_queue(steps: Steps, home: str, queue: str) -> Steps:
+    changed: Steps = []
+    for step in steps:
+        if isinstance(step, GroupStep):
+            step = replace(step, members=[_steps_with_queue(member, home, queue) for member in step.members])
+        if not isinstance(step, JoinStep):
+            step = replace(step, call=_with_queue(step.call, home, queue))
+        changed.append(step)
+
+    return changed
 
 
 def join_of(steps: Steps) -> JoinStep | None:
