@@ -20,7 +20,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.model.errors import OMSRuntimeException, OMSSecurityException
 from openmessaging.model.jobs.call import DEFAULT_QUEUE, JOIN, Routing
 from openmessaging.model.jobs.types import INTERRUPTED, LOST, ClaimStatus, JobHeartbeat, JobOutcome, JobState
 from openmessaging.model.spi import Capability
@@ -292,8 +292,9 @@ class JobAttempt:
         inquiry = JobHeartbeat(replace(job.claim(), lease_id=0, keep=None))
         for name in dict.fromkeys([DEFAULT_QUEUE, *task.queues[1:]]):
             source = self._services.client.queue(self._services.tasks, name)
-            if await self._store.heartbeat(source, job.message, inquiry) is ClaimStatus.CANCELLED:
-                return True
+            with suppress(OMSSecurityException):  # A worker needs no rights in the other queues of its tasks.
+                if await self._store.heartbeat(source, job.message, inquiry) is ClaimStatus.CANCELLED:
+                    return True
 
         return False
 
