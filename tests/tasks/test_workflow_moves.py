@@ -8,7 +8,10 @@ import openmessaging as oms
 from openmessaging.jobs import Limit, group
 from openmessaging.tasks.worker.finisher import Finisher
 from openmessaging.tasks.worker.upkeep import Upkeep
-from openmessaging.tasks.workflows.record import WATCHED, subject_of_moves
+from openmessaging.tasks.workflows.access import JobAccess
+from openmessaging.tasks.workflows.ending import Ending
+from openmessaging.tasks.workflows.record import WATCHED, Tally, parse_entry, subject_of_moves, subject_of_tally
+from tests.tasks.test_workflow_purges import HOUR
 from tests.tasks.test_workflow_purges import prompt_reviews as prompt_reviews
 from tests.tasks.test_workflows import counted, counts, state_of
 from tests.waiting import PATIENCE, until_async
@@ -41,6 +44,9 @@ class Deploy:
         self.newer.task(name="export", queue=queues, limit=Limit(concurrency=1))(export)
         self.newer.task(name="report")(report)
 
+        self.mover = new_app(grace=0.1, **options)
+        self.mover.task(name="export", queue=queues, limit=Limit(concurrency=1))(export)
+
     def exports(self, count):
         return group(self.export.step(number) for number in range(count))
 
@@ -59,6 +65,23 @@ class Deploy:
             return await action(await client.control(client.queue(tasks, queue), tasks))
 
         return await self.newer._jobs.run_connected(run)
+
+    async def key_of(self, handle):
+        job = await self.on_control(self.old_queue, lambda control: control.access.get(control.access.home, handle.id))
+        return job.call.workflow.key
+
+    def move_at_next_call(self, monkeypatch, owner, method, handle):
+        """Have another worker move all exports just before a method is called, and stop without finishing one."""
+        original = getattr(owner, method)
+
+        async def after_the_move(*args):
+            monkeypatch.setattr(owner, method, original)
+            async with self.mover:
+                members = self.mover.handle(handle.id).amembers
+                await until_async(members, lambda jobs: sum(job.queue == self.new_queue for job in jobs) == 3)
+            return await original(*args)
+
+        monkeypatch.setattr(owner, method, after_the_move)
 
     async def upkeep(self):
         for queue in (self.old_queue, self.new_queue):
@@ -191,6 +214,81 @@ async def test_a_moved_job_sends_no_step_that_a_purge_of_the_old_queue_has_taken
         assert deploy.reports == []
 
 
+async def test_jobs_that_move_in_after_a_purge_do_not_stand_in_for_the_purged_ones(deploy):
+    late = [deploy.export.using(delay=HOUR).step(number) for number in (2, 3)]
+    handle = await deploy.enqueue(group([deploy.export.step(0), deploy.export.step(1), *late]))
+    async with deploy.newer:
+        await deploy.until_moved(handle, 2)
+
+    async with deploy.newer.sending():
+        await deploy.purge(deploy.new_queue)
+
+    deploy.broken = {2, 3}
+    deploy.gate.set()
+    async with deploy.newer:
+        for job in await handle.amembers():
+            member = deploy.newer.handle(job.id)
+            assert await member.arun_now()
+            assert await state_of(member) == "failed"
+
+        await counted(handle, 0, 2, 2, 0)
+
+
+@pytest.mark.parametrize("state", [None, "waiting"])
+async def test_members_that_move_while_they_are_listed_are_not_left_out(deploy, monkeypatch, state):
+    handle = await deploy.enqueue(deploy.exports(3))
+    async with deploy.newer.sending():
+        deploy.move_at_next_call(monkeypatch, JobAccess, "get_many", handle)
+        assert [job.queue for job in await handle.amembers(state)] == [deploy.new_queue] * 3
+
+
+@pytest.mark.parametrize("moment", [(JobAccess, "get_many"), (Ending, "withdraw")], ids=["read", "withdrawn"])
+async def test_cancelling_an_inner_group_takes_the_members_that_move_meanwhile(deploy, monkeypatch, moment):
+    handle = await deploy.enqueue(deploy.exports(3).then(deploy.report))
+    async with deploy.newer.sending():
+        [key] = await deploy.notes(subject_of_tally(await deploy.key_of(handle), Tally.OPEN, groups=True))
+        deploy.move_at_next_call(monkeypatch, *moment, handle)
+        assert await deploy.newer.handle(parse_entry(key).job_id).acancel()
+
+        assert [job.state for job in await handle.amembers()] == ["cancelled"] * 4
+        assert counts(await handle.aworkflow()) == (0, 0, 4, 0)
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+async def test_a_workflow_finds_its_moved_job_after_the_deletion_of_the_old_queue(new_app, deploy, is_cancelled):
+    for app in (deploy.newer, deploy.older):
+        mail = app.task(name="mail", queue=f"{new_app.queue}-mails", run_in="thread")(lambda number: number)
+
+    handle = await deploy.enqueue(deploy.export.step(1).then(mail))
+    async with deploy.newer:
+        await deploy.until_moved(handle, 1)
+
+    async with deploy.newer.sending():
+        await deploy.newer._jobs.run_connected(
+            lambda client: client.access_point.resource_manager().delete_queue(deploy.old_queue)
+        )
+        await deploy.upkeep()
+        assert await state_of(handle, 0) == "waiting"
+        if is_cancelled:
+            assert await handle.acancel()
+
+        assert [job.state for job in await handle.amembers()] == ["cancelled" if is_cancelled else "waiting"] * 2
+
+
+async def test_a_worker_warns_that_a_job_which_has_moved_before_runs_without_its_limit(new_app, deploy, caplog):
+    handle = await deploy.enqueue(deploy.exports(2))
+    async with deploy.newer:
+        await deploy.until_moved(handle, 2)
+
+    newest = new_app()
+    queues = [f"{new_app.queue}-newest", deploy.new_queue, deploy.old_queue]
+    newest.task(name="export", queue=queues, limit=Limit(concurrency=1), run_in="thread")(lambda number: number)
+    async with newest:
+        assert await newest.handle(handle.id).aresult(PATIENCE) == [0, 1]
+
+    assert f"some earlier jobs of export run in {deploy.new_queue} without its limit" in caplog.text
+
+
 async def test_the_notes_of_moves_are_deleted_with_their_workflow(new_app, prompt_reviews):
     deploy = Deploy(new_app, tasks={"keep_results": 1})
     handle = await deploy.enqueue(deploy.exports(2))
@@ -201,8 +299,7 @@ async def test_the_notes_of_moves_are_deleted_with_their_workflow(new_app, promp
 
     async with deploy.newer:
         await deploy.until_moved(handle, 2)
-        job = await deploy.on_control(deploy.old_queue, lambda its: its.access.get(its.access.home, handle.id))
-        subject = subject_of_moves(job.call.workflow.key)
+        subject = subject_of_moves(await deploy.key_of(handle))
         assert len(await deploy.notes(subject)) == 1
 
         deploy.gate.set()

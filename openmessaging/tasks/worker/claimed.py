@@ -197,7 +197,7 @@ def read_job(message: ReceivedMessage, tasks: TaskRegistry, full_name: Callable[
 
     if (limit := task.options.limit) is not None:
         job.lacks_key = limit.key is not None and not is_key(message.properties.get(KEY))
-        job.evades_limit = call.routing is not Routing.MOVED and message.destination != full_name(task.queues[0])
+        job.evades_limit = message.destination != full_name(task.queues[0])
     return job
 
 

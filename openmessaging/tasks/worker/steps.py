@@ -1,15 +1,19 @@
-"""A worker's part in chains and groups: what follows from the end of a job, and from its retry by hand."""
+"""A worker's part in chains and groups: what follows from the end of a job, its retry by hand, or its move."""
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 import msgspec
 
+from openmessaging.model.errors import OMSSecurityException
 from openmessaging.model.jobs.call import JOIN
 from openmessaging.model.jobs.types import ENDED, JobOutcome, JobState
 from openmessaging.tasks.store.changes import Changes, StepOutcome
 from openmessaging.tasks.worker.claimed import ClaimedJob
 from openmessaging.tasks.worker.services import WorkerServices
 from openmessaging.tasks.workflows import retrying
+from openmessaging.tasks.workflows.record import spans_queues
 
 
 def changes_after(services: WorkerServices, job: ClaimedJob, outcome: JobOutcome, *, has_called_task: bool) -> Changes:
@@ -38,3 +42,22 @@ async def revive(services: WorkerServices, job: ClaimedJob) -> None:
 
     await services.control.ending.prepare_retry(job.call)
     await retrying.revive(services.control.access, services.queue, job.id, job.call)
+
+
+async def announce_move(services: WorkerServices, job: ClaimedJob, target: str) -> None:
+    """Note a job's move in the queue of its workflow's last job too, since the queue that it leaves may be deleted."""
+    place = job.call.workflow
+    if place is None or not spans_queues(job.call):
+        return
+    if services.tasks.restricted:  # Such an app writes to no queue merely because a sender names it.
+        return
+
+    access = services.control.access
+    last_queue = access.queues_named(place.queues)[0]
+    if last_queue.name == services.queue.name:
+        return
+
+    workflow = services.workflow()
+    workflow.note_move(last_queue.name, job.call, target)
+    with suppress(OMSSecurityException):  # A worker needs no rights in that queue.
+        await access.store_changes(last_queue, workflow.changes)

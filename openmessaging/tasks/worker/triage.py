@@ -35,7 +35,7 @@ from openmessaging.tasks.worker.claimed import ClaimedJob
 from openmessaging.tasks.worker.finisher import Finisher
 from openmessaging.tasks.worker.joining import Joining
 from openmessaging.tasks.worker.services import WorkerServices
-from openmessaging.tasks.worker.steps import revive
+from openmessaging.tasks.worker.steps import announce_move, revive
 from openmessaging.tasks.workflows.purges import Fate, fate_of
 from openmessaging.tasks.workflows.record import spans_queues
 
@@ -133,7 +133,9 @@ class Triage:
 
     async def _runs_despite_limit(self, job: ClaimedJob, task: TaskDefinition) -> bool:
         """Return whether a job has to run here, although a deploy has given its task a limit in another queue."""
-        if not await self._has_state_here(job):
+        # A job moves only once. Otherwise the workers of two deploys could send it back and forth.
+        was_moved = job.call.routing is Routing.MOVED
+        if not was_moved and not await self._has_state_here(job):
             return False
 
         if task.name not in self._unlimited_tasks:
@@ -243,6 +245,8 @@ class Triage:
             await self._services.outages.retry(revive, self._services, job)
         elif call.ttl is not None:
             call = replace(call, due_ms=due_ms_of(job.message, call))
+
+        await self._services.outages.retry(announce_move, self._services, job, target.name)
 
         moved = NewJob(target.name, job.id, task.name, call, priority_of(job.message))
         workflow = self._services.workflow()

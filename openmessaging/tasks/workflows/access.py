@@ -25,6 +25,7 @@ from openmessaging.tasks.workflows.record import (
     OPEN_LISTS,
     Entry,
     Tally,
+    entry_of,
     in_namespace_of,
     numbered_id,
     parse_entry,
@@ -60,6 +61,11 @@ class FoundJob(NamedTuple):
     def is_pending(self) -> bool:
         """Whether the job has no message, because it is a group or a step that waits for an earlier one."""
         return self.record.task == GROUP or bool(self.call.after)
+
+    def belongs_to(self, place: WorkflowPlace) -> bool:
+        """Return whether the job's call says that it is part of a certain workflow."""
+        entry = entry_of(self.call)
+        return entry is not None and entry.workflow == place.key
 
 
 class JobAccess:
@@ -151,7 +157,7 @@ class JobAccess:
 
     async def numbered_jobs(self, place: WorkflowPlace, first: int, last: int, last_id: str) -> AsyncIterator[FoundJob]:
         """Yield a workflow's jobs with the numbers from `first` to `last`, leaving out those that are not kept."""
-        queues = await self.queues_of(place)
+        queues = self.queues_named(place.queues)
         chosen_ids = {place.size - 1: last_id}
         for queue in queues:
             async for entries in self.entries(queue, place.key, Tally.NAMED):
@@ -159,13 +165,42 @@ class JobAccess:
 
         for start in range(first, last + 1, LOOKUPS_AT_ONCE):
             candidates = [
-                (queue, chosen_ids.get(number) or numbered_id(place.key, number, queue.name))
+                (number, queue, chosen_ids.get(number) or numbered_id(place.key, number, queue.name))
                 for number in range(start, min(start + LOOKUPS_AT_ONCE, last + 1))
                 for queue in queues
             ]
-            for job in await self.get_many(candidates):
-                if job.record.state is not JobState.UNKNOWN:
-                    yield job
+            for job in await self.get_members(place, candidates):
+                yield job
+
+    async def get_members(
+        self, place: WorkflowPlace, candidates: Sequence[tuple[int, JobQueue, str]]
+    ) -> list[FoundJob]:
+        """Return some jobs of a workflow in their order, including those that were moved.
+
+        Each candidate is the number of a job, with a queue and an id that it may have. Unknown jobs are left out.
+        """
+        jobs = await self.get_many([(queue, job_id) for _, queue, job_id in candidates])
+        found: dict[int, FoundJob] = {}
+        for (number, _, _), job in zip(candidates, jobs, strict=True):
+            # An id that the user has chosen may also be that of an unrelated job in another queue.
+            is_best_match = number not in found or job.belongs_to(place)
+            if job.record.state is not JobState.UNKNOWN and is_best_match:
+                found[number] = job
+
+        missing = {job_id: number for number, _, job_id in candidates if number not in found}
+        for job in await self.moved_jobs(place, list(missing)):
+            found[missing[job.record.id]] = job
+
+        return [found[number] for number in sorted(found)]
+
+    async def moved_jobs(self, place: WorkflowPlace, job_ids: Sequence[str]) -> list[FoundJob]:
+        """Look for some jobs of a workflow in the queues to which its jobs were moved, and return those found."""
+        if not job_ids:
+            return []
+
+        targets = await self.move_targets(self.queues_named(place.queues), place.key)
+        jobs = await self.get_many([(queue, job_id) for job_id in job_ids for queue in targets])
+        return [job for job in jobs if job.belongs_to(place)]
 
     # ---- notes -------------------------------------------------------------------------------------------------------
 

@@ -10,7 +10,7 @@ from contextlib import suppress
 from msgspec.structs import replace
 
 from openmessaging.model.errors import ErrorKind, OMSRuntimeException, OMSSecurityException
-from openmessaging.model.jobs.call import GROUP, TaskCall, WorkflowPlace
+from openmessaging.model.jobs.call import GROUP, Routing, TaskCall, WorkflowPlace
 from openmessaging.model.jobs.records import subject_of, waiting_key
 from openmessaging.model.jobs.types import ENDED, EXPIRED, JobState, WithdrawalStatus
 from openmessaging.tasks.restriction import forbidden_step, leaves_queue
@@ -82,12 +82,12 @@ class Ending:
             if other.record.state not in ENDED or other.record.id == job.record.id:
                 batch.append(other)
             if len(batch) == LIST_STEP:
-                await self._cancel_batch(batch)
+                await self._cancel_batch(place, batch)
                 batch = []
 
-        await self._cancel_batch(batch)
+        await self._cancel_batch(place, batch)
 
-    async def _cancel_batch(self, jobs: Sequence[FoundJob]) -> None:
+    async def _cancel_batch(self, place: WorkflowPlace, jobs: Sequence[FoundJob]) -> None:
         # The pending jobs come first, so that none of them starts because an earlier one ends in the meantime.
         for job in sorted(jobs, key=lambda job: not job.is_pending):
             if job.is_pending or not self._access.is_indexed:
@@ -95,6 +95,11 @@ class Ending:
 
         await self._doom([job for job in jobs if job.is_pending])
         await self.withdraw([job for job in jobs if not job.is_pending], JobState.CANCELLED)
+
+        # A worker may have moved some of them since they were read.
+        movable_ids = [job.record.id for job in jobs if job.call.routing is not Routing.MOVED]
+        moved = await self._access.moved_jobs(place, movable_ids)
+        await self.withdraw([job for job in moved if job.call.routing is Routing.MOVED], JobState.CANCELLED)
 
     async def _doom(self, steps: Sequence[FoundJob]) -> None:
         workflow = self._access.workflow()

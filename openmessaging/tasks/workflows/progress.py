@@ -31,7 +31,7 @@ async def progress_of(access: JobAccess, workflow_id: str, place: WorkflowPlace)
 
     # These queues are read last, so that a job which moves meanwhile is never taken for done.
     for queue in await access.move_targets(queues, place.key):
-        parts[queue] = await _read_part(access, queue, place.key)
+        parts[queue] = await _read_part(access, queue, place.key, is_move_target=True)
 
     if await has_lost_record(access, list(parts), place.key):
         return None
@@ -46,12 +46,16 @@ async def progress_of(access: JobAccess, workflow_id: str, place: WorkflowPlace)
     return WorkflowProgress(workflow_id, place.calls, done, failed, cancelled, unfinished)
 
 
-async def _read_part(access: JobAccess, queue: JobQueue, workflow: str) -> _Part:
+async def _read_part(access: JobAccess, queue: JobQueue, workflow: str, *, is_move_target: bool = False) -> _Part:
     # The open jobs are counted first, so that one which fails or is purged meanwhile is never taken for done.
     tallies = (Tally.OPEN, Tally.FAILED, Tally.CANCELLED)
     still_open, failed, cancelled = [await access.total(queue, subject_of_tally(workflow, each)) for each in tallies]
 
-    purged = count_purged(await purges_of(access, queue, workflow), failed + cancelled)
+    purges = await purges_of(access, queue, workflow)
+    purged = count_purged(purges, failed + cancelled)
+    if is_move_target:  # Its lists also grow through jobs that have arrived after a purge, so nothing is subtracted.
+        purged = sum(purge.jobs for purge in purges)
+
     is_stopped = bool(await access.total(queue, subject_of(stop_key(workflow))))
     return _Part(still_open, failed, cancelled + purged, is_stopped)
 
@@ -63,15 +67,17 @@ async def members_of(
     if state is None or not await _has_entry_for_each(access, place, state):
         return await _numbered_members(access, workflow_id, place, state, limit, start)
 
-    listed = set()
-    for queue in await access.queues_of(place):
-        entries = await _entries_in_state(access, queue, place, state)
-        listed |= {(entry.number, entry.job_id, queue.name) for entry in entries if entry.number >= start}
+    listed: dict[Entry, JobQueue] = {}
+    queues = access.queues_named(place.queues)
+    for queue in queues:
+        listed |= dict.fromkeys(await _entries_in_state(access, queue, place, state), queue)
+    for queue in await access.move_targets(queues, place.key):
+        listed |= dict.fromkeys(await _entries_in_state(access, queue, place, state), queue)
 
-    candidates = [(access.home.sibling(queue), job_id) for _, job_id, queue in sorted(listed)]
+    candidates = [(entry.number, listed[entry], entry.job_id) for entry in sorted(listed) if entry.number >= start]
     members: list[FoundJob] = []
     for first in range(0, len(candidates), LOOKUPS_AT_ONCE):
-        jobs = await access.get_many(candidates[first : first + LOOKUPS_AT_ONCE])
+        jobs = await access.get_members(place, candidates[first : first + LOOKUPS_AT_ONCE])
         members += [job for job in jobs if job.record.state is state]
         if len(members) >= limit:
             break

@@ -46,8 +46,8 @@ def count_purged(purges: Sequence[Purge], ended: int) -> int:
     """Count how many of a workflow's jobs were deleted by purges of one queue.
 
     `ended` is the number of its jobs that this queue now lists as failed or cancelled.
-    A job that fails or is cancelled at the very moment of a purge may be listed after the purge has counted it. Nothing
-    else makes those lists longer than the purge has found them, since it leaves no job that could end.
+    A job that fails or is cancelled at the very moment of a purge may be listed after the purge has counted it. Unless
+    jobs are moved to the queue, nothing else makes those lists longer, since a purge leaves no job that could end.
     """
     purged = 0
     most_ended = 0

@@ -151,14 +151,14 @@ class Workflow:
         self.changes.jobs.append(replace(job, call=call))
         self.free(source, call.notes)
 
-        entry = entry_of(call)
-        if entry is None:
-            return
+        if (entry := entry_of(call)) is not None:
+            self.note_move(source, call, job.queue)
+            self._watch(job.queue, Watch.of_notes(entry, call))
 
-        # The other jobs do not know of the new queue, and the job's id does not follow from that queue's name.
-        self.changes.marks.append((source, move_key(entry.workflow, job.queue)))
-        self.changes.marks.append((job.queue, entry.key(Tally.NAMED)))
-        for queue in (source, job.queue):
+    def note_move(self, queue: str, call: TaskCall, target: str) -> None:
+        """Note in one queue of a job's workflow that the job moves to `target`, of which the others do not know."""
+        if (entry := entry_of(call)) is not None:
+            self.changes.marks.append((queue, move_key(entry.workflow, target)))
             self._watch(queue, Watch.of_notes(entry, call))
 
     def _restore(self, queue: str, job_id: str, call: TaskCall) -> None:

@@ -7,15 +7,13 @@
 local function drop_watches(queue)
   local watched, lost = Queue.item_key(queue, 'marks', 'watched'), Queue.key(queue, 'lost')
   local names = call('ZRANGE', watched, 0, STEP - 1)
-  if #names == 0 then
-    unlink(Queue.key(queue, 'watches'))
-    return true
-  end
+  if #names == 0 then return true end
 
   local newest = call('HGET', lost, 'workflow') or ''
   for _, name in ipairs(names) do
     local workflow = string.match(name, '^[^.]*')
     if workflow > newest then newest = workflow end
+    call('HDEL', Queue.key(queue, 'watches'), workflow)
   end
 
   call('HSET', lost, 'workflow', newest)
