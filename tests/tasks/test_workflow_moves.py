@@ -286,7 +286,7 @@ async def test_a_worker_warns_that_a_job_which_has_moved_before_runs_without_its
     async with newest:
         assert await newest.handle(handle.id).aresult(PATIENCE) == [0, 1]
 
-    assert f"some earlier jobs of export run in {deploy.new_queue} without its limit" in caplog.text
+    assert caplog.text.count(f"some earlier jobs of export run in {deploy.new_queue} without its limit") == 1
 
 
 async def test_the_notes_of_moves_are_deleted_with_their_workflow(new_app, prompt_reviews):

@@ -47,6 +47,7 @@ class JobLog:
         self._dead_letters = queue_of(queue.name, queue.group_name)
         self._failures = LogLimiter(interval)
         self._warnings = LogLimiter(60.0)
+        self._unlimited_tasks: set[str] = set()
 
     def started(self, job: ClaimedJob) -> None:
         """Log that a task is about to be called."""
@@ -154,6 +155,13 @@ class JobLog:
         if not is_parked(job.message) and self._may_warn(job.task):
             hint = "Is its module imported?" if job.definition is None else "Is this worker older than the sender?"
             logger.warning("the job %s waits for another worker: %s. %s", job.id, reason, hint)
+
+    def runs_without_limit(self, task: str, limit_queue: str) -> None:
+        """Warn, once for each task, that some of its jobs run in a queue that does not keep its limit."""
+        if task not in self._unlimited_tasks:
+            self._unlimited_tasks.add(task)
+            text = "some earlier jobs of %s run in %s without its limit, since they cannot be moved to the queue %s"
+            logger.warning(text, task, self._queue.name, limit_queue)
 
     def found_celery(self) -> None:
         """Warn that Celery uses this queue too."""

@@ -50,8 +50,6 @@ class Triage:
         self._store = services.store
         self._queue = services.queue
         self._finisher = finisher
-        self._unlimited_tasks: set[str] = set()
-        """The tasks for which a warning has said that some of their jobs run without the limit."""
 
     async def task_to_run(self, job: ClaimedJob) -> TaskDefinition | None:
         """Return the task to call for a job, or None if the job has been dealt with in another way.
@@ -138,10 +136,7 @@ class Triage:
         if not was_moved and not await self._has_state_here(job):
             return False
 
-        if task.name not in self._unlimited_tasks:
-            self._unlimited_tasks.add(task.name)
-            text = "some earlier jobs of %s run in %s without its limit, since they cannot be moved to the queue %s"
-            logger.warning(text, task.name, self._queue.name, task.queues[0])
+        self._services.log.runs_without_limit(task.name, task.queues[0])
         return True
 
     async def _has_state_here(self, job: ClaimedJob) -> bool:
