@@ -8,6 +8,8 @@ local ONCE_SECONDS = 7 * 86400
 
 -- ---- conditions
 
+local token_of = remembered(function(consumer) return string.match(consumer, '%x+$') end)
+
 local function holds_lease(queue, lease)
   local stream = queue.streams[lease.partition + 1]
   if not stream then return false end
@@ -15,7 +17,7 @@ local function holds_lease(queue, lease)
   local holder, deliveries = Stream.holder(stream, lease.group, lease.entry)
   if lease.is_moving then return holder == MOVING end
 
-  local is_ours = holder and string.match(holder, '%x+$') == string.match(lease.consumer, '%x+$')
+  local is_ours = holder and token_of(holder) == token_of(lease.consumer)
   return is_ours and (deliveries == lease.attempt or deliveries == lease.attempt - 1)
 end
 

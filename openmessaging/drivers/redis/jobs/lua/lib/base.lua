@@ -30,8 +30,21 @@ local function to_object(text)
   return is_json and type(value) == 'table' and value or {}
 end
 
+-- Returns a function that computes its result for each argument once in a script. Formatting a number is slow.
+local function remembered(compute)
+  local results = {}
+  return function(argument)
+    local result = results[argument]
+    if not result then
+      result = compute(argument)
+      results[argument] = result
+    end
+    return result
+  end
+end
+
 local function to_count(value)
-  local number = tonumber(value)
+  local number = value and tonumber(value)
   return number and number >= 0 and number < 1e13 and math.floor(number) or nil
 end
 
@@ -42,8 +55,10 @@ local function to_time(value)
 end
 
 -- Rounds up to seconds, since accounts are granted EXPIRE but not PEXPIRE.
+local seconds_of = remembered(function(ms) return string.format('%.0f', math.ceil(ms / 1000)) end)
+
 local function expire(key, ms)
-  call('EXPIRE', key, math.ceil(ms / 1000))
+  call('EXPIRE', key, seconds_of(ms))
 end
 
 local function unlink(key)
@@ -77,7 +92,7 @@ end
 
 -- Returns the consumer that holds an entry, the number of its deliveries and the ms since the last, or nil.
 function Stream.holder(stream, group, id)
-  local pending = redis.pcall('XPENDING', stream, group, id, id, 1)[1]
+  local pending = redis.pcall('XPENDING', stream, group, id, id, '1')[1]
   if pending then return pending[2], pending[4], pending[3] end
 end
 

@@ -5,12 +5,10 @@ local INTERRUPTED = 'its worker was shut down before it ended' -- as in model/jo
 local FOREVER = 36500 * DAY
 local LETTER_LAG = 60000 -- the ms for which a failed job's row waits for its dead letter to be read from another slot
 local STATES = {waiting = true, running = true, retrying = true, done = true, failed = true, cancelled = true}
+local TEXTS = {'body', 'error', 'exception', 'task', 'worker', 'moved_to'}
+local FLAGS = {'interrupted', 'skipped', 'has_call'}
 
 local Record = {}
-
-local function text_of(value)
-  return type(value) == 'string' and value or nil
-end
 
 local function add_attempt(job, attempt)
   local attempts = job.row.has_attempts and cjson.decode(call('HGET', job.key, 'attempts')) or {}
@@ -173,6 +171,14 @@ local function counts(row, report)
   return report.attempt >= row.attempt
 end
 
+-- Drops the fields of another type. It assigns to no absent field, since even nil would make the table grow.
+local function drop_unless(report, names, kind)
+  for at = 1, #names do
+    local value = report[names[at]]
+    if value ~= nil and type(value) ~= kind then report[names[at]] = nil end
+  end
+end
+
 local function read_report(text)
   local report = to_object(text)
   if not STATES[report.state] then return nil end
@@ -180,10 +186,8 @@ local function read_report(text)
   local seconds = tonumber(report.lasts)
   report.lasts = math.min(seconds and to_count(seconds * 1000) or FOREVER, FOREVER)
   report.attempt, report.redrives = to_count(report.attempt) or 0, to_count(report.redrives) or 0
-  for _, name in ipairs({'body', 'error', 'exception', 'task', 'worker', 'moved_to'}) do
-    report[name] = text_of(report[name])
-  end
-  for _, name in ipairs({'interrupted', 'skipped', 'has_call'}) do report[name] = report[name] == true end
+  drop_unless(report, TEXTS, 'string')
+  drop_unless(report, FLAGS, 'boolean')
   return report
 end
 

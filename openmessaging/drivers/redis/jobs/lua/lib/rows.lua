@@ -11,8 +11,10 @@ local IMPORT_LAG = 2000 -- the ms by which the records in another slot may be ah
 
 local Index = {}
 
+local padded_time = remembered(function(ms) return string.format('%013d', math.max(ms, 0)) end)
+
 function Index.member(since, job_id)
-  return string.format('%013d', math.max(since, 0)) .. job_id
+  return padded_time(since) .. job_id
 end
 
 function Index.job_id(member)
@@ -36,7 +38,7 @@ end
 
 local function add_to_index(queue, name, member, lasts)
   local key = Queue.item_key(queue, 'index', name)
-  call('ZADD', key, 0, member)
+  call('ZADD', key, '0', member)
   if queue.grown_indexes[name] then return end
 
   queue.grown_indexes[name] = true
@@ -55,8 +57,10 @@ local function life_of(row)
   return row.lasts or 0
 end
 
+local life_text = remembered(function(life) return ':' .. life .. ':' end)
+
 local function index_of(row)
-  return row.state .. ':' .. life_of(row) .. ':' .. (row.task or '')
+  return row.state .. life_text(life_of(row)) .. (row.task or '')
 end
 
 local function remove_from_index(queue, job)
@@ -138,7 +142,8 @@ end
 
 function Job.save(queue, job)
   local row = job.row
-  local lasts = tonumber(life_of(row))
+  local life = life_of(row)
+  local lasts = type(life) == 'number' and life or nil
   if lasts and row.since + lasts <= now then return Job.delete(queue, job) end
 
   local index, member = index_of(row), Index.member(row.since, job.id)
