@@ -180,14 +180,20 @@ class Adoption(StrEnum):
 class JobSource(Protocol):
     """A worker's membership in the group that runs a queue's jobs."""
 
+    can_claim_ahead: bool
+    """Whether `claim` takes `replaced`."""
+
     async def declare_limits(self, limits: TaskLimits) -> None:
         """Store limits with the group, now and whenever it has to be created again. See `spec/job-limits.md`."""
 
     async def wait_for_jobs(self) -> None:
         """Return when a claim may find a job, which is at once after a full claim. This may be cancelled."""
 
-    async def claim(self, limit: int, worker: str) -> list[LeasedJob]:
+    async def claim(self, limit: int, worker: str, replaced: Sequence[object] = ()) -> list[LeasedJob]:
         """Lease up to `limit` due jobs and mark them as running, without waiting.
+
+        `replaced` has the receipts of jobs whose outcomes are on their way. Each lowers the limit by one if the server
+        still has its lease. So the worker never holds more leases than slots, whichever call arrives first.
 
         The jobs of a claim whose answer is lost are given back, uncounted, by the next claim or by `close`.
         """

@@ -113,10 +113,13 @@ class Parameters:
     def read(self, call: TaskCall) -> Arguments:
         """Decode arguments. Raises TypeError if they do not fit the parameters, ValueError for a wrong value."""
         count = len(call.args)
-        found = list(
-            map(self._read, self._places(count, *call.kwargs), (*call.args, *call.kwargs.values()), strict=False)
-        )
-        return Arguments(tuple(found[:count]), dict(zip(call.kwargs, found[count:], strict=True)))
+        places = self._places(count, *call.kwargs)
+        args = tuple(map(self._read, places, call.args, strict=False))
+        if not call.kwargs:
+            return Arguments(args, {})
+
+        keyword_values = map(self._read, places[count:], call.kwargs.values(), strict=True)
+        return Arguments(args, dict(zip(call.kwargs, keyword_values, strict=True)))
 
     def bind(self, call: TaskCall) -> inspect.BoundArguments:
         """Decode the arguments of a call, and add the defaults. Raises as `read`."""

@@ -82,14 +82,21 @@ class JobSubscription(Protocol):
 
     can_release_uncounted: bool
     """Whether a claimed job can be released without using up an attempt. Some systems count every delivery."""
+    claims_in_halves: bool
+    """Whether a worker with many slots should fill them in two halves, so that it and the store work at once."""
+    can_claim_ahead: bool
+    """Whether `claim` takes `replaced`."""
     runs: Runs | None
     """Finds and takes the owners of jobs in their records. It is None if a job's lease is what owns it."""
 
     async def declare_limits(self, limits: TaskLimits) -> None:
         """Have the store enforce the limits of tasks. Raises OMSUnsupportException for a limit that it cannot."""
 
-    async def claim(self, limit: int) -> list[ReceivedMessage]:
-        """Lease up to `limit` due jobs. This waits for a while if there is none, and may then return nothing."""
+    async def claim(self, limit: int, replaced: Sequence[ReceivedMessage] = ()) -> list[ReceivedMessage]:
+        """Lease up to `limit` due jobs. This waits for a while if there is none, and may then return nothing.
+
+        `replaced` are jobs whose outcomes are on their way. Each lowers the limit by one until its lease has ended.
+        """
 
     async def claim_now(self, limit: int) -> list[ReceivedMessage] | None:
         """Claim up to `limit` jobs without waiting. An empty list means that no job can start now.

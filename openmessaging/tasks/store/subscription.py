@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, cast
@@ -38,6 +39,9 @@ _ANSWER_WITHIN = 0.5
 
 class QueueSubscription:
     """A `JobSubscription` over a driver's subscription."""
+
+    claims_in_halves = False
+    can_claim_ahead = False
 
     def __init__(self, driver: Driver, subscription: Subscription, queue: JobQueue, access_point: AccessPoint) -> None:
         self.can_release_uncounted = access_point.is_own
@@ -94,7 +98,7 @@ class QueueSubscription:
             raise _unsupported(limits, "a broker before 0.5.0", step) from failure
         self._declared_in = identity
 
-    async def claim(self, limit: int) -> list[ReceivedMessage]:
+    async def claim(self, limit: int, replaced: Sequence[ReceivedMessage] = ()) -> list[ReceivedMessage]:  # noqa: ARG002
         """See `JobSubscription.claim`. A failure is logged, and shows in `problems`."""
         return await self._claim(limit, self._intervals.fetch) or []
 

@@ -208,6 +208,8 @@ class JobAttempt:
         if task.runs_in_child and job.attempt < job.retry.max_delivery:
             services.slots.free(self)
             await services.gathering.before_finish()
+        elif services.can_claim_ahead:
+            services.slots.offer(self, self.message)
 
         return await self._store_outcome(job, execution)
 

@@ -125,7 +125,7 @@ class Finisher:
             changes = changes_after(self._services, job, outcome, has_called_task=self.has_called_task)
         if changes.jobs or changes.ended or changes.pending:
             changes = await self._services.outages.retry(spare_steps, self._services.control.access, changes)
-        changes = await self._services.control.peers.address(changes)
+            changes = await self._services.control.peers.address(changes)
         if not self.has_called_task:
             outcome = _skipped(job, outcome)
 

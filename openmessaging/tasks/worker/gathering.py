@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Collection
 
 LINGER = 0.01
 """Seconds for which a worker that keeps up with a quick stream of jobs pauses between claims."""
@@ -27,33 +26,32 @@ class Gathering:
         self._loop = asyncio.get_running_loop()
         self._linger = Linger()
         self._is_busy = False
-        self._newest: set[object] = set()
-        """The attempts of the last claim that still have their slots."""
-        self._newest_ended = asyncio.Event()
+        self._missing_slots = 0
+        """How many more slots the next claim waits for."""
+        self._has_slots = asyncio.Event()
         self._outcomes_due: asyncio.Event | None = None
 
-    async def after_claim(self, asked: int, started: Collection[object]) -> None:
-        """Wait until the next claim is likely to bring several jobs. `started` has the attempts of the last one."""
+    async def after_claim(self, asked: int, claimed: int, missing_slots: int) -> None:
+        """Wait until the next claim is likely to bring several jobs. In a backlog, that takes `missing_slots` more."""
         if not self._is_on:
             return
 
-        pause = self._linger.pause_after(len(started), asked, self._loop.time())
-        self._is_busy = pause > 0 or len(started) > 1
+        pause = self._linger.pause_after(claimed, asked, self._loop.time())
+        self._is_busy = pause > 0 or claimed > 1
         if pause:
             await asyncio.sleep(pause)
-        elif len(started) == asked > 1:
-            self._newest = set(started)
-            self._newest_ended = asyncio.Event()
-            timer = self._loop.call_later(_GATHER, self._newest_ended.set)
-            await self._newest_ended.wait()
+        elif claimed == asked > 1 and missing_slots > 0:
+            self._missing_slots = missing_slots
+            self._has_slots.clear()
+            timer = self._loop.call_later(_GATHER, self._has_slots.set)
+            await self._has_slots.wait()
             timer.cancel()
 
-    def slot_freed(self, attempt: object) -> None:
-        """Take note that an attempt has left its slot."""
-        if attempt in self._newest:
-            self._newest.remove(attempt)
-            if not self._newest:
-                self._newest_ended.set()
+    def slot_freed(self) -> None:
+        """Take note that there is one more slot to claim a job for."""
+        self._missing_slots -= 1
+        if self._missing_slots == 0:
+            self._has_slots.set()
 
     async def before_finish(self) -> None:
         """Wait for the outcomes of other jobs, if some are likely to follow."""

@@ -43,6 +43,8 @@ class WorkerServices:
     heartbeats: Heartbeats
     outages: Outages
     runs: Runs | None
+    can_claim_ahead: bool
+    """See `JobSubscription.can_claim_ahead`."""
     can_delay_uncounted: bool
     """Whether the store can hold a job back without counting its delivery, which no emulated one can."""
     held: HeldDeliveries

@@ -6,21 +6,30 @@ import asyncio
 from collections import deque
 from collections.abc import Callable
 
+from openmessaging.runtime.aio.consuming.message import ReceivedMessage
 from openmessaging.runtime.slots import Share
 from openmessaging.tasks.worker.gathering import Gathering
 
 
 class AttemptSlots:
-    """The slots of one queue's attempts. `wake` has the worker use a slot that has become free."""
+    """The slots of one queue's attempts.
 
-    def __init__(self, share: Share, gathering: Gathering, wake: Callable[[], None]) -> None:
+    `wake` has the worker use a slot that has become free, and `notify` only has its loop look again.
+    """
+
+    def __init__(
+        self, share: Share, gathering: Gathering, wake: Callable[[], None], notify: Callable[[], None]
+    ) -> None:
         self.taken: set[object] = set()
         """The attempts that have a slot."""
         self.aside: set[object] = set()
         """The attempts that wait for another run of their job, their turn, or the broker to take their next steps."""
+        self.ending: dict[object, ReceivedMessage] = {}
+        """The attempts that keep their slots only until the store has their outcomes, with their messages."""
         self._share = share
         self._gathering = gathering
         self._wake = wake
+        self._notify = notify
         self._returning: deque[tuple[object, asyncio.Future[bool]]] = deque()
 
     def free(self, attempt: object) -> None:
@@ -29,9 +38,17 @@ class AttemptSlots:
             return
 
         self.taken.remove(attempt)
-        self._gathering.slot_freed(attempt)
+        if self.ending.pop(attempt, None) is None:
+            self._gathering.slot_freed()
         self._share.give()
         self._wake()
+
+    def offer(self, attempt: object, message: ReceivedMessage) -> None:
+        """Let the worker claim the next job for a slot while the outcome of its attempt is on its way to the store."""
+        if attempt in self.taken and attempt not in self.ending:
+            self.ending[attempt] = message
+            self._gathering.slot_freed()
+            self._notify()
 
     def set_aside(self, attempt: object) -> None:
         """Have the worker go on with other jobs, however long an attempt waits."""

@@ -4,6 +4,8 @@ A slot is the right to run one job. The loop claims as many jobs as there are fr
 that an idle worker could run. Each attempt runs in an asyncio task of its own, and wakes the loop when it frees its
 slot. Meanwhile a timer renews the leases of all claimed jobs.
 
+On a job table, each claim fills at most half of the slots, so that the store serves one half while the other runs.
+
 Several queues may share the slots, and then a claimed job may have to wait for one. If that takes long, the job is
 released to other workers without using up an attempt.
 """
@@ -32,7 +34,7 @@ from openmessaging.system.supervisor import count_failures, supervise
 from openmessaging.tasks.client import JobClient
 from openmessaging.tasks.definition import GROUP_RETRY, TaskDefinition, TaskRegistry
 from openmessaging.tasks.store.emulated.store import EmulatedJobStore
-from openmessaging.tasks.store.interface import LEASE_SECONDS
+from openmessaging.tasks.store.interface import LEASE_SECONDS, JobSubscription
 from openmessaging.tasks.worker.attempt import JobAttempt
 from openmessaging.tasks.worker.deadlocks import deadlocks_of
 from openmessaging.tasks.worker.execution import Executions, TaskHandler
@@ -54,6 +56,8 @@ _MAX_UNSTORED = 64
 """A worker stops claiming while this many outcomes are waiting to be stored."""
 _MAX_ASIDE = 10_000
 """It also stops while this many jobs wait for another run, their turn, or the broker to take their next steps."""
+_FEWEST_TO_HALVE = 16
+"""With fewer slots, the cost of twice as many calls would outweigh what the halves gain."""
 _PROBE_TIMEOUT = 5.0
 """Seconds that `may_find_job` waits for a claim."""
 _INTERRUPT_TIMEOUT = 2.0
@@ -102,6 +106,8 @@ class Worker(Consumer):
         self._claimed: deque[ReceivedMessage] = deque()
         """The jobs that are claimed, and wait for a slot."""
         self._claimed_at = 0.0
+        self._has_backlog = False
+        """Whether the last claim has brought all that it asked for."""
         self._attempts: dict[JobAttempt, asyncio.Task[None]] = {}
         self._gathering = Gathering(is_on=not client.access_point._is_test_kit)
         self._changed = asyncio.Event()
@@ -127,9 +133,8 @@ class Worker(Consumer):
                 await self._answer_probe(self._probe)
             elif self._claimed:
                 await self._wait_for_slot()
-            elif limit := self._claim_limit():
-                messages = await self._subscription.claim(limit)
-                await self._accept(messages, limit)
+            elif (limit := self._claim_limit()) > 0:
+                await self._claim(limit)
             elif self._executions.has_too_many_hung():  # The end of a hung thread sets no event, so poll.
                 await self._wait_for_change(self._access_point.intervals.retry)
             else:
@@ -144,9 +149,25 @@ class Worker(Consumer):
             return 0
 
         is_only_queue = len(self._slots.shares) == 1
-        if is_only_queue:
-            return self._slots.size - taken
-        return self._share.room(ahead=0, waiting=0)
+        free = self._slots.size - taken if is_only_queue else self._share.room(ahead=0, waiting=0)
+        return min(free + len(self._ending_messages()), self._largest_claim)
+
+    def _ending_messages(self) -> list[ReceivedMessage]:
+        """Return the jobs that a claim may replace: none without a backlog, or if another queue needs their slots."""
+        is_contested = any(share is not self._share for share in self._slots.line)
+        if is_contested or not self._has_backlog:
+            return []
+        return list(self._services.slots.ending.values())
+
+    async def _claim(self, limit: int) -> None:
+        """Claim up to `limit` jobs, and start them."""
+        replaced = self._ending_messages()
+        messages = await self._subscription.claim(limit, replaced)
+        self._has_backlog = len(messages) >= limit
+
+        if replaced:  # The store may have lowered the limit, so a short answer is no reason to pause.
+            limit = len(messages)
+        await self._accept(messages, limit)
 
     def _may_start(self) -> bool:
         return not (self._is_stopping or self._is_suspended or self._executions.has_too_many_hung())
@@ -158,23 +179,33 @@ class Worker(Consumer):
             self._claimed_at = self._loop.time()
             self._share.has_fetched()
 
-        started = self._start_claimed()
-        await self._gathering.after_claim(limit, started)
+        self._start_claimed()
+        await self._gathering.after_claim(limit, len(messages), self._missing_slots(limit))
 
-    def _start_claimed(self) -> list[JobAttempt]:
-        """Start an attempt for each claimed job that can get a slot, and return those attempts."""
-        if self._claimed and not self._may_start():
+    def _missing_slots(self, last_limit: int) -> int:
+        """Return how many more slots would make the next claim worth its cost."""
+        if self._claimed and not self._services.slots.ending:  # Other queues have the slots.
+            return 0
+        if self._largest_claim == self._slots.size:
+            return last_limit
+
+        # A few slow jobs make one half smaller than the other, which must not have to wait for that other.
+        wanted = min(last_limit, self._largest_claim * 3 // 4)
+        available = self._slots.free + len(self._services.slots.ending) - len(self._claimed)
+        return wanted - available
+
+    def _start_claimed(self) -> None:
+        """Start an attempt for each claimed job that can get a slot."""
+        may_start = self._may_start()
+        if self._claimed and not may_start:
             self._release_claimed()
 
-        self._services.slots.serve_returning(may_start=self._may_start())
+        self._services.slots.serve_returning(may_start=may_start)
 
-        started = []
         while self._claimed and self._share.take():
             attempt = JobAttempt(self._claimed.popleft(), self._services)
             self._services.slots.taken.add(attempt)
             self._attempts[attempt] = self._loop.create_task(self._work(attempt), context=self._context.copy())
-            started.append(attempt)
-        return started
 
     async def _work(self, attempt: JobAttempt) -> None:
         """Run an attempt as an asyncio task. If its outcome cannot be stored, the job is delivered again."""
@@ -318,8 +349,9 @@ class Worker(Consumer):
         self._context = copy_context()
         self._is_stopping = False
         self._share = Share(self._slots, self._wake, self._subscription.interrupt)
+        self._largest_claim = _largest_claim(self._slots.size, self._subscription)
         self._executions = Executions()
-        slots = AttemptSlots(self._share, self._gathering, self._wake)
+        slots = AttemptSlots(self._share, self._gathering, self._wake, self._changed.set)
 
         self._services = WorkerServices(
             client=self._client,
@@ -334,6 +366,7 @@ class Worker(Consumer):
             heartbeats=Heartbeats(store, self._queue, self._subscription, self._executions),
             outages=Outages(self._queue, intervals.retry),
             runs=self._subscription.runs,
+            can_claim_ahead=self._subscription.can_claim_ahead,
             can_delay_uncounted=self._subscription.can_release_uncounted and not isinstance(store, EmulatedJobStore),
             held=HeldDeliveries(),
             control=await self._client.control(self._queue, self._tasks),
@@ -429,6 +462,13 @@ class Worker(Consumer):
         """List what holds up some jobs although the worker is healthy."""
         obstacle = self._subscription.obstacle() or self._services.deadlocks.problem()
         return [f"{self._queue.name}: {obstacle}"] if obstacle else []
+
+
+def _largest_claim(slots: int, subscription: JobSubscription) -> int:
+    """Return how many jobs one claim may ask for. With two halves, the store serves one while the other runs."""
+    if subscription.claims_in_halves and slots >= _FEWEST_TO_HALVE:
+        return (slots + 1) // 2
+    return slots
 
 
 async def _end_within(tasks: Collection[asyncio.Task[None]], timeout: float) -> None:

@@ -24,6 +24,8 @@ from openmessaging.model.spi import SubscriptionSpec
 class PostgresJobSource:
     """A `JobSource`. `changed` is told the queue after each update, and a missing queue gets `create` partitions."""
 
+    can_claim_ahead = False  # Its statements run side by side, so a claim would overtake the outcomes.
+
     def __init__(
         self, pool: Pool, poller: Poller, spec: SubscriptionSpec, changed: Callable[[str], None], create: int | None
     ) -> None:
@@ -61,7 +63,7 @@ class PostgresJobSource:
         """See `JobSource.wait_for_cancellation`."""
         return await self._cancellations.wait(timeout)
 
-    async def claim(self, limit: int, worker: str) -> list[LeasedJob]:
+    async def claim(self, limit: int, worker: str, replaced: Sequence[object] = ()) -> list[LeasedJob]:  # noqa: ARG002
         """See `JobSource.claim`."""
         try:
             await self._release_unanswered()

@@ -36,6 +36,8 @@ class Call(msgspec.Struct):
     """Those that it uses without the help of a table."""
     destinations: Container[str] = ()
     """The queues that must exist, and are created on first use."""
+    overtakes: bool = False
+    """Whether it borrows the catalog's connection, so that it need not wait for the answer to the previous call."""
     unsent_copies: list[Any] = []
     """After the call, the queue, kind and fields of each record that is yet to be copied to another slot."""
 
@@ -135,12 +137,13 @@ class Runner:
             request["last_stream"] = len(keys) - 2
 
         command = script(text_of(call.script), keys, _encode(request), *call.arguments)
+        connection = self.catalog.connection if call.overtakes else self.connection
         if not call.script.is_repeatable:
-            (reply,) = await self.connection.write_once(command)
+            (reply,) = await connection.write_once(command)
         elif call.script.is_confirmed:
-            (reply,), _ = await self.connection.write(command)
+            (reply,), _ = await connection.write(command)
         else:
-            (reply,) = await self.connection.execute(command)
+            (reply,) = await connection.execute(command)
         return reply
 
     async def close(self) -> None:

@@ -45,6 +45,7 @@ _CLOSE_TIMEOUT = 2.0
 _TIDY_BATCH = 1_000
 _MAX_FINISHED = 50_000
 """The most finished entries that wait to be deleted. Older ones are left to the queue's retention."""
+_STATUSES = {status.value: status for status in ClaimStatus}
 _CANCELLATION = Report(JobState.CANCELLED, 86_400.0)
 
 
@@ -61,6 +62,8 @@ class Receipt(msgspec.Struct, eq=False, gc=False):
 
 class RedisJobSource:
     """A `JobSource`. Its leases are pending entries of the group, so consumers of any kind respect them."""
+
+    can_claim_ahead = True
 
     def __init__(self, runner: Runner, importer: Importer, writer: Writer, layout: Layout, member: Membership) -> None:
         spec, self.queue, group, rejoin = member
@@ -108,7 +111,7 @@ class RedisJobSource:
 
         self._limits_epoch = await self._importer.ask(scripts.DECLARE, self._queue, group=self._group, limits=limits)
 
-    async def claim(self, limit: int, worker: str) -> list[LeasedJob]:
+    async def claim(self, limit: int, worker: str, replaced: Sequence[object] = ()) -> list[LeasedJob]:
         """See `JobSource.claim`. Raises `Code.DESTINATION_NOT_FOUND` if the group was deleted."""
         if not self._tasks:
             await self._start()
@@ -116,7 +119,7 @@ class RedisJobSource:
         outage = None
         while True:
             try:
-                jobs = await self._claim(limit, worker)
+                jobs = await self._claim(limit, worker, replaced)
             except ConnectionLost as lost:
                 outage = outage or self._topology.retries.begin()
                 await outage.wait(lost.error())
@@ -128,7 +131,7 @@ class RedisJobSource:
                 raise no_group(self._queue, self._spec.group)
             await self._importer.adopt(self._queue, self._spec.group, is_worker=True)
 
-    async def _claim(self, limit: int, worker: str) -> list[LeasedJob] | None:
+    async def _claim(self, limit: int, worker: str, replaced: Sequence[object] = ()) -> list[LeasedJob] | None:
         request: dict[str, Any] = {
             "group": self._group,
             "consumer": self._consumer,
@@ -144,11 +147,15 @@ class RedisJobSource:
         if self._may_hold_unknown:
             request["known"] = {f"{partition} {entry}": True for partition, entry in self._held}
 
+        ending = sum(map(self._holds, replaced))
+        if ending:
+            request["most_held"] = len(self._held) - ending + limit
+
         self._may_hold_unknown = True
-        reply = await self._importer.run(Call(scripts.CLAIM, [self._queue], request))
+        reply = await self._importer.run(Call(scripts.CLAIM, [self._queue], request, overtakes=ending > 0))
         if reply == b"undeclared":
             await self.declare_limits(self._limits)
-            return await self._claim(limit, worker)
+            return await self._claim(limit, worker, replaced)
 
         self._may_hold_unknown = False
         self._answered_at = self._now()
@@ -185,8 +192,8 @@ class RedisJobSource:
         self._answered_at = self._now()
 
         for at, (status,) in zip(places, answers, strict=True):
-            statuses[at] = ClaimStatus(status)
-            self._track(updates[at], statuses[at])
+            statuses[at] = _STATUSES[status]
+        self._forget_ended(updates, statuses)
         return statuses
 
     def _holds(self, receipt: object) -> bool:
@@ -224,16 +231,19 @@ class RedisJobSource:
                     cancellations.records.append(RecordWrite(record.report.moved_to, record.job_id, _CANCELLATION))
         return cancellations
 
-    def _track(self, update: JobUpdate, status: ClaimStatus) -> None:
-        receipt = update.receipt
-        goes_on = update.action is LeaseAction.RENEW and status is not ClaimStatus.LOST
-        if goes_on or not isinstance(receipt, Receipt) or not self._holds(receipt):
-            return
+    def _forget_ended(self, updates: Sequence[JobUpdate], statuses: Sequence[ClaimStatus]) -> None:
+        """Forget the leases that updates have ended, or have found lost."""
+        for update, status in zip(updates, statuses, strict=True):
+            receipt = update.receipt
+            goes_on = update.action is LeaseAction.RENEW and status is not ClaimStatus.LOST
+            if goes_on or not isinstance(receipt, Receipt) or not self._holds(receipt):
+                continue
 
-        if update.action is LeaseAction.ACKNOWLEDGE:
-            self.committed([receipt])
-        else:
-            del self._held[receipt.partition, receipt.entry]
+            place = receipt.partition, receipt.entry
+            del self._held[place]
+            if update.action is LeaseAction.ACKNOWLEDGE:
+                self._finished.append(place)
+                self._has_finished.set()
 
     def held(self, receipts: Sequence[Receipt]) -> list[Acks]:
         """Return leases in the form that a transaction needs to acknowledge them."""

@@ -31,12 +31,16 @@ from openmessaging.model.jobs.table import (
 from openmessaging.model.jobs.types import ENDED, EXPIRED, ClaimStatus, JobClaim, JobHeartbeat, JobOutcome, JobState
 from openmessaging.model.message import Record
 from openmessaging.model.timing import check_nack_delay
-from openmessaging.runtime.aio.consuming.message import ReceivedMessage, received
+from openmessaging.runtime.aio.consuming.message import ReceivedMessage
 from openmessaging.runtime.clock import now_ms
+from openmessaging.runtime.lease import DeliveryOrigin, Lease
 from openmessaging.tasks.worker.claimed import ClaimedJob
 
 if TYPE_CHECKING:
     from openmessaging.tasks.store.native.subscription import TableSubscription
+
+_OFFSET = -1
+"""The offset of a job within its lease. Its real one is among the headers of its record."""
 
 _random = SystemRandom().random
 
@@ -59,12 +63,24 @@ class JobLease(HeldJob):
         """The first heartbeat, if it tells more than the claim has stored."""
         self._settling: asyncio.Task[ClaimStatus] | None = None
 
-    def deliver(self) -> ReceivedMessage:
+    def deliver(self, at_ms: int) -> ReceivedMessage:
         """Return the job's message, which this lease settles."""
         job = self.job
-        place = {"partition": job.partition, "base_offset": -1, "lease_id": self.id, "attempt": job.attempt}
-        [message] = received(self, [packed(self.spec.destination, [job.record], now_ms(), **place)])
-        return message
+        queue = self.spec.destination
+        delivery = packed(
+            queue,
+            [job.record],
+            at_ms,
+            partition=job.partition,
+            base_offset=_OFFSET,
+            lease_id=self.id,
+            attempt=job.attempt,
+        )
+        origin = DeliveryOrigin(delivery)
+
+        lease = Lease(self, self.id, first=_OFFSET)
+        lease.pending.add(_OFFSET)
+        return ReceivedMessage(origin.records[0], queue, origin, 0, lease, _OFFSET, origin)
 
     # ---- the attempt -------------------------------------------------------------------------------------------------
 
@@ -156,7 +172,7 @@ class JobLease(HeldJob):
         return self.job.receipt if claim.lease_id else None
 
     def _claim(self) -> JobClaim:
-        message = self.deliver()
+        message = self.deliver(now_ms())
         return ClaimedJob.of(message, task_name_of(message), keep=None).claim()
 
     # ---- writes ------------------------------------------------------------------------------------------------------

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Collection, Coroutine
+from collections.abc import Callable, Collection, Coroutine, Sequence
 from itertools import count
 from typing import TYPE_CHECKING, Any, cast
 
@@ -43,11 +43,13 @@ class TableSubscription:
     """A `JobSubscription` over a driver's `JobSource`."""
 
     can_release_uncounted = True
+    claims_in_halves = True
 
     def __init__(self, source: JobSource, queue: JobQueue, spec: SubscriptionSpec, intervals: Intervals) -> None:
         self.spec = spec
         self.worker = process_name()
         self.outages = Outages(queue, intervals.retry)
+        self.can_claim_ahead = source.can_claim_ahead
         self.declare_limits = source.declare_limits
         self.runs: Runs | None = None
         self.wait_for_cancellation = source.wait_for_cancellation
@@ -72,9 +74,9 @@ class TableSubscription:
 
     # ---- claiming ----------------------------------------------------------------------------------------------------
 
-    async def claim(self, limit: int) -> list[ReceivedMessage]:
+    async def claim(self, limit: int, replaced: Sequence[ReceivedMessage] = ()) -> list[ReceivedMessage]:
         """See `JobSubscription.claim`. A failure is logged, and shows in `problems`."""
-        return await self._claim(limit) or []
+        return await self._claim(limit, replaced) or []
 
     async def claim_now(self, limit: int) -> list[ReceivedMessage] | None:
         """See `JobSubscription.claim_now`."""
@@ -92,14 +94,17 @@ class TableSubscription:
         self._skips_wait = True  # The wake-up for the next claim is used up.
         return None
 
-    async def _claim(self, limit: int) -> list[ReceivedMessage] | None:
+    async def _claim(self, limit: int, replaced: Sequence[ReceivedMessage] = ()) -> list[ReceivedMessage] | None:
         """Return the jobs of one claim, or None if it fails or is interrupted."""
+        receipts = [cast(JobLease, message.lease.settler).job.receipt for message in replaced]
         try:
             if not self._skips_wait:
                 self._waiting = Interruptible()
                 await self._waiting.run(self._source.wait_for_jobs())
             self._skips_wait = False
-            jobs = await self._source.claim(limit, self.worker)
+            if replaced:
+                await asyncio.sleep(0)  # Their outcomes, which are being gathered, must leave first.
+            jobs = await self._source.claim(limit, self.worker, receipts)
         except Interrupted:
             return None
         except Exception as failure:
@@ -108,26 +113,32 @@ class TableSubscription:
             return None
 
         self._has_claimed_several = len(jobs) > 1
-        return [message for job in jobs if (message := self._deliver(job)) is not None]
+        return self._deliver(jobs)
 
-    def _deliver(self, job: LeasedJob) -> ReceivedMessage | None:
-        """Return the message of a claimed job, or settle it if no consumer of this group would get it."""
-        lease = JobLease(self, next(self._lease_ids), job)
+    def _deliver(self, jobs: list[LeasedJob]) -> list[ReceivedMessage]:
+        """Return the messages of claimed jobs, and settle those that no consumer of this group would get."""
+        claimed_at = self._loop.time()
+        claimed_ms = now_ms()
 
-        properties = job.record.properties or {}
-        if dead_letter.is_for_another(properties, self.spec.destination, self.spec.group):
-            lease.pass_over()
-            return None
-        properties.pop(dead_letter.ONLY_FOR, None)
-        properties.pop(dead_letter.ONLY_IN, None)
+        messages = []
+        for job in jobs:
+            lease = JobLease(self, next(self._lease_ids), job)
+            properties = job.record.properties or {}
+            if dead_letter.is_for_another(properties, self.spec.destination, self.spec.group):
+                lease.pass_over()
+                continue
 
-        if is_expired(job.record, now_ms()):
-            lease.expire()
-            return None
+            properties.pop(dead_letter.ONLY_FOR, None)
+            properties.pop(dead_letter.ONLY_IN, None)
+            if is_expired(job.record, claimed_ms):
+                lease.expire()
+                continue
 
-        self._unstarted[lease] = self._loop.time()
+            self._unstarted[lease] = claimed_at
+            messages.append(lease.deliver(claimed_ms))
+
         self._watch_unstarted()
-        return lease.deliver()
+        return messages
 
     def _watch_unstarted(self) -> None:
         if self._unstarted and self._unstarted_timer is None:

@@ -88,6 +88,18 @@ local function survey(queue)
   return partitions[1] and partitions
 end
 
+-- Returns how many jobs the worker may get. The outcomes that were to make room for them may not have arrived.
+local function room_of(partitions)
+  if not request.most_held then return request.limit end
+
+  local _, in_grace = terms_of(request.consumer)
+  local room = request.most_held
+  for _, partition in ipairs(partitions) do
+    room = room - (partition.holders[request.consumer] or 0) - (partition.holders[in_grace] or 0)
+  end
+  return math.max(math.min(room, request.limit), 0)
+end
+
 return run(function(queue)
   local group = request.group
   local partitions = survey(queue)
@@ -122,7 +134,7 @@ return run(function(queue)
   if interval then allowed, turn = allowance(queue, interval, tonumber(last)) end
 
   local jobs = {}
-  for at, leased in ipairs(paused and {} or Turn.take(queue, partitions, math.min(allowed, request.limit))) do
+  for at, leased in ipairs(paused and {} or Turn.take(queue, partitions, math.min(allowed, room_of(partitions)))) do
     local is_cancelled = begin(queue, leased)
     jobs[at] = {leased.partition.number - 1, leased.id, leased.attempt, is_cancelled and 1 or 0, leased.flat}
   end
