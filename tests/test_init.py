@@ -58,3 +58,12 @@ def test_each_name_is_at_the_top_level_or_in_one_part() -> None:
         homes = [part for part in parts if part is not blocking and name in part.__all__]
         assert [getattr(part, name) for part in homes] == [getattr(openmessaging, name)]
     assert blocking.errors is openmessaging.errors
+
+
+def test_a_supervisor_loads_the_broker_only_for_a_directory() -> None:
+    assert "openmessaging.broker.engine" not in loaded_by("import openmessaging.app.run.supervision.supervisor")
+
+
+def test_a_worker_loads_neither_the_blocking_face_nor_the_emulation_of_jobs_before_it_needs_them() -> None:
+    loaded = loaded_by("import openmessaging.app.run.runner")
+    assert not loaded & {"openmessaging.runtime.threads.access_point", "openmessaging.tasks.store.emulated.store"}

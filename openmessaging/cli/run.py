@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import gc
+import importlib
 import io
 import json
 import logging
@@ -31,10 +33,10 @@ from openmessaging.system.supervisor import detach_thread
 LINGER = 2.0
 """Seconds that threads and coroutines of an app have to end after the app has."""
 _WORKER = (
-    "import json, os, sys; sys.path[:] = json.loads(os.environ.pop('OMS_WORKER_PATH')); "
+    "import gc, json, os, sys; gc.disable(); sys.path[:] = json.loads(os.environ.pop('OMS_WORKER_PATH')); "
     "from openmessaging.cli import main; main()"
 )
-"""The program of a worker, which finds modules where its supervisor does."""
+"""The program of a worker, which finds modules where its supervisor does. See `_collect_garbage_from_now`."""
 _WORKER_URL = "OMS_WORKER_URL"
 """The variable that gives workers `--url`. Every user of the machine could read a password in their arguments."""
 
@@ -188,6 +190,7 @@ def _work(
     from openmessaging.model.access_point import UpgradeTime
     from openmessaging.runtime.drivers import resolve
 
+    _collect_garbage_from_now()
     line = open_channel(descriptor)
     leave_to(line)  # the app may open its store while it is imported, before its URL is known
     settle_logging = _log_meanwhile(quiet)
@@ -229,6 +232,18 @@ def _work(
 
     asyncio.run(main())
     return 0
+
+
+def _collect_garbage_from_now() -> None:
+    """Load the rest of a worker's own code, and switch on the garbage collector, which would only have scanned it.
+
+    That code stays for good, so no later collection looks at it either. The app comes afterwards, and is not affected.
+    """
+    for module in ("openmessaging.app.application", "openmessaging.app.run.runner"):
+        importlib.import_module(module)
+
+    gc.freeze()
+    gc.enable()
 
 
 def _log_meanwhile(quiet: bool) -> Callable[[], None]:

@@ -153,3 +153,28 @@ def test_health_is_answered_for_all_workers(oms_cli: Oms, tmp_path, monkeypatch,
         found = pool.submit(probe)
         oms_cli("run", "shop:app", "--workers=2", "--health=0")
     assert found.result() == [200, 200, 200, 404]
+
+
+def test_the_garbage_of_an_app_is_collected_although_it_was_made_during_its_import(oms_cli: Oms, tmp_path) -> None:
+    (tmp_path / "cyclic.py").write_text("""
+import contextlib, gc, weakref
+import openmessaging as oms
+
+class Model:
+    def __init__(self):
+        self.itself = self
+
+models = [Model()]
+
+@contextlib.asynccontextmanager
+async def replace_model(app):
+    old = weakref.ref(models.pop())
+    gc.collect()
+    print(gc.isenabled(), old())
+    yield
+
+app = oms.App("./store", lifespan=replace_model)
+app.task(name="nothing", run_in="thread")(lambda: None)
+""")
+    process = oms_cli.popen("run", "cyclic:app", "--once", "--quiet", cwd=tmp_path)
+    assert process.communicate(timeout=60)[0].split() == ["True", "None"]

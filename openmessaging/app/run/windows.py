@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any
 
 from openmessaging.model.errors import OMSRuntimeException, bad_argument
 from openmessaging.runtime.failures import text_of
-from openmessaging.runtime.threads.access_point import connect
 from openmessaging.system.threads import in_thread
 
 if TYPE_CHECKING:
@@ -21,6 +20,7 @@ if TYPE_CHECKING:
 
 async def open_job(app: Declared, access_point: AccessPoint, definition: Definition, schemas: object) -> Job:
     """Check a job and take it over. `schemas` is as for `App`. Raises OMSRuntimeException."""
+    from openmessaging.runtime.threads.access_point import connect
     from openmessaging.streaming.windows.job import Job  # most apps need neither DuckDB nor Arrow
 
     loop = asyncio.get_running_loop()

@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 
-from openmessaging.broker.store import StoreOptions
+from openmessaging.broker.options import StoreOptions
 from openmessaging.drivers.embedded.factory import SharedStore
 
 

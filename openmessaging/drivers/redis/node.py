@@ -13,6 +13,7 @@ from ssl import SSLContext
 from typing import Any
 
 import msgspec
+import redis
 from hiredis import HiredisError, Reader, pack_command
 from redis._parsers import BaseParser
 from redis.asyncio.connection import AbstractConnection, Connection, SSLConnection
@@ -184,6 +185,9 @@ class Dialer(msgspec.Struct, frozen=True):
             "protocol": 2,
             "retry": Retry(NoBackoff(), 0),
         }
+        if hasattr(redis, "DriverInfo"):  # To tell the server its version, redis-py would search all packages for it.
+            facts["driver_info"] = None
+
         if self.servers.tls is None:
             return Connection(**facts)
         secure = SSLConnection(**facts)

@@ -82,6 +82,8 @@ class JobSubscription(Protocol):
 
     can_release_uncounted: bool
     """Whether a claimed job can be released without using up an attempt. Some systems count every delivery."""
+    can_delay_uncounted: bool
+    """Whether the store can hold a job back without counting its delivery, which no emulated one can."""
     claims_in_halves: bool
     """Whether a worker with many slots should fill them in two halves, so that it and the store work at once."""
     can_claim_ahead: bool

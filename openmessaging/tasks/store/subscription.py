@@ -45,6 +45,7 @@ class QueueSubscription:
 
     def __init__(self, driver: Driver, subscription: Subscription, queue: JobQueue, access_point: AccessPoint) -> None:
         self.can_release_uncounted = access_point.is_own
+        self.can_delay_uncounted = access_point.is_own
         self.runs: Runs | None = None
         self._state_driver: Driver = driver.state_driver or driver
         self._broker = cast(JobOperations, driver) if has_job_store(access_point, driver) else None

@@ -46,7 +46,7 @@ class WorkerServices:
     can_claim_ahead: bool
     """See `JobSubscription.can_claim_ahead`."""
     can_delay_uncounted: bool
-    """Whether the store can hold a job back without counting its delivery, which no emulated one can."""
+    """See `JobSubscription.can_delay_uncounted`."""
     held: HeldDeliveries
     slots: AttemptSlots
     control: JobControl

@@ -33,7 +33,6 @@ from openmessaging.runtime.state import STOPPED_RECEIVING
 from openmessaging.system.supervisor import count_failures, supervise
 from openmessaging.tasks.client import JobClient
 from openmessaging.tasks.definition import GROUP_RETRY, TaskDefinition, TaskRegistry
-from openmessaging.tasks.store.emulated.store import EmulatedJobStore
 from openmessaging.tasks.store.interface import LEASE_SECONDS, JobSubscription
 from openmessaging.tasks.worker.attempt import JobAttempt
 from openmessaging.tasks.worker.deadlocks import deadlocks_of
@@ -367,7 +366,7 @@ class Worker(Consumer):
             outages=Outages(self._queue, intervals.retry),
             runs=self._subscription.runs,
             can_claim_ahead=self._subscription.can_claim_ahead,
-            can_delay_uncounted=self._subscription.can_release_uncounted and not isinstance(store, EmulatedJobStore),
+            can_delay_uncounted=self._subscription.can_delay_uncounted,
             held=HeldDeliveries(),
             control=await self._client.control(self._queue, self._tasks),
             slots=slots,

@@ -34,11 +34,16 @@ class Script(msgspec.Struct, frozen=True):
 @cache
 def text_of(script: Script) -> str:
     """Return the whole text of a script."""
-    paths = [_FOLDER / "lib" / f"{name}.lua" for name in script.libraries]
-    paths.append(_FOLDER / f"{script.name}.lua")
+    names = [f"lib/{name}" for name in script.libraries]
+    names.append(script.name)
 
     first_line = "#!lua\n" if script.needs_room else EVEN_IF_FULL
-    return first_line + "".join(path.read_text(encoding="utf-8") for path in paths)
+    return first_line + "".join(map(_read, names))
+
+
+@cache
+def _read(name: str) -> str:
+    return (_FOLDER / f"{name}.lua").read_text(encoding="utf-8")
 
 
 ADOPT = Script("adopt", _LIMITS, is_confirmed=True)

@@ -94,6 +94,7 @@ class EmulatedJobStore(QueueJobStore):
 
         writer = await self._writer(queue)
         subscription = cast("QueueSubscription", await super().subscribe(queue, spec))
+        subscription.can_delay_uncounted = False
         if queue.retention:
             subscription.runs = writer.runs
         return subscription

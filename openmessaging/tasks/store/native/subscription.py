@@ -43,6 +43,7 @@ class TableSubscription:
     """A `JobSubscription` over a driver's `JobSource`."""
 
     can_release_uncounted = True
+    can_delay_uncounted = True
     claims_in_halves = True
 
     def __init__(self, source: JobSource, queue: JobQueue, spec: SubscriptionSpec, intervals: Intervals) -> None:
