@@ -43,7 +43,8 @@ async def test_a_cancelled_caller_goes_on() -> None:
 async def test_threads_end_when_there_is_nothing_to_do() -> None:
     ran: list[threading.Thread] = []
     worker = threads._Worker(idle_timeout=0.05)
-    worker.jobs.put(lambda: ran.append(threading.current_thread()))
+    threads._jobs.append(lambda: ran.append(threading.current_thread()))
+    worker.summonses.put(threads._Summons(is_answered=False))
     until(lambda: ran and not ran[0].is_alive())
     assert worker not in threads._idle
     assert await in_thread(threading.current_thread) is not ran[0]
