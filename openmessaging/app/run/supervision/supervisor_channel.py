@@ -25,6 +25,7 @@ from openmessaging.app.run.supervision.running_calls import RunningCalls
 from openmessaging.app.run.supervision.watchdog import LAST_WORDS
 from openmessaging.runtime.calls import Call as Context
 from openmessaging.system.fork import keep_private
+from openmessaging.system.loops import runs_here
 from openmessaging.system.processes import inherited_socket
 from openmessaging.system.signals import stop_once
 from openmessaging.system.stacks import is_in_debugger
@@ -104,10 +105,17 @@ class SupervisorChannel:
     def watch(self, of: Callee | TaskDefinition, call: Call) -> Call:
         """Wrap the calls of a function, so that each is listed while it runs."""
         calls, slots, name, thread = self._calls, self._slots, of.name.encode(), threading.get_native_id()
+        loop = asyncio.get_running_loop()
 
         async def listed(body: Any, message: Any, context: Any) -> Any:
             deadline = monotonic() + (context.limit if isinstance(context, Context) else UNTIMED)
-            slot = slots[task := asyncio.current_task()] = calls.add(deadline, thread, name)
+            slot = calls.add(deadline, thread, name)
+
+            # Within a run, a thread begins the call. It then has no task, and cannot block the event loop.
+            task = asyncio.current_task() if runs_here(loop) else None
+            if task is not None:
+                slots[task] = slot
+
             on_thread.set(partial(calls.move, slot))
             try:
                 return await call(body, message, context)
