@@ -93,6 +93,9 @@ class Source(Protocol):
 
     Its settlements are made one at a time, in order. If a nack or a dead letter may have to wait for a publication, it
     sets `publishes_to_settle = True`. Acknowledgements and extensions then run beside those, and overtake them.
+
+    If an uncounted nack has its messages delivered first and in order, it sets `releases_in_order = True`. Its
+    subscription then has `SubscriptionDefaults.release_buffered`.
     """
 
     async def pull(self, maximum: int, wait: float) -> Sequence[Received]:
@@ -197,6 +200,8 @@ class ForeignSubscription(SubscriptionDefaults):
         """`_next_lease` at the last health check, to tell whether messages have come since; None if it failed."""
         if (probe := getattr(source, "probe", None)) is not None:
             self.probe = partial(self._probe_if_idle, probe)
+        if getattr(source, "releases_in_order", False):
+            self.release_buffered = self._release_buffered
         self._on_lost: Callable[[frozenset[int]], None] | None = None
         if (report_losses_to := getattr(source, "report_losses_to", None)) is not None:
             report_losses_to(self._on_taken_back)
@@ -707,6 +712,16 @@ class ForeignSubscription(SubscriptionDefaults):
         pulled = asyncio.gather(*filter(None, [self._pulling]), return_exceptions=True)
         await self._source.close()
         await pulled
+
+    async def _release_buffered(self) -> None:
+        if self._pulling is not None:  # What it brings would overtake the released messages.
+            await asyncio.wait([self._pulling])
+
+        buffered = list(self._ready)
+        self._ready.clear()
+        self._full_pulls = 0
+        self._enqueue(Action.RELEASE, buffered)
+        await self._settled()
 
     async def _release_all(self) -> None:
         if self._prefetching and self._pulling is not None:

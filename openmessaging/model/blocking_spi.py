@@ -57,6 +57,7 @@ class BlockingSubscriptionDefaults(Protocol):
     extends_anywhere: bool = False
     in_flight_tracker: InFlightTracker | None = None
     reported: Callable[[], Any] | None = None
+    release_buffered: Callable[[], Any] | None = None
     probe: Callable[[], Any] | None = None
     ready_since: float = 0.0
     delivery_limit: int | None = None

@@ -357,6 +357,12 @@ class SubscriptionDefaults(Protocol):
 
     It is a coroutine function, or a plain function in a blocking subscription.
     """
+    release_buffered: Callable[[], Any] | None = None
+    """A function of the same form as `reported`, which releases what the driver has received but no fetch has returned.
+
+    A driver has it only if a release is cheap, counts no delivery, and has the messages delivered first and in order.
+    A listener that turns slow then hands back what it has fetched.
+    """
     probe: Callable[[], Any] | None = None
     """A health check of the same form as `reported`, or None if only failing fetches reveal an outage.
 

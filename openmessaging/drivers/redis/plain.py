@@ -203,6 +203,7 @@ def _answer(stream: str, entries: Sequence[Any]) -> str | OMSRuntimeException:
 class PlainSource(RedisSource):
     """A consumer without scripts. It does not learn of a pause or a rate limit."""
 
+    releases_in_order = False
     _sweep_at = 0.0
 
     async def _claim(self, maximum: int) -> tuple[int, list[Received]]:

@@ -217,16 +217,18 @@ CLAIM = """
 -- KEYS: the stream and the retry set of each partition, then the queue's hash of groups.
 -- ARGV: 1 group, 2 consumer, 3 maximum count, 4 lease in ms for consumers of other libraries, 5 the consumer that holds
 -- entries awaiting a retry, 6 the partition after which reading starts, 7 burst in ms, 8-10 the hash fields for pause,
--- rate limit and last delivery, 11 the hash field for the last scan for expired leases, 12 ms between such scans.
+-- rate limit and last delivery, 11 the hash field for the last scan for expired leases, 12 ms between such scans,
+-- 13 the most expired entries to claim.
 -- Returns the ms until the next entry may be due (-1 if unknown); the partition, id, attempt and fields of each claimed
--- entry; and 1 if the group is paused or rate-limited.
+-- entry; 1 if the group is paused or rate-limited; and 1 if released or expired entries may be left, which come first.
 -- A rate-limited group also reads its new entries here, by the algorithm of `broker/receiving/throttle.py`.
 local group, me, left, waiting = ARGV[1], ARGV[2], tonumber(ARGV[3]), ARGV[5]
 local time = redis.call('TIME')
 local now = time[1] * 1000 + math.floor(time[2] / 1000)
 local found, soonest, groups = {}, -1, KEYS[#KEYS]
+local expired_left, urgent = tonumber(ARGV[13]), 0
 local paused, rate, last, swept = unpack(redis.call('HMGET', groups, ARGV[8], ARGV[9], ARGV[10], ARGV[11]))
-if paused then return {-1, found, 1} end
+if paused then return {-1, found, 1, 0} end
 -- The scan for expired leases visits every consumer, so in a large group only one consumer scans per interval.
 local sweeps, visited = not swept or math.abs(now - swept) >= tonumber(ARGV[12]), 0
 local interval, turn = rate and 1000 / rate, nil
@@ -237,7 +239,7 @@ if interval then
     redis.call('HSET', groups, ARGV[10], string.format('%.3f', last))
   end
   turn = last + interval
-  if now < turn then return {math.ceil(turn - now), found, 1} end
+  if now < turn then return {math.ceil(turn - now), found, 1, 0} end
   if now - turn > tonumber(ARGV[7]) then turn = now - math.floor(ARGV[7] / interval) * interval end
   left = math.min(left, math.floor((now - turn) / interval) + 1)
 end
@@ -259,13 +261,16 @@ for at = 1, #KEYS - 1, 2 do
     end
     first = redis.call('ZRANGE', retry, 0, 0, 'WITHSCORES')[2]
   end
+  if first and tonumber(first) <= 0 then urgent = 1 end
   for _, found_consumer in ipairs(sweeps and redis.call('XINFO', 'CONSUMERS', stream, group) or {}) do
     local name, pending, idle = found_consumer[2], found_consumer[4], found_consumer[6]
     visited = visited + 1
-    if name ~= waiting and pending > 0 and left > 0 then
+    if name ~= waiting and pending > 0 and left > 0 and expired_left > 0 then
       local lease = string.match(name, '^oms%-(%d+)%-') or ARGV[4]
-      for _, row in ipairs(redis.call('XPENDING', stream, group, 'IDLE', lease, '-', '+', left, name)) do
+      local most = math.min(left, expired_left)
+      for _, row in ipairs(redis.call('XPENDING', stream, group, 'IDLE', lease, '-', '+', most, name)) do
         take(at, row[1], lease)
+        expired_left = expired_left - 1
       end
     elseif name ~= me and pending == 0 and idle > 60000 and string.sub(name, 1, 4) == 'oms-' then
       redis.call('XGROUP', 'DELCONSUMER', stream, group, name)
@@ -273,9 +278,10 @@ for at = 1, #KEYS - 1, 2 do
   end
   if first and (soonest < 0 or first - now < soonest) then soonest = math.max(first - now, 0) end
 end
+if expired_left == 0 then urgent = 1 end
 -- pcall: a server at maxmemory refuses this write, but consumers must go on.
-if visited > 16 * (#KEYS - 1) / 2 and left > 0 then redis.pcall('HSET', groups, ARGV[11], now) end
-if not interval then return {soonest, found, 0} end
+if visited > 16 * (#KEYS - 1) / 2 and left > 0 and expired_left > 0 then redis.pcall('HSET', groups, ARGV[11], now) end
+if not interval then return {soonest, found, 0, urgent} end
 local partitions = (#KEYS - 1) / 2
 for step = 1, partitions do
   local partition = (ARGV[6] + step) % partitions
@@ -287,7 +293,7 @@ for step = 1, partitions do
   end
 end
 if #found > 0 then redis.call('HSET', groups, ARGV[10], string.format('%.3f', turn + (#found - 1) * interval)) end
-return {soonest, found, 1}
+return {soonest, found, 1, urgent}
 """
 
 IDLE = """
@@ -316,13 +322,20 @@ TRANSFER = """
 -- owner and the id of each entry. Entries with another owner are skipped. Returns the number transferred.
 local time = redis.call('TIME')
 local now = time[1] * 1000 + math.floor(time[2] / 1000)
+-- A released entry is due before all retries, and in the order of the stream. Equal scores are sorted as text, which is
+-- the order of the ids if their sequence numbers have the same length.
+local function due(id)
+  if ARGV[3] ~= '0' or ARGV[4] ~= '1' then return now + ARGV[3] end
+  local ms, sequence = string.match(id, '(%d+)-(%d+)')
+  return string.format('%.0f', math.min(ms * 32 + #sequence - 2 ^ 52, 0))
+end
 local moved = 0
 for at = 5, #ARGV, 2 do
   local id = ARGV[at + 1]
   local row = redis.call('XPENDING', KEYS[1], ARGV[1], id, id, 1, ARGV[at])[1]
   if row then
     redis.call('XCLAIM', KEYS[1], ARGV[1], ARGV[2], 0, id, 'RETRYCOUNT', math.max(row[4] - ARGV[4], 0), 'JUSTID')
-    if ARGV[3] ~= '-1' then redis.call('ZADD', KEYS[2], now + ARGV[3], id) end
+    if ARGV[3] ~= '-1' then redis.call('ZADD', KEYS[2], due(id), id) end
     moved = moved + 1
   end
 end
