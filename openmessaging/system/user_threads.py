@@ -12,12 +12,13 @@ import threading
 from collections.abc import Callable
 from concurrent.futures import Executor, Future
 from contextlib import AbstractContextManager
-from contextvars import ContextVar
+from contextvars import ContextVar, copy_context
 from functools import partial
 from typing import Any
 
 from openmessaging.system.fork import exit_if_forked
 from openmessaging.system.threads import Job, start, submit
+from openmessaging.system.visits import BlockingCall
 
 
 class ThreadCall:
@@ -54,12 +55,18 @@ around_call: ContextVar[Callable[[Callable[[], Any]], Any] | None] = ContextVar(
 """Set by a test kit that makes the calls itself, in whichever thread they run."""
 
 
-async def in_user_thread[T](function: Callable[[], T]) -> T:
-    """Call a function in a thread. If the caller is cancelled, the call is added to `left_running`."""
+async def in_user_thread[T](function: Callable[[], T], *, may_stay: bool = False) -> T:
+    """Call a function in a thread. If the caller is cancelled, the call is added to `left_running`.
+
+    With `may_stay`, the caller runs under a `Visitor`, and may go on in that thread if the function returns None.
+    """
     call = ThreadCall()
     if (around := around_call.get()) is not None:
         function = partial(around, function)
     try:
+        if may_stay:
+            result: T = await BlockingCall(partial(copy_context().run, call.run, function))
+            return result
         return await submit(stand_in.get() or start, partial(call.run, function))
     except asyncio.CancelledError:
         _leave(call)

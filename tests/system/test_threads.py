@@ -48,3 +48,9 @@ async def test_threads_end_when_there_is_nothing_to_do() -> None:
     until(lambda: ran and not ran[0].is_alive())
     assert worker not in threads._idle
     assert await in_thread(threading.current_thread) is not ran[0]
+
+
+async def test_a_call_that_blocks_holds_up_none_that_came_with_it() -> None:
+    over = threading.Event()
+    calls = [in_thread(over.wait, PATIENCE), *(in_thread(int) for _ in range(20)), in_thread(over.set)]
+    assert (await asyncio.gather(*calls))[0]

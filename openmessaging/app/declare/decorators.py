@@ -180,7 +180,7 @@ class Declarations(JobQueries, ScheduleMethods):
         start: str = "earliest",
         filter: str | None = None,
         batch: int | None = None,
-        prefetch: int = 32,
+        prefetch: int | None = None,
         codec: Codec | None = None,
         invisible_time: Seconds = 30.0,
         max_processing: Seconds | None = 900.0,
@@ -216,7 +216,8 @@ class Declarations(JobQueries, ScheduleMethods):
                 replaces the group's existing filter.
             batch: Call the function with lists of up to this many messages. Default: one message per call.
             prefetch: The maximum number of messages to fetch while all calls are busy. A slow listener fetches fewer or
-                none, which leaves them to idle processes. Default: 32.
+                none, which leaves them to idle processes. Default: 32, and up to 500 for a quick listener on this
+                library's own store, Redis and Kafka.
             codec: The encoding of bodies and results. Default: the app's codec.
             invisible_time: The length of a message's lease in seconds, during which it is hidden from the rest of its
                 group. The lease is renewed while the call runs. Default: 30.
@@ -258,7 +259,7 @@ class Declarations(JobQueries, ScheduleMethods):
                 filter=filter,
                 retry=backoff_of(retry or None, "retry"),
                 batch=batch,
-                prefetch=count_of(prefetch, "prefetch"),
+                prefetch=None if prefetch is None else count_of(prefetch, "prefetch"),
                 invisible_time=seconds(invisible_time, "invisible_time"),
                 max_processing=_limit(max_processing),
                 rate_limit=per_second(rate_limit),

@@ -37,7 +37,7 @@ class Listener(Callee, frozen=True, eq=False):
     filter: str | None
     retry: Backoff
     batch: int | None
-    prefetch: int
+    prefetch: int | None
     invisible_time: float
     max_processing: float
     rate_limit: float | None = None

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Generator, Mapping, Sequence
 from contextlib import AsyncExitStack, ExitStack, aclosing, asynccontextmanager, contextmanager
 from contextvars import ContextVar, copy_context
 from functools import partial
@@ -90,25 +90,34 @@ class Planner:
             self._cached[function] = slot
         return slot
 
-    def call(self, function: Callable[..., Any], arguments: Arguments, app: object) -> Call:
+    def call(self, function: Callable[..., Any], arguments: Arguments, app: object, *, may_stay: bool = False) -> Call:
         """The planned call of a listener. A plain function runs in a thread, so that it may block; and so do its plain
-        dependencies, unless a coroutine needs them or one of them asks for the event loop."""
+        dependencies, unless a coroutine needs them or one of them asks for the event loop.
+
+        For `may_stay`, see `in_user_thread`. It has no effect if a dependency needs the event loop.
+        """
         steps = tuple(self._steps)
         if yields(function):
             return _streaming(function, steps, arguments, app)
         if waits(function):
             return _planned(steps, function, arguments, app)
-        in_loop = _planned(steps, partial(call_in_thread, function), arguments, app)
+
+        stays = may_stay and not any(step.waits for step in steps)
         if all(step.waits for step in steps):
-            return in_loop
-        planned = _planned(*_threaded(steps, function, arguments), app)
+            return _planned(steps, partial(_call_in_thread, function, stays), arguments, app)
+
+        in_loop = _planned(steps, partial(call_in_thread, function), arguments, app)
+        threaded = _planned(*_threaded(steps, function, arguments, stays=stays), app)
+        needs_loop = False
 
         async def call(body: Any, message: Any, context: Any) -> Any:
-            nonlocal planned
-            try:
-                return await planned(body, message, context)
-            except _NeedsLoop:  # written for 0.1.0, which ran all dependencies there
-                planned = in_loop
+            nonlocal needs_loop
+            # Another thread may still be in its run when the need turns up.
+            if not needs_loop or asyncio._get_running_loop() is None:
+                try:
+                    return await threaded(body, message, context)
+                except _NeedsLoop:  # written for 0.1.0, which ran all dependencies there
+                    needs_loop = True
             return await in_loop(body, message, context)
 
         return call
@@ -147,7 +156,7 @@ def _planned(steps: Sequence[_Step], function: Callable[..., Any], arguments: Ar
 
 
 def _threaded(
-    steps: Sequence[_Step], function: Callable[..., Any], arguments: Arguments
+    steps: Sequence[_Step], function: Callable[..., Any], arguments: Arguments, *, stays: bool
 ) -> tuple[tuple[_Step, ...], Callable[..., Any], Arguments]:
     """Wrap a plain function to run in a thread. Returns the steps left in the loop, the wrapper and its arguments."""
     beside: dict[int, _Step] = {}
@@ -175,13 +184,20 @@ def _threaded(
 
     left = tuple(_LEFT_OUT if slot in beside else step for slot, step in enumerate(steps, APP + 1))
     used = {at for part in (arguments, *(step.arguments for step in beside.values())) for _, at in part}
-    return left, partial(call_in_thread, work), tuple((str(at), at) for at in sorted(used - beside.keys()))
+    return left, partial(_call_in_thread, work, stays), tuple((str(at), at) for at in sorted(used - beside.keys()))
 
 
-async def call_in_thread(function: Callable[..., Any], /, **named: Any) -> Any:
+def call_in_thread(function: Callable[..., Any], /, **named: Any) -> Coroutine[Any, Any, Any]:
     """Call a function in a thread, and await the result if it is a coroutine (as behind a plain decorator)."""
-    work, main = partial(orm.with_fresh_connections, partial(function, **named)), own_thread.get()
-    result = await (in_user_thread(work) if main is None else submit(main, partial(ThreadCall().run, work)))
+    return _call_in_thread(function, False, **named)
+
+
+async def _call_in_thread(function: Callable[..., Any], may_stay: bool, /, **named: Any) -> Any:
+    work = partial(orm.with_fresh_connections, function, **named)
+    if (main := own_thread.get()) is None:
+        result = await in_user_thread(work, may_stay=may_stay)
+    else:
+        result = await submit(main, partial(ThreadCall().run, work))
     return await result if is_awaitable(result) else result
 
 

@@ -7,7 +7,9 @@ the thread that uses it.
 from __future__ import annotations
 
 import logging
+import math
 import sys
+import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -20,6 +22,17 @@ logger = logging.getLogger("openmessaging.app")
 _POOL_CHECK_INTERVAL = 1.0
 _pool_checks: dict[str, tuple[float, int]] = {}
 """When each alias's pool was last checked, and how many broken connections it had got back by then."""
+_AT_ONCE = 0.0005
+"""Seconds within which a call counts as following another at once."""
+
+
+class _LastCall(threading.local):
+    """What a thread knows of its last call."""
+
+    ended_at = -math.inf
+
+
+_last_call = _LastCall()
 
 
 def is_in_use() -> bool:
@@ -27,14 +40,22 @@ def is_in_use() -> bool:
     return "django.db" in sys.modules
 
 
-def with_fresh_connections[T](function: Callable[[], T]) -> T:
-    """Call a function between two renewals: the same as `fresh_connections`, but faster."""
-    _check_pools()
-    _renew()
+def with_fresh_connections[T](function: Callable[..., T], /, **named: Any) -> T:
+    """Call a function between two renewals: the same as `fresh_connections`, but faster.
+
+    If a call follows another at once, one renewal between them serves both.
+    """
+    if is_in_use():
+        _check_pools()
+        if time.monotonic() - _last_call.ended_at > _AT_ONCE:
+            _renew()
+
     try:
-        return function()
+        return function(**named)
     finally:
-        _renew()
+        if is_in_use():  # The function itself may have imported it.
+            _renew()
+            _last_call.ended_at = time.monotonic()
 
 
 @contextmanager

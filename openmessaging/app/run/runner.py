@@ -22,6 +22,7 @@ from openmessaging.app.run import announcement
 from openmessaging.app.run.draining import Backlog, any_has_work
 from openmessaging.app.run.handler import handler, with_rules
 from openmessaging.app.run.health import Health as Health
+from openmessaging.app.run.injection import waits
 from openmessaging.app.run.limits import OTHER_TASKS, Limits
 from openmessaging.app.run.postponing import PostponedSteps
 from openmessaging.app.run.providing import create_queues, provide
@@ -382,8 +383,15 @@ class AppResources(Connection):
             grace=self._app.grace,
         )
         consumer._slots = self._slots_of(listener)
+        consumer._calls_in_threads = self._has_runs(listener)
         await self._bind(consumer, listener)
         return consumer
+
+    def _has_runs(self, listener: Listener) -> bool:
+        """Whether a listener takes its messages in runs. A test kit controls each call, and has a clock of its own."""
+        is_in_thread = not waits(listener.function) and not runs_in_child(listener)
+        commits_each_call = listener.state is not None or listener.keep_results is not None
+        return is_in_thread and not listener.takes_batches and not commits_each_call and not self._is_test
 
     def _endpoint(self, service: Service) -> ServiceEndpoint:
         return self.access_point.create_service(
@@ -415,14 +423,14 @@ class AppResources(Connection):
             return self._children().handler(task)
         return task_handler(task, self._app, self._watch)
 
-    def _call_of(self, listener: Listener) -> tuple[Listener, Handler]:
+    def _call_of(self, listener: Listener, *, in_runs: bool = False) -> tuple[Listener, Handler]:
         """Return the call of a function inside its middleware and rules, and the listener that reads its results."""
         if runs_in_child(listener) and not self._is_test:
             from openmessaging.app.run.pool.calls import with_encoded_results
 
             return with_encoded_results(listener), self._children().handler(listener)
 
-        handle = handler(listener, self._app, self._app.dependency_overrides, self._watch)
+        handle = handler(listener, self._app, self._app.dependency_overrides, self._watch, in_runs=in_runs)
         if listener.rules or self._app.rules:
             handle = with_rules(handle, listener, self._app)
         return listener, handle
@@ -433,7 +441,7 @@ class AppResources(Connection):
             await self._bind_with_state(consumer, listener, listener.state)
             return
 
-        listener, call = self._call_of(listener)
+        listener, call = self._call_of(listener, in_runs=consumer._calls_in_threads)
         if listener.keep_results is not None:
             await self._bind_with_jobs(consumer, listener, call)
             return

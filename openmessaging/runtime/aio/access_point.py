@@ -476,7 +476,7 @@ class AccessPoint(Openable):
         filter: str | None = None,
         concurrency: Limit | None = None,
         batch: Limit | None = 100,
-        prefetch: Limit = 32,
+        prefetch: Limit | None = None,
         ack: Annotated[Literal["after success", "manual"], as_given] = "after success",
         max_processing: Seconds = 900.0,
         grace: Seconds = 30.0,
@@ -507,7 +507,8 @@ class AccessPoint(Openable):
             batch: The maximum number of messages per call, for a listener that is bound with `batch=True`. Default:
                 100.
             prefetch: The maximum number of messages per queue to fetch while all listeners are busy. A slow listener
-                fetches fewer or none, which leaves them to idle consumers. Default: 32.
+                fetches fewer or none, which leaves them to idle consumers. Default: 32, and up to 500 for a quick
+                listener on this library's own store, Redis and Kafka.
             ack: With `after success`, a message is acknowledged when the listener returns. With `manual`, the listener
                 acknowledges it through its context. In both modes, an exception nacks the message. Default:
                 `after success`.
@@ -530,7 +531,7 @@ class AccessPoint(Openable):
             Membership(self.group_name(group), config, broadcast, update),
             concurrency=count_of(concurrency or 0, "concurrency") or (16 if order == "key" else None),
             batch_size=count_of(100 if size is None else size, "batch" if size == batch else "batch_size"),
-            prefetch=count_of(prefetch, "prefetch"),
+            prefetch=None if prefetch is None else count_of(prefetch, "prefetch"),
             auto_ack=ack == "after success",
             max_processing=seconds(max_processing, "max_processing"),
             grace=wait_seconds(grace, "grace"),

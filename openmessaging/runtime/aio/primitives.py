@@ -28,6 +28,7 @@ from openmessaging.runtime.interceptor import logger
 from openmessaging.runtime.packer import MAY_BE_STORED
 from openmessaging.system import supervisor
 from openmessaging.system.loops import is_awaitable
+from openmessaging.system.visits import Visitor as Visitor
 
 IDLE_WAIT = 3600.0
 """The longest time in seconds that a single fetch waits. Closing the consumer interrupts the wait."""

@@ -341,6 +341,22 @@ class Interruptible:
         return value
 
 
+class Visitor:
+    """A placeholder: a worker is a thread already, so it has no event loop to leave or to come back to."""
+
+    may_stay = is_away = False
+
+    def run(self, function: Callable[..., None], *arguments: Any) -> None:
+        """Call a function."""
+        function(*arguments)
+
+    def come_back(self) -> None:
+        """Does nothing."""
+
+    def recall(self) -> None:
+        """Does nothing."""
+
+
 class Fetcher:
     """Fetches from one source, or from several in round robin."""
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import time
+from functools import partial
 
 import pytest
 import redis.asyncio as redis
@@ -10,7 +11,7 @@ import openmessaging as oms
 from openmessaging.drivers.redis.names import WAITING
 from openmessaging.testing.servers import Server
 from tests.drivers.redis.test_driver import run
-from tests.waiting import PATIENCE
+from tests.waiting import ENDLESS, PATIENCE, until_async
 
 
 async def send(access_point: oms.AccessPoint, queue: str, count: int) -> None:
@@ -216,3 +217,47 @@ async def test_a_redriven_field_map_has_its_fields(server: Server, queue: str) -
         assert (again.data, again.key) == (first.data, "alice")
         _, stored = (await client.xrange(queue))[-1]
         assert {name: value for name, value in stored.items() if not name.startswith(b"oms-")} == fields
+
+
+def test_a_listener_that_turns_slow_hands_back_in_order_and_uncounted(server: Server, queue: str) -> None:
+    count, slow = 3_000, 2_100  # By then, the driver receives a fetch in advance.
+    seen: list[tuple[int, int]] = []
+    over = asyncio.Event()
+
+    async def listener(message: oms.Message, _: object) -> None:
+        seen.append((int(message.data), message.delivery_count))
+        if int(message.data) == slow:
+            await over.wait()
+
+    async def work(access_point: oms.AccessPoint) -> None:
+        await send(access_point, queue, count)
+        describe = partial(access_point.resource_manager().describe_group, queue, "g")
+        async with access_point.create_push_consumer(group="g", invisible_time=ENDLESS) as consumer:
+            await consumer.bind_queue(queue, listener)
+            await until_async(describe, lambda group: (group.lag, group.in_flight) == (count - slow, 1))
+            over.set()
+            await until_async(lambda: len(seen) >= count)
+
+    run(server, work)
+    assert seen == [(number, 1) for number in range(count)]
+
+
+def test_expired_entries_come_back_a_few_at_a_time_and_before_new_ones(server: Server, queue: str) -> None:
+    async def work(access_point: oms.AccessPoint) -> None:
+        await send(access_point, queue, 110)
+        client = redis.Redis(port=server.port)
+        await client.xgroup_create(queue, "g", "0")
+        await client.xreadgroup("g", "oms-0-crashed", {queue: ">"}, count=100)
+        await client.aclose()
+
+        batches = []
+        async with access_point.create_pull_consumer(queue, group="g") as consumer:
+            while sum(map(len, batches)) < 110:
+                batches.append(await consumer.batch_receive(500, PATIENCE))
+                await consumer.ack(batches[-1])
+                await consumer.flush()
+
+        assert [len(batch) for batch in batches] == [32, 32, 32, 4, 10]
+        assert [int(message.data) for batch in batches for message in batch] == list(range(110))
+
+    run(server, work)

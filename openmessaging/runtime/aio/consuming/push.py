@@ -27,6 +27,7 @@ from openmessaging.runtime.interceptor import ConsumerInterceptor
 from openmessaging.runtime.intervals import INTERVALS, Intervals
 from openmessaging.runtime.listener import check_listener
 from openmessaging.runtime.membership import Membership
+from openmessaging.runtime.prefetch import DEFAULT_PREFETCH
 
 if TYPE_CHECKING:
     from openmessaging.runtime.aio.access_point import AccessPoint
@@ -49,7 +50,7 @@ class PushConsumer(Consumer):
         *,
         concurrency: int | None,
         batch_size: int,
-        prefetch: int,
+        prefetch: int | None,
         auto_ack: bool,
         max_processing: float,
         grace: float,
@@ -68,14 +69,18 @@ class PushConsumer(Consumer):
         """The length of a lease in seconds. The consumer renews it while a listener runs."""
         self.transacts = False
         """Whether the listener acknowledges in a transaction with its output, even for qos 1."""
-        self.prefetch = prefetch
-        """The maximum number of messages per queue to fetch while all listeners are busy."""
+        self.prefetch = DEFAULT_PREFETCH if prefetch is None else prefetch
+        """The maximum number of messages per queue to fetch while all listeners are busy. A quick listener may exceed
+        it if the consumer was created without `prefetch`."""
+        self._has_default_prefetch = prefetch is None
         self.resumed = Event()
         """An event that is set unless the consumer is suspended."""
         self.resumed.set()
         self.intervals = intervals
         self._slots: Slots | None = None
         """Set by an app before the start: a limit that it shares with other consumers."""
+        self._calls_in_threads = not AWAITS
+        """Whether the listeners run in threads, so that they take messages in runs. With asyncio, an app sets it."""
         self._grace = grace
         self._max_delivery = membership.config.backoff.max_delivery
         self._listeners: dict[str, tuple[Callable[..., Any], bool]] = {}
@@ -235,7 +240,8 @@ class PushConsumer(Consumer):
             *self._listeners[queue],
             queue=queue,
             partitioned=partitioned,
-            hands_back=self._access_point.is_own,
+            hands_back=self._access_point.is_own or subscription.release_buffered is not None,
+            owns_partitions=driver.traits.group_offsets == "assigned",
             describe=partial(describe, queue, self.group),
         )
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 
 from openmessaging.runtime.aio.consuming.message import ReceivedMessage
-from openmessaging.runtime.aio.primitives import Interruptible, Task
+from openmessaging.runtime.aio.primitives import Interruptible, Task, Visitor
 from openmessaging.runtime.calls import Call
 from openmessaging.runtime.interceptor import InterceptContext
 from openmessaging.system.user_threads import ThreadCall
@@ -43,11 +43,13 @@ class Worker:
         "has_made_way",
         "is_abandoned",
         "part",
+        "run_until",
         "since",
         "task",
         "thread",
         "threads",
         "unit",
+        "visitor",
         "waits",
     )
 
@@ -56,6 +58,9 @@ class Worker:
         self.unit: Unit = []
         self.since = 0.0
         """When it took the unit."""
+        self.run_until: float | None = None
+        """When its run ends, if it is in one."""
+        self.visitor = Visitor()
         self.call: Call | None = None
         """Set while the listener runs."""
         self.part: Unit = []

@@ -43,15 +43,17 @@ class Quarantine:
         """Remove and return the next unit that may start, which is empty if there is none."""
         while backlog.units and not backlog.is_blocked:
             unit = backlog.units.popleft()[0]
-            attempt = unit[0].arrival.delivery.attempt
-            is_plain = attempt <= 1 < self._failure_handler.max_delivery
-            if is_plain or id(unit[0]) in self._admitted or self._passes(unit, attempt, backlog):
+            if self.is_exempt(unit) or id(unit[0]) in self._admitted or self._passes(unit, backlog):
                 return unit
         return []
 
-    def _passes(self, unit: Unit, attempt: int, backlog: WorkerQueue) -> bool:
+    def is_exempt(self, unit: Unit) -> bool:
+        """Return whether a unit never comes to the gate, because this is its first attempt and not its last."""
+        return unit[0].arrival.delivery.attempt <= 1 < self._failure_handler.max_delivery
+
+    def _passes(self, unit: Unit, backlog: WorkerQueue) -> bool:
         """Return whether a unit may start now, and otherwise hold it."""
-        suspicion = self._suspicion_of(unit, attempt)
+        suspicion = self._suspicion_of(unit, unit[0].arrival.delivery.attempt)
         if suspicion is None:
             return True
 

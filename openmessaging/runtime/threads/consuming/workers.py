@@ -8,7 +8,7 @@ from collections import deque
 from openmessaging.runtime.calls import Call
 from openmessaging.runtime.interceptor import InterceptContext
 from openmessaging.runtime.threads.consuming.message import ReceivedMessage
-from openmessaging.runtime.threads.primitives import Interruptible, Task
+from openmessaging.runtime.threads.primitives import Interruptible, Task, Visitor
 from openmessaging.system.user_threads import ThreadCall
 
 Unit = list[ReceivedMessage]
@@ -44,11 +44,13 @@ class Worker:
         "has_made_way",
         "is_abandoned",
         "part",
+        "run_until",
         "since",
         "task",
         "thread",
         "threads",
         "unit",
+        "visitor",
         "waits",
     )
 
@@ -57,6 +59,9 @@ class Worker:
         self.unit: Unit = []
         self.since = 0.0
         """When it took the unit."""
+        self.run_until: float | None = None
+        """When its run ends, if it is in one."""
+        self.visitor = Visitor()
         self.call: Call | None = None
         """Set while the listener runs."""
         self.part: Unit = []

@@ -12,6 +12,7 @@ from openmessaging.runtime.aio.consuming.dispatcher import halves, release
 from openmessaging.runtime.aio.primitives import Event
 from openmessaging.runtime.interceptor import ConsumerInterceptor
 from openmessaging.runtime.listener import Reject, Retry
+from tests.runtime.aio.consuming.test_push import fill, lag
 from tests.runtime.aio.quick import QUICK, connect
 from tests.waiting import PATIENCE, until_async
 
@@ -228,3 +229,23 @@ async def test_many_failures_do_not_drown_the_log(memory: str, caplog: pytest.Lo
     told = [record for record in caplog.records if record.levelno == logging.ERROR]
     assert len(told) <= intervals * (failures.SHOWN + 1)
     assert "secret" not in caplog.text
+
+
+async def test_what_a_quick_listener_has_finished_is_acknowledged_while_a_call_waits(memory: str) -> None:
+    seen, over = [], Event()
+
+    async def listener(message, context) -> None:
+        seen.append(int(message.data))
+        if seen[-1] == 150:
+            await over.wait_within(PATIENCE)
+
+    async with connect(memory) as access_point:
+        await fill(access_point, "orders", 200)
+        async with access_point.create_push_consumer(group="g") as consumer:
+            await consumer.bind_queue("orders", listener)
+            await until_async(lambda: lag(access_point), lambda left: left == 50)
+            over.set()
+            await until_async(lambda: len(seen) == 200)
+
+        assert await lag(access_point) == 0
+    assert seen == list(range(200))

@@ -13,6 +13,7 @@ from openmessaging.runtime.interceptor import ConsumerInterceptor
 from openmessaging.runtime.listener import Reject, Retry
 from openmessaging.runtime.threads.consuming.dispatcher import halves, release
 from openmessaging.runtime.threads.primitives import Event
+from tests.runtime.threads.consuming.test_push import fill, lag
 from tests.runtime.threads.quick import QUICK, connect
 from tests.waiting import PATIENCE, until
 
@@ -229,3 +230,23 @@ def test_many_failures_do_not_drown_the_log(memory: str, caplog: pytest.LogCaptu
     told = [record for record in caplog.records if record.levelno == logging.ERROR]
     assert len(told) <= intervals * (failures.SHOWN + 1)
     assert "secret" not in caplog.text
+
+
+def test_what_a_quick_listener_has_finished_is_acknowledged_while_a_call_waits(memory: str) -> None:
+    seen, over = [], Event()
+
+    def listener(message, context) -> None:
+        seen.append(int(message.data))
+        if seen[-1] == 150:
+            over.wait_within(PATIENCE)
+
+    with connect(memory) as access_point:
+        fill(access_point, "orders", 200)
+        with access_point.create_push_consumer(group="g") as consumer:
+            consumer.bind_queue("orders", listener)
+            until(lambda: lag(access_point), lambda left: left == 50)
+            over.set()
+            until(lambda: len(seen) == 200)
+
+        assert lag(access_point) == 0
+    assert seen == list(range(200))
