@@ -29,6 +29,7 @@ class Prefetch:
     def __init__(self, messages: int, call_size: int, concurrency: int, *, looks_across: bool, may_grow: bool) -> None:
         self._usual_calls = -(-messages // call_size)  # Rounded up, or a partial batch would be a call of its own.
         self.most_calls = max(self._usual_calls, QUICK_PREFETCH // call_size) if may_grow else self._usual_calls
+        """The most calls that it ever fetches ahead."""
         self._call_size = call_size
         self._concurrency = concurrency
         self._looks_across = looks_across
@@ -36,6 +37,7 @@ class Prefetch:
         self._quick_calls = 0
         """The most calls to fetch ahead for a quick listener, at the size of the latest messages."""
         self._has_grown = False
+        """Whether `calls` has exceeded the usual number since the listener last turned slow."""
 
     def grow(self, body_sizes: list[int]) -> None:
         """Let a quick listener fetch more, as far as there is room for bodies like those of the last fetch."""

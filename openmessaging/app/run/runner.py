@@ -383,7 +383,7 @@ class AppResources(Connection):
             grace=self._app.grace,
         )
         consumer._slots = self._slots_of(listener)
-        consumer._calls_in_threads = self._has_runs(listener)
+        consumer._has_runs = self._has_runs(listener)
         await self._bind(consumer, listener)
         return consumer
 
@@ -441,7 +441,7 @@ class AppResources(Connection):
             await self._bind_with_state(consumer, listener, listener.state)
             return
 
-        listener, call = self._call_of(listener, in_runs=consumer._calls_in_threads)
+        listener, call = self._call_of(listener, in_runs=consumer._has_runs)
         if listener.keep_results is not None:
             await self._bind_with_jobs(consumer, listener, call)
             return

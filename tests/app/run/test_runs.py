@@ -324,6 +324,24 @@ async def test_each_message_of_a_run_has_its_own_span(app, long_runs, spans):
     assert trips.call_count < COUNT / 10
 
 
+async def test_djangos_connection_is_renewed_between_the_calls_of_a_run(app, long_runs, django_project):
+    from django.db import connection
+
+    were_open = []
+
+    @app.listener("numbers", retry=LATER)
+    def work(number: int):
+        were_open.append(connection.connection is not None)
+        connection.ensure_connection()
+
+    with calls_of(visits, "submit") as trips:
+        async with app:
+            await drained(app)
+
+    assert were_open == [False] * COUNT
+    assert trips.call_count < COUNT / 10
+
+
 async def test_listeners_in_runs_keep_to_the_limit_that_they_share(app, quick):
     app = oms.App(app.url, concurrency=1)
     only_one, handled = threading.Lock(), []

@@ -79,8 +79,8 @@ class PushConsumer(Consumer):
         self.intervals = intervals
         self._slots: Slots | None = None
         """Set by an app before the start: a limit that it shares with other consumers."""
-        self._calls_in_threads = not AWAITS
-        """Whether the listeners run in threads, so that they take messages in runs. With asyncio, an app sets it."""
+        self._has_runs = not AWAITS
+        """Whether its listeners take messages in runs, as those in threads can. With asyncio, an app sets it."""
         self._grace = grace
         self._max_delivery = membership.config.backoff.max_delivery
         self._listeners: dict[str, tuple[Callable[..., Any], bool]] = {}

@@ -160,7 +160,7 @@ class Dispatcher:
         self._now = self._alarm.now
         self._quarantine = Quarantine(failure_handler, self._alarm, keeps_order=self._concurrency == 1)
         self._runs = Runs(self._alarm)
-        self._has_runs = consumer._calls_in_threads and not batch
+        self._has_runs = consumer._has_runs and not batch
         self._results = ResultSender(queue, consumer.group, consumer.intervals.retry, self._now)
         self._fetch = Fetcher(self._on_fetched)
         self._share = None if consumer._slots is None else Share(consumer._slots, self._wake, self._fetch.interrupt)
@@ -557,6 +557,7 @@ class Dispatcher:
                     self._fail(unit, contexts, failure)
         except BaseException as failure:
             worker.visitor.come_back()
+            self._runs.end([worker])  # If the listener has returned, its message must count as handled.
             if not is_failure(failure, ending=self._is_ending()):
                 if not is_interrupt(failure):  # after Ctrl-C the delivery counts: the message may have caused it
                     release(unit)

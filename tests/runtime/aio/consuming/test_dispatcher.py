@@ -3,6 +3,7 @@
 import asyncio
 import logging
 import time
+from contextlib import contextmanager
 
 import pytest
 
@@ -249,3 +250,22 @@ async def test_what_a_quick_listener_has_finished_is_acknowledged_while_a_call_w
 
         assert await lag(access_point) == 0
     assert seen == list(range(200))
+
+
+async def test_an_interceptor_that_fails_after_a_call_repeats_no_message(memory: str) -> None:
+    seen = []
+
+    class FailsAfterwards(ConsumerInterceptor):
+        @contextmanager
+        def around(self, reception):
+            yield
+            raise ValueError("too late")
+
+    async with connect(memory) as access_point:
+        await fill(access_point, "orders", 100)
+        async with access_point.create_push_consumer(group="g", retry=TWICE) as consumer:
+            consumer.add_interceptor(FailsAfterwards())
+            await consumer.bind_queue("orders", lambda message, _: seen.append(int(message.data)))
+            await until_async(lambda: lag(access_point), lambda left: left == 0)
+
+    assert seen == list(range(100))

@@ -4,6 +4,7 @@
 import asyncio
 import logging
 import time
+from contextlib import contextmanager
 
 import pytest
 
@@ -250,3 +251,22 @@ def test_what_a_quick_listener_has_finished_is_acknowledged_while_a_call_waits(m
 
         assert lag(access_point) == 0
     assert seen == list(range(200))
+
+
+def test_an_interceptor_that_fails_after_a_call_repeats_no_message(memory: str) -> None:
+    seen = []
+
+    class FailsAfterwards(ConsumerInterceptor):
+        @contextmanager
+        def around(self, reception):
+            yield
+            raise ValueError("too late")
+
+    with connect(memory) as access_point:
+        fill(access_point, "orders", 100)
+        with access_point.create_push_consumer(group="g", retry=TWICE) as consumer:
+            consumer.add_interceptor(FailsAfterwards())
+            consumer.bind_queue("orders", lambda message, _: seen.append(int(message.data)))
+            until(lambda: lag(access_point), lambda left: left == 0)
+
+    assert seen == list(range(100))
