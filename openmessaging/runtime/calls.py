@@ -5,12 +5,15 @@ from __future__ import annotations
 import sys
 from collections import Counter
 from collections.abc import Callable, Sequence
+from functools import partial
 from math import inf
+from operator import call
 from types import FrameType, TracebackType
 from typing import Any
 
 from openmessaging.runtime.interceptor import logger
-from openmessaging.runtime.listener import ListenerContext
+from openmessaging.runtime.lease import MessageReceipt
+from openmessaging.runtime.listener import LeasedMessage, ListenerContext
 
 MAX_ABANDONED = 32
 """Calls that may still run after their cancellation, per queue. Beyond that no more are started."""
@@ -53,6 +56,16 @@ class Call(ListenerContext):
     """Whether the worker that runs it as a job has been told to stop."""
     on_stopping: Callable[[], object] | None = None
     """Called once `is_stopping` is true, to tell a child process."""
+    beside_driver: Callable[[Callable[[], None]], None] = call
+    """Calls a function where the driver may be used, which with asyncio is only in the event loop."""
+
+    def success(self, *which: LeasedMessage | MessageReceipt) -> None:
+        """See `ListenerContext.success`."""
+        self.beside_driver(partial(super().success, *which))
+
+    def reject(self, which: LeasedMessage | MessageReceipt, reason: str = "") -> None:
+        """See `ListenerContext.reject`."""
+        self.beside_driver(partial(super().reject, which, reason))
 
     def is_stopping(self) -> bool:
         """Return whether the worker is shutting down, or the time limit is near. Any thread may call this."""

@@ -37,7 +37,7 @@ class LeasedMessage(Protocol):
 class ListenerContext:
     """The second argument of a listener. Its methods acknowledge or reject the messages of this call.
 
-    None of the methods waits, so they work in coroutines and in threads.
+    None of the methods waits for the broker, so they work in coroutines and in threads.
     """
 
     _cancelled = _timed_out = _lease_lost = False

@@ -8,12 +8,14 @@ import socket
 import sys
 import threading
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
-from concurrent.futures import CancelledError
+from concurrent.futures import CancelledError, Future, wait
 from contextlib import suppress
 from typing import Any, TypeGuard
 
 from openmessaging.model.errors import unsupported
 
+_RESPONDS_WITHIN = 1.0
+"""Seconds after which an event loop that has not run a callback counts as blocked."""
 _NETNAME_DELETED = 64
 """Windows' error for a connection that was reset."""
 
@@ -89,6 +91,38 @@ def block_on[T](loop: asyncio.AbstractEventLoop, coroutine: Coroutine[Any, Any, 
     if tasks[0].cancelled():
         raise CancelledError
     return tasks[0].result()
+
+
+def call_in_loop(loop: asyncio.AbstractEventLoop, function: Callable[[], None]) -> None:
+    """Call a quick function in an event loop, wait for it, and raise what it raises.
+
+    If the loop is closed or does not respond, the calling thread runs the function. The loop may be blocked by code
+    that waits for this very thread.
+    """
+    if runs_here(loop):
+        function()
+        return
+
+    outcome: Future[None] = Future()
+
+    def run() -> None:
+        if not outcome.set_running_or_notify_cancel():
+            return
+        try:
+            function()
+        except Exception as failure:
+            outcome.set_exception(failure)
+        else:
+            outcome.set_result(None)
+
+    with suppress(RuntimeError):  # The loop is closed.
+        loop.call_soon_threadsafe(run)
+        wait([outcome], _RESPONDS_WITHIN)
+
+    if outcome.cancel():
+        function()
+    else:
+        outcome.result()
 
 
 def is_awaitable(value: object) -> TypeGuard[Awaitable[Any]]:

@@ -9,12 +9,14 @@ The code between two calls may run in the thread. Before it touches the event lo
 
 from __future__ import annotations
 
+import asyncio
 import threading
 import types
 from collections.abc import Callable, Coroutine, Generator
 from functools import partial
 from typing import Any
 
+from openmessaging.system.loops import call_in_loop
 from openmessaging.system.threads import start, submit
 
 
@@ -53,6 +55,7 @@ class Visitor:
     @types.coroutine
     def run(self, function: Callable[..., Coroutine[Any, Any, None]], *arguments: Any) -> Generator[Any, Any]:
         """Await a coroutine function that may await a `BlockingCall`. It must come back before it ends."""
+        self._loop = asyncio.get_running_loop()
         coroutine = function(*arguments)
         step: Callable[[Any], Any] = coroutine.send
         value = None
@@ -81,6 +84,10 @@ class Visitor:
         """Go on in the event loop. If the coroutine is there already, this does not suspend it."""
         if self.is_away:
             yield
+
+    def call_at_home(self, function: Callable[[], None]) -> None:
+        """Call a function in the coroutine's event loop. Any thread may call this. See `call_in_loop`."""
+        call_in_loop(self._loop, function)
 
     def recall(self) -> None:
         """Keep the thread from resuming the coroutine again, which is suspended when this returns. A call goes on."""

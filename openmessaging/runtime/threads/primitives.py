@@ -350,6 +350,10 @@ class Visitor:
         """Call a function."""
         function(*arguments)
 
+    def call_at_home(self, function: Callable[[], None]) -> None:
+        """Call a function."""
+        function()
+
     def come_back(self) -> None:
         """Does nothing."""
 

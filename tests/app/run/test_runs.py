@@ -17,7 +17,8 @@ import openmessaging as oms
 from openmessaging import blocking
 from openmessaging.runtime import calls, prefetch
 from openmessaging.runtime.aio.consuming import dispatcher, runs
-from openmessaging.system import visits
+from openmessaging.runtime.lease import Lease
+from openmessaging.system import loops, visits
 from tests.test_tracing import spans as spans
 from tests.waiting import ENDLESS, PATIENCE, calls_of, until_async
 
@@ -416,3 +417,48 @@ def test_a_crash_in_a_run_loses_nothing_and_costs_waiting_messages_no_delivery(t
     assert made[: poison + 1] == [(number, 1) for number in range(poison + 1)]
     assert (poison, 2) in made
     assert [each for each in made if each[0] > poison] == [(number, 1) for number in range(poison + 1, count)]
+
+
+async def test_a_listener_in_a_thread_settles_its_message_in_the_event_loop(app, monkeypatch):
+    threads = []
+    for name in ("ack", "reject"):
+        settle = getattr(Lease, name)
+
+        def record(*arguments, settle=settle):
+            threads.append(threading.current_thread())
+            settle(*arguments)
+
+        monkeypatch.setattr(Lease, name, record)
+
+    refusals = []
+
+    @app.listener("numbers")
+    def settle_itself(message: oms.Message, context: oms.ListenerContext):
+        context.ack()
+        try:
+            context.reject(message)
+        except oms.OMSRuntimeException as refusal:
+            refusals.append(refusal.kind)
+
+    async with app:
+        await until_async(lambda: len(refusals) == COUNT)
+
+    assert threads == [threading.current_thread()] * 2 * COUNT
+    assert set(refusals) == {oms.errors.ErrorKind.BAD_ARGUMENT}
+
+
+async def test_a_thread_can_settle_while_the_event_loop_waits_for_it(app, monkeypatch):
+    monkeypatch.setattr(loops, "_RESPONDS_WITHIN", 0.001)
+    settled = []
+
+    @app.listener("numbers")
+    async def wait_for_thread(message: oms.Message, context: oms.ListenerContext):
+        thread = threading.Thread(target=context.ack)
+        thread.start()
+        thread.join(PATIENCE)
+        settled.append(message.leased_offset not in message.lease.pending)
+
+    async with app:
+        await until_async(lambda: len(settled) == COUNT)
+
+    assert all(settled)
