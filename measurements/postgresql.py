@@ -150,8 +150,8 @@ def measure(scale: float) -> list[Table]:
             steady = steady_work(server, jobs, backlog, deadline)
     compared = (
         f"Jobs a second of an empty `async def` on PostgreSQL {release} with stock settings, each rate over "
-        f"{seconds:g} s. One sender and one worker run on uvloop. Enqueuing is measured without the worker; a batch "
-        f"of OpenMessaging is concurrent calls. For *done*, the sender's batches keep up to {backlog:,} jobs waiting, "
+        f"{seconds:g} s. One sender and one worker run on uvloop. Enqueuing is measured without the worker. "
+        f"For *done*, the sender's batches keep up to {backlog:,} jobs waiting, "
         f"and the worker runs {CONCURRENCY} at a time. PgQueuer fetches up to {CONCURRENCY // 2} at once, and "
         "Procrastinate one. Both peers record the states of jobs, but no results."
     )

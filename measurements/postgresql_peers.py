@@ -44,7 +44,7 @@ async def openmessaging(url: str, role: str, counts: memoryview, keep: int | Non
         return number
 
     def enqueue(count: int) -> Awaitable[object]:
-        return job.aenqueue(0) if count == 1 else asyncio.gather(*map(job.aenqueue, range(count)))
+        return job.aenqueue(0) if count == 1 else oms.jobs.aenqueue_many(map(job.step, range(count)))
 
     async with app.sending() if role == "sender" else app:
         yield Library(enqueue, asyncio.Event().wait)

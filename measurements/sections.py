@@ -47,15 +47,17 @@ RUNS = (
 SYSTEMS = Section(
     "systems",
     "Six systems",
-    "Each system is one node with one partition, driven from one process through its own Python client. The load "
-    "generator takes part of that process, which holds back the fastest systems most. Systems take turns; Kafka "
-    "without flushes runs after them. A rate with consumers is theirs. Delivery time counts from when a message was "
-    "due.",
+    "Each system is one node with one partition, driven from one process through its own Python client. For Redis, "
+    "that is a client that we wrote on hiredis. The load generator takes part of that process, which holds back the "
+    "fastest systems most. Systems take turns; Kafka without flushes runs after them. A rate with consumers is theirs."
+    " Delivery time counts from when a message was due.",
 )
 PROGRAMS = (
     Section("lone_send", "A lone send"),
+    Section("ordinary_clients", "Messages with properties, and listeners"),
     Section("kafka_perf_test", "Kafka's protocol beside Kafka"),
     Section("tasks", "Tasks beside other task queues"),
+    Section("async_jobs", "Async jobs beside the fastest task queues"),
     Section("tasks_rabbitmq", "Tasks on RabbitMQ"),
     Section("jobs", "Asking about one job in a million"),
     Section("job_tables", "Asking PostgreSQL and Redis about jobs"),

@@ -93,6 +93,7 @@ class Systems:
                 rows.append([native.system, _with_range(api, rate), ratio, syncs_per_message(api.runs), *cpu])
         caption = (
             "The same batches produced and consumed through this library's API, in turns with the runs above. "
+            "The native client for Redis is one that we wrote on hiredis, and is much leaner than redis-py. "
             "[Driver performance](../docs/design/drivers.md#performance) explains the differences."
         )
         columns = ("system", "messages a second", "ratio to native", "syncs", "client's CPU, µs a message", "native's")

@@ -9,13 +9,12 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any, NamedTuple
 
-import psutil
-
 from measurements.common import folder
+from measurements.processes import cpu_seconds_of, end, send_signal
 from openmessaging.testing.servers.oms import OmsServer
 from openmessaging.testing.servers.rabbitmq import Rabbitmq
 from openmessaging.testing.servers.redis import Redis
@@ -97,21 +96,15 @@ class Deployment:
 
     def cpu_seconds(self) -> float:
         """The CPU time of all processes so far, including children that have ended."""
-        total = 0.0
-        for process in self._processes():
-            # This is the id that clock_getcpuclockid gives on Linux. The times in /proc have steps of 10 ms.
-            clock = (~process.pid << 3) | 2
-            times = process.cpu_times()
-            total += time.clock_gettime(clock) + times.children_user + times.children_system
-        return total
+        return cpu_seconds_of(self._roots)
 
     def suspend(self) -> None:
         """Stop all processes, so that they do no work in another contender's turn."""
-        _send_signal(self._processes(), signal.SIGSTOP)
+        send_signal(self._roots, signal.SIGSTOP)
 
     def resume(self) -> None:
         """Let all processes go on."""
-        _send_signal(self._processes(), signal.SIGCONT)
+        send_signal(self._roots, signal.SIGCONT)
 
     def _start_broker(self) -> str:
         """Start the broker if there is one, and return the URL or path of the store."""
@@ -153,7 +146,7 @@ class Deployment:
             process = subprocess.Popen([python, *arguments], cwd=self._folder, env=environment, bufsize=0, **streams)
 
         self._stack.enter_context(process)
-        self._stack.callback(_end, process)
+        self._stack.callback(end, process)
         self._roots.append(process)
         return process
 
@@ -184,32 +177,6 @@ class Deployment:
     def _calls(self) -> int:
         return (self._folder / "count").stat().st_size
 
-    def _processes(self) -> list[psutil.Process]:
-        return [process for root in self._roots for process in _process_tree(root)]
-
     def _failure(self, reason: str) -> SystemExit:
         log = (self._folder / "log").read_text()[-2000:]
         return SystemExit(f"{self._contender.library} on {self._contender.store}: {reason}. Its log ends with:\n{log}")
-
-
-def _end(root: subprocess.Popen[bytes]) -> None:
-    """End a process and its descendants. It gets a second to close its store, which frees shared memory."""
-    processes = _process_tree(root)
-    root.terminate()
-    with suppress(subprocess.TimeoutExpired):
-        root.wait(1)
-    _send_signal(processes, signal.SIGKILL)
-
-
-def _process_tree(root: subprocess.Popen[bytes]) -> list[psutil.Process]:
-    if root.poll() is not None:
-        return []
-
-    process = psutil.Process(root.pid)
-    return [process, *process.children(recursive=True)]
-
-
-def _send_signal(processes: list[psutil.Process], number: int) -> None:
-    for process in processes:
-        with suppress(psutil.NoSuchProcess):
-            process.send_signal(number)

@@ -1,4 +1,4 @@
-"""Redis Streams through redis-py and hiredis."""
+"""Redis Streams through a client of our own: redis-py logs in, and hiredis packs and parses."""
 
 from __future__ import annotations
 
