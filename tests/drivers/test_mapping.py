@@ -1,15 +1,20 @@
 """Messages as fields of text and back: nothing is lost, and nothing foreign breaks it."""
 
+from random import Random
+from unittest import mock
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from openmessaging.drivers.mapping import from_fields, packed, to_fields, unpacked
-from openmessaging.model.batch import encode, encode_shared
+from openmessaging.model.batch import encode, encode_shared, with_own
 from openmessaging.model.message import Record
 from openmessaging.model.spi import OutgoingBatch
-from openmessaging.runtime.lease import DeliveryOrigin
+from openmessaging.runtime.aio.consuming.message import ReceivedMessage
+from openmessaging.runtime.lease import DeliveryOrigin, Lease
 from openmessaging.runtime.positions import messages_of
+from tests.model.batches import ROUNDS, random_batch
 
 TEXTS = st.text(st.characters(codec="utf-8", exclude_characters="\x00"), max_size=12)
 NAMES = TEXTS.filter(bool) | st.sampled_from(["oms-x", "oms-types", "oms-p-a", "a=b,c", "oms-priority"])
@@ -120,3 +125,27 @@ def test_names_that_ours_may_not_have_can_be_read():
     record = from_fields(b"", None, [("", "a"), ("x\ty", "b")])
     (message,) = messages_of([packed("default://q", [record], 0)])
     assert message.properties == {"": "a", "x\ty": "b"}
+
+
+def test_a_batch_is_unpacked_as_by_the_general_path() -> None:
+    random = Random(1)
+    for _ in range(ROUNDS):
+        batch = random_batch(random)
+        header, shared, records = batch.decoded()
+        expected = [with_own(header, shared, record, at) for at, record in enumerate(records)]
+        assert repr(unpacked(OutgoingBatch("default://q", None, batch))) == repr(expected)
+
+
+def test_changing_a_received_message_leaves_the_drivers_record_for_a_redelivery() -> None:
+    def record() -> Record:
+        return Record(b"a", "k", {"n": 1}, {"messageId": "m", "bornTimestamp": 1, "traceId": "t", "priority": 9})
+
+    kept = record()
+    (message,) = Lease(mock.Mock(), 1).decode(packed("default://q", [kept], 50), ReceivedMessage)
+    message.properties["n"] = 2
+    message.set_header("traceId", "other")
+    message.set_header("priority", None)
+
+    assert message.properties == {"n": 2}
+    assert (message.get_header("traceId"), message.get_header("priority")) == ("other", None)
+    assert kept == record()

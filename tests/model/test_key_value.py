@@ -7,9 +7,18 @@ from typing import Any
 import msgspec
 import pytest
 from hypothesis import given
+from hypothesis import strategies as st
 
 from openmessaging.model.errors import OMSMessageFormatException
-from openmessaging.model.key_value import MAX_PROPERTIES_BYTES, KeyValue, check_size
+from openmessaging.model.key_value import (
+    MAX_PROPERTIES_BYTES,
+    KeyValue,
+    check_name,
+    check_size,
+    check_value,
+    checked_properties,
+)
+from tests.model.batches import outcome
 from tests.model.values import properties
 from tests.model.vectors import load, same, untag
 
@@ -194,3 +203,17 @@ def test_limit_of_all() -> None:
     with pytest.raises(OMSMessageFormatException, match="65,537 bytes, the limit is 65,536") as caught:
         check_size({"a": largest["a"] + b"x"})
     assert (caught.value.code, caught.value.field) == (1411, "properties")
+
+
+class Colour(StrEnum):
+    RED = "red"
+
+
+ANY_NAMES = st.sampled_from(["type", "größe", "", "a\tb", Colour.RED, 7])
+ANY_VALUES = st.sampled_from(["a", "Grüße", "\udc80", b"", True, 7, 1 << 63, 2.5, Colour.RED, bytearray(1), None])
+
+
+@given(st.dictionaries(ANY_NAMES, ANY_VALUES, max_size=3))
+def test_properties_are_checked_together_as_one_by_one(entries: dict[Any, Any]) -> None:
+    expected = outcome(lambda: {check_name(name): check_value(name, value) for name, value in entries.items()})
+    assert outcome(lambda: checked_properties(entries)) == expected
