@@ -1,6 +1,8 @@
 """Checks, partitions and encoding of what is sent."""
 
 import asyncio
+from functools import partial
+from random import Random
 from unittest import mock
 
 import google_crc32c
@@ -8,8 +10,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from openmessaging import connect
 from openmessaging.model.batch import KEYED, MAX_MESSAGES, OWN_IDS, attributes_of, decode, parse_header
 from openmessaging.model.errors import OMSRuntimeException, OMSUnsupportException, error
+from openmessaging.model.headers import FIELDS as HEADER_FIELDS
+from openmessaging.model.keys import Partitions
 from openmessaging.model.message import Message, Record
 from openmessaging.model.spi import Capability, Durability, Placement, Timing
 from openmessaging.runtime import packer as packer_module
@@ -21,11 +26,15 @@ from openmessaging.runtime.packer import (
     checked_record,
     checked_records,
     encode_single,
+    is_directed,
     new_message,
     partition_of,
+    route_of,
     spread,
 )
 from openmessaging.runtime.result import SentOrigin
+from openmessaging.runtime.timing import DELIVER_AT, is_timed
+from tests.model.batches import ROUNDS, outcome
 from tests.model.values import printable, properties
 
 
@@ -222,3 +231,64 @@ def test_the_fast_path_packs_the_same(records, partition, timing, compression: s
         for record in records:
             expected = general.pack(general.full("q"), partition, [record], attributes_of([record]), timing=timing)
             assert repr(fast.pack_one("q", partition, record, timing)) == repr(expected)
+
+
+FIELDS = [
+    *({}, {"key": "alice"}, {"key": "bob", "trace_id": "t"}, {"correlation_id": "c"}, {"delay_time": 5}),
+    *({"partition": 0}, {"partition": 2}, {"priority": 5}, {"priority": 9}, {"delay_time": 0}, {"deliver_at": 5.0}),
+    *({"expire_time": 9}, {"qos": 0}, {"qos": 1}, {"qos": 2}, {"transaction_id": "t"}),
+]
+
+
+def random_messages(random: Random) -> list[Message]:
+    """Return a few messages of up to three kinds, of which most are the common ones."""
+    kinds = random.sample(FIELDS if random.random() < 0.5 else FIELDS[:5], random.randint(1, 3))
+    properties = random.choice([None, None, {"n": 1}, {"n" * 256: 1}])
+    bodies = [b"x" * random.choice([1, 4, 4, 11]) for _ in range(random.randrange(6))]
+    return [new_message("q", body, None, properties, dict(random.choice(kinds))) for body in bodies]
+
+
+def test_messages_are_spread_together_as_one_by_one() -> None:
+    def one_by_one(messages: list[Message], count: int) -> dict:
+        routes = [route_of(each, count) for each in messages]
+        return {route: [index for index, each in enumerate(routes) if each == route] for route in routes}
+
+    random = Random(1)
+    for _ in range(ROUNDS):
+        messages = random_messages(random)
+        count = random.choice([1, 2, 7, Partitions(3, lambda key, count: len(key) % count)])
+        assert outcome(partial(spread, messages, count)) == outcome(partial(one_by_one, messages, count))
+
+
+def test_a_list_is_checked_together_as_one_by_one() -> None:
+    def together(messages: list[Message]) -> tuple:
+        checked = checked_records(messages, 10)
+        return checked.records, checked.directed, checked.timed, checked.attributes
+
+    def one_by_one(messages: list[Message]) -> tuple:
+        with mock.patch.object(packer_module, "_DIRECTING_HEADERS", {*HEADER_FIELDS, DELIVER_AT}):  # no short path
+            records = [checked_record(each, 10) for each in messages]
+        directed = any(is_directed(each.record) for each in messages)
+        timed = any(is_timed(each.record.headers) for each in messages)
+        return records, directed, timed, attributes_of(records)
+
+    random = Random(1)
+    for _ in range(ROUNDS):
+        messages = random_messages(random)
+        assert outcome(partial(together, messages)) == outcome(partial(one_by_one, messages))
+
+
+@given(st.binary(max_size=4), st.none() | st.integers(-1, 1) | st.sampled_from([1 << 63, True, 2.0]))
+def test_a_producer_creates_a_bare_message_as_by_the_general_path(body: bytes, delay_time: object) -> None:
+    producer = connect("memory://").create_producer()
+    expected = outcome(lambda: new_message("q", body, None, None, {"delay_time": delay_time}).record)
+    assert outcome(lambda: producer.create_message("q", body, delay_time=delay_time).record) == expected
+
+
+def test_a_message_has_its_own_copy_of_the_properties() -> None:
+    given = {"n": 1}
+    made = new_message("q", b"x", None, given, {})
+    given["n"] = 2
+    assert made.properties == {"n": 1}
+    with pytest.raises(OMSRuntimeException, match="must be str"):
+        made.properties["n"] = None

@@ -262,11 +262,13 @@ class Outbox:
                 raise error(
                     Code.REQUEST_TIMEOUT, f"the producer's buffer stayed full for {self._timeout} s", next_step=step
                 )
-            batch = self._open.setdefault(name, OpenBatch(name))
+            if name not in self._open:
+                self._open[name] = OpenBatch(name)
+            batch = self._open[name]
             batch.add(record, message, future)
             batch.directed |= is_directed(message.record)
             batch.timed |= is_timed(message.record.headers)
-            batch.marked |= record.headers is not None or record.message_key is not None
+            batch.marked |= record.headers is not None
             self._used += size
             self._left += 1
             if batch.size >= self._batch_bytes:
