@@ -14,7 +14,7 @@ from typing import Any
 
 import msgspec
 import redis
-from hiredis import HiredisError, Reader, pack_command
+from hiredis import HiredisError, Reader
 from redis._parsers import BaseParser
 from redis.asyncio.connection import AbstractConnection, Connection, SSLConnection
 from redis.asyncio.retry import Retry
@@ -22,6 +22,7 @@ from redis.backoff import NoBackoff
 from redis.exceptions import AuthenticationError, AuthorizationError, BusyLoadingError, RedisError, ResponseError
 
 from openmessaging.drivers.connecting import Servers
+from openmessaging.drivers.redis.packing import pack_commands
 from openmessaging.model.errors import Code, OMSRuntimeException, bad_argument, error
 from openmessaging.system.alarm import Alarm
 
@@ -87,7 +88,7 @@ class Node:
         if reader is None or writer is None or reader.at_eof() or (transport := writer.transport).is_closing():
             raise ConnectionLost(f"the connection to {shown(self.address)} was lost")
         answers: list[Any] = []
-        packed = b"".join(map(pack_command, map(tuple, commands)))
+        packed = pack_commands(commands)
         self._deadline = self._loop.time() + REPLY_TIMEOUT + wait
         self._alarm.set(self._deadline)
         try:
