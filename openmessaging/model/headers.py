@@ -83,7 +83,7 @@ NAMES: dict[str, str] = {field.attribute: field.name for field in _TABLE}
 
 _STRINGS = frozenset(field.name for field in _TABLE if field.kind == "String")
 _NOT_IN_KEYS = re.compile(r"[\r\n\ud800-\udfff]")
-_SHORT = MAX_STRING_BYTES // 4
+SHORT_STRING = MAX_STRING_BYTES // 4
 """A string of this many characters always fits `MAX_STRING_BYTES`."""
 
 PROVIDER_FIELDS = frozenset(field.name for field in _TABLE if field.provider)
@@ -100,7 +100,7 @@ def check_header(name: str, value: Any) -> Any:
             is out of range, or the destination is missing (`ErrorKind.BAD_MESSAGE`).
         OMSMessageFormatException: A string exceeds `MAX_STRING_BYTES` (`ErrorKind.TOO_LARGE`).
     """
-    if type(value) is str and name in _STRINGS and 0 < len(value) <= _SHORT and value.isprintable():
+    if type(value) is str and name in _STRINGS and 0 < len(value) <= SHORT_STRING and value.isprintable():
         return value  # most values: every message that is created comes through here
     field = FIELDS.get(name)
     if type(value) is int and field is not None and field.kind != "String" and field.low <= value <= field.high:
@@ -168,7 +168,7 @@ def _check_string(name: str, value: Any) -> str:
     # A key may be any bytes: those of Java's numbers and of schema registries begin with zeros.
     if not text.isprintable() and (name != "messageKey" or _NOT_IN_KEYS.search(text)):
         raise bad_format(name, f"{shown(text)} contains characters that are not printable")
-    if len(text) > _SHORT and len(text.encode()) > MAX_STRING_BYTES:
+    if len(text) > SHORT_STRING and len(text.encode()) > MAX_STRING_BYTES:
         raise OMSMessageFormatException(
             Code.MESSAGE_HEADER_TOO_LARGE,
             f"{name}: {len(text.encode()):,} bytes, the limit is {MAX_STRING_BYTES:,}",

@@ -8,7 +8,7 @@ every store can hold. Line ends stand so too, because some protocols would take 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Self
 
 import google_crc32c
@@ -31,6 +31,12 @@ def key_of_bytes(data: bytes) -> str:
 def bytes_of_key(key: str) -> bytes:
     """The bytes of a key, for a system whose keys are bytes."""
     return key.encode() if key.isascii() else key.translate(_UNESCAPE).encode("utf-8", "surrogateescape")
+
+
+def bytes_of_keys(keys: Sequence[str]) -> list[bytes]:
+    """The bytes of each key, as from `bytes_of_key`."""
+    convert = str.encode if all(map(str.isascii, keys)) else bytes_of_key
+    return list(map(convert, keys))
 
 
 class Partitions(int):

@@ -16,7 +16,7 @@ from openmessaging.drivers.partial import check_partition
 from openmessaging.drivers.queues import no_queue
 from openmessaging.drivers.redis import names, scripts
 from openmessaging.drivers.redis.catalog import MAX_AGE, Catalog, Queue
-from openmessaging.drivers.redis.codec import from_entry
+from openmessaging.drivers.redis.codec import from_entries
 from openmessaging.drivers.redis.connection import Connection, checked, script
 from openmessaging.drivers.redis.failures import is_missing
 from openmessaging.drivers.redis.idle import IdleWatcher
@@ -219,7 +219,7 @@ def deliveries_of(queue: Queue, partition: int, entries: Sequence[Any]) -> list[
     found: list[Delivery] = []
     offsets = [names.known_offset(entry) for entry, _ in entries]
     for run in consecutive(offsets):
-        records = [from_entry(entry, fields, queue.options.fields) for entry, fields in entries[run]]
+        records = from_entries(entries[run], queue.options.fields)
         stored = names.time_of(entries[run.start][0])
         place = {"partition": partition, "base_offset": offsets[run.start], "store_ms": stored}
         found.append(packed(queue.keys.queue, records, stored, **place))

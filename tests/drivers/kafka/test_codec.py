@@ -1,18 +1,24 @@
 """A message as a record of Kafka, both ways."""
 
+from random import Random
 from typing import Any, NamedTuple
+from unittest import mock
 
+import pytest
 from confluent_kafka import TIMESTAMP_CREATE_TIME, Message
 from hypothesis import given
 from hypothesis import strategies as st
 
+from openmessaging.drivers.kafka import codec
 from openmessaging.drivers.kafka.codec import placement_of, to_records
-from openmessaging.model.batch import encode, encode_own, encode_shared
+from openmessaging.model.batch import encode, encode_own, encode_shared, with_own
 from openmessaging.model.formats.cloud_event import CloudEvent, from_cloudevent, to_cloudevent
-from openmessaging.model.kafka.mapping import natives
+from openmessaging.model.kafka import mapping
+from openmessaging.model.kafka.mapping import natives, to_record
 from openmessaging.model.keys import key_of_bytes
 from openmessaging.model.message import Message as OurMessage
 from openmessaging.model.message import Record
+from tests.model.batches import ROUNDS, random_batch
 
 BORN = 1_533_780_827_824
 ID = "01651c761eb0a1b2c3d4e50000000001"
@@ -149,3 +155,51 @@ def test_whatever_we_send_comes_back(body: bytes, key: str | None, properties: d
     (native,) = sent(Record(body, key, properties or None))
     record = read(native)
     assert (record.data, record.message_key, record.properties or {}) == (body, key, properties)
+
+
+@pytest.mark.parametrize("compact", [False, True])
+@pytest.mark.parametrize("crc32c", [False, True])
+def test_a_batch_is_converted_as_its_messages_would_be_one_by_one(compact: bool, crc32c: bool) -> None:
+    random = Random(1)
+    together = 0
+    for _ in range(ROUNDS):
+        header, shared, records = random_batch(random).decoded()
+        with mock.patch.object(mapping, "_native", wraps=mapping._native) as general_path:
+            found = list(natives(header, shared, records, compact, crc32c))
+        together += not general_path.called
+
+        singles = [encode_own([with_own(header, shared, each, at)], header.born_ms) for at, each in enumerate(records)]
+        assert found == [native for each in singles for native in natives(*each.decoded(), compact, crc32c)]
+
+    assert together > ROUNDS / 5
+
+
+ODD_NAMES = ["oms", "oms-messageId", "oms-offset", "oms-qos", "oms-types", "content-type", "ce_specversion"]
+ODD_VALUES = [None, b"", b"\xff", b"17", b"-1", b"id 5 host", b"id soon host", b"\xc3\xa4 5 host", b"n=long"]
+
+
+def random_messages(random: Random) -> list[Message]:
+    """Return the Kafka records of a batch. Another client has changed some of their headers."""
+    messages = []
+    for each in natives(*random_batch(random).decoded(), random.random() < 0.5, random.random() < 0.5):
+        native = Native(*each)
+        if random.random() < 0.3:
+            at = random.randrange(len(native.headers) + 1)
+            replaced = random.randrange(2)
+            native.headers[at : at + replaced] = [(random.choice(ODD_NAMES), random.choice(ODD_VALUES))]
+        messages.append(fetched(native, offset=len(messages)))
+    return messages
+
+
+def test_records_are_read_together_as_by_the_general_path() -> None:
+    random = Random(1)
+    messages = [each for _ in range(ROUNDS) for each in random_messages(random)]
+    with mock.patch.object(codec, "to_record", wraps=to_record) as general_path:
+        records = to_records(messages)
+
+    for message, record in zip(messages, records, strict=True):
+        expected = codec._to_record(message)
+        assert (record.data, record.message_key) == (expected.data, expected.message_key)
+        assert record.headers == expected.headers
+        assert repr(record.properties) == repr(expected.properties)  # `repr` also compares types, order and NaN.
+    assert general_path.call_count < len(messages) / 2
