@@ -138,12 +138,12 @@ def time_and_offset(entry: bytes) -> tuple[int, int | None]:
     """An entry's store time (ms since the epoch, server clock) and offset. The offset is None for a custom id that is
     out of range."""
     ms, _, sequence = entry.partition(b"-")
-    (high, first), low = _first_of(ms), int(sequence)
+    (high, first), low = time_and_first_offset(ms), int(sequence)
     return high, None if first is None or low >> _SEQUENCE_BITS else first | low
 
 
 @lru_cache(1_000)
-def _first_of(ms: bytes) -> tuple[int, int | None]:
+def time_and_first_offset(ms: bytes) -> tuple[int, int | None]:
     """Parse the time part of an id into the time and its first offset. Cached, because many entries share it."""
     high = int(ms)
     return high, None if high >> 43 else high << _SEQUENCE_BITS
