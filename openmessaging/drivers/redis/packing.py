@@ -1,17 +1,18 @@
 """Commands and their arguments as the bytes of Redis' protocol.
 
 hiredis copies and formats each argument by itself. For the thousands of arguments that store a batch, that would be a
-quarter of the cost of sending. So those are packed beforehand, by columns where possible.
+quarter of the cost of sending. So like messages are packed beforehand, by columns.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
 import msgspec
 from hiredis import Reader, pack_command
 
+_COUNT = b"*%d\r\n"
 _ARGUMENT = b"$%d\r\n%b\r\n"
 
 Column = tuple[str, list[bytes] | bytes]
@@ -19,42 +20,47 @@ Column = tuple[str, list[bytes] | bytes]
 
 
 class PackedArguments(msgspec.Struct):
-    """Arguments of a command, each in the form `$LENGTH CRLF BYTES CRLF`."""
+    """Arguments of a command, as they are written. Iterating parses them again."""
 
-    count: int = 0
-    pieces: list[bytes | memoryview] = []
-    """Their bytes, divided anywhere. They are joined only once, when the command is written."""
+    count: int
+    pieces: list[bytes]
+    """Their bytes, which are joined only when the command is written."""
 
-    def extend(self, more: PackedArguments) -> None:
-        """Append other arguments."""
-        self.count += more.count
-        self.pieces += more.pieces
+    def __len__(self) -> int:
+        return self.count
 
-    def unpacked(self) -> list[bytes]:
-        """Return the arguments one by one."""
+    def __iter__(self) -> Iterator[bytes]:
         reader = Reader()
-        reader.feed(b"".join([b"*%d\r\n" % self.count, *self.pieces]))
-        arguments: list[bytes] = reader.gets()
-        return arguments
+        reader.feed(b"".join([_COUNT % self.count, *self.pieces]))
+        return iter(reader.gets())
+
+
+Arguments = Sequence[Any] | PackedArguments
+"""Some arguments of a command, packed or not."""
 
 
 class PackedCommand(tuple[Any, ...]):
-    """A command whose last arguments are packed. As a tuple it has only the ones before them, such as its keys."""
+    """A command with packed arguments. As a tuple it has only its start, which must include its keys."""
 
-    rest: PackedArguments
+    rest: Sequence[Arguments]
 
-    def __new__(cls, start: Iterable[Any], rest: PackedArguments) -> PackedCommand:
+    def __new__(cls, start: Iterable[Any], rest: Sequence[Arguments]) -> PackedCommand:
         """Join the start of a command and its other arguments."""
         command = super().__new__(cls, start)
         command.rest = rest
         return command
 
-
-def pack_arguments(arguments: Sequence[Any]) -> PackedArguments:
-    """Pack strings, bytes and numbers."""
-    packed = pack_command(tuple(arguments))
-    after_count = packed.index(b"\n") + 1
-    return PackedArguments(len(arguments), [memoryview(packed)[after_count:]])
+    def pieces(self) -> list[bytes]:
+        """Return the bytes of the whole command."""
+        parts = [self, *self.rest]
+        pieces = [_COUNT % sum(map(len, parts))]
+        for part in parts:
+            if isinstance(part, PackedArguments):
+                pieces += part.pieces
+            else:
+                _count, _, arguments = pack_command(tuple(part)).partition(b"\r\n")
+                pieces.append(arguments)
+        return pieces
 
 
 def pack_rows(columns: Sequence[Column]) -> PackedArguments:
@@ -70,7 +76,7 @@ def pack_rows(columns: Sequence[Column]) -> PackedArguments:
             template += _ARGUMENT
             blanks += (map(len, values), values)
 
-    rows: list[bytes | memoryview] = [template % row for row in zip(*blanks, strict=True)]
+    rows = [template % row for row in zip(*blanks, strict=True)]
     return PackedArguments(len(rows) * (1 + row_arguments), rows)
 
 
@@ -81,12 +87,10 @@ def _literal(data: bytes) -> bytes:
 
 def pack_commands(commands: Iterable[Sequence[Any]]) -> bytes:
     """Return the bytes of a pipeline."""
-    pieces: list[bytes | memoryview] = []
+    pieces: list[bytes] = []
     for command in commands:
         if type(command) is PackedCommand:
-            pieces.append(b"*%d\r\n" % (len(command) + command.rest.count))
-            pieces += pack_arguments(command).pieces
-            pieces += command.rest.pieces
+            pieces += command.pieces()
         else:
             pieces.append(pack_command(tuple(command)))
     return b"".join(pieces)

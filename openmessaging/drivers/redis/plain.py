@@ -178,7 +178,7 @@ class PlainSender(Sender):
 
 def _commands(part: Part) -> list[Command]:
     assert part.queue is not None
-    maxlen, arguments = part.queue.options.maxlen, part.arguments.unpacked()
+    maxlen, arguments = part.queue.options.maxlen, list(part.arguments)
     head = ("XADD", part.queue.streams[part.partition], "NOMKSTREAM", *(("MAXLEN", maxlen) if maxlen else ()), "*")
     commands: list[Command] = []
     at = 0

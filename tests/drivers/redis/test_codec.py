@@ -14,11 +14,12 @@ from openmessaging.drivers.redis import codec
 from openmessaging.drivers.redis.codec import (
     from_entries,
     from_entry,
-    pack_entries,
+    to_entries,
     to_entry,
     to_field_map,
     to_redriven,
 )
+from openmessaging.drivers.redis.packing import PackedCommand, pack_commands
 from openmessaging.drivers.redis.settings import Options
 from openmessaging.model.dead_letter import REDRIVES
 from openmessaging.model.errors import OMSRuntimeException
@@ -104,25 +105,25 @@ def test_a_batch_is_packed_as_its_messages_would_be_one_by_one(compact: bool) ->
         for _ in range(ROUNDS):
             batch = random_batch(random)
             header, shared, records = batch.decoded()
-            packed = pack_entries(records, origins_of(header, shared), Options(compact=compact))
+            entries = to_entries(records, origins_of(header, shared), Options(compact=compact))
 
             arguments = [each for record in unpacked(OutgoingBatch("q", 0, batch)) for each in encode(record)]
-            assert b"".join([b"*%d\r\n" % packed.count, *packed.pieces]) == pack_command(tuple(arguments))
+            assert pack_commands([PackedCommand(["PUT"], [entries])]) == pack_command(("PUT", *arguments))
 
     assert short_path.call_count > ROUNDS / 4
 
 
 def test_a_batch_of_redriven_field_maps_has_their_fields_again() -> None:
     letters = [Record(b'{"id": "7"}', None, {"id": "7", FIELD_MAP: True, REDRIVES: 1}) for _ in range(9)]
-    arguments = pack_entries(letters, ["m 1 host"] * 9, Options()).unpacked()
-    assert arguments == list(map(as_bytes, to_field_map(letters[0]))) * 9
+    arguments = to_entries(letters, ["m 1 host"] * 9, Options())
+    assert arguments == to_field_map(letters[0]) * 9
 
 
 @pytest.mark.parametrize("count", [1, 9])
 def test_too_many_fields_are_refused_in_a_batch_of_any_size(count: int) -> None:
     def pack(properties: int) -> None:
         records = [Record(b"", None, dict.fromkeys(map(str, range(properties)), "")) for _ in range(count)]
-        pack_entries(records, ["m 1 host"] * count, Options())
+        to_entries(records, ["m 1 host"] * count, Options())
 
     pack(codec.MAX_FIELDS - 3)
     with pytest.raises(OMSRuntimeException, match="the limit in Redis"):

@@ -4,19 +4,18 @@ from hiredis import pack_command
 from hypothesis import given
 from hypothesis import strategies as st
 
-from openmessaging.drivers.redis.packing import PackedArguments, PackedCommand, pack_arguments, pack_commands
-from tests.model.batches import as_bytes
+from openmessaging.drivers.redis.packing import PackedCommand, pack_commands, pack_rows
 
-ARGUMENTS = st.lists(st.binary() | st.text(st.characters(codec="utf-8")) | st.integers(), min_size=1, max_size=12)
+TEXTS = st.text(st.characters(codec="utf-8")) | st.just("%d%%")
+VALUES = st.binary() | st.just(b"%b\r\n")
+ARGUMENTS = st.lists(VALUES | TEXTS | st.integers(), min_size=1, max_size=6)
 
 
-@given(ARGUMENTS, st.lists(ARGUMENTS, max_size=3))
-def test_a_packed_command_is_written_like_any_other(start: list, parts: list[list]) -> None:
-    rest = PackedArguments()
-    for part in parts:
-        rest.extend(pack_arguments(part))
-    arguments = [each for part in parts for each in part]
+@given(ARGUMENTS, ARGUMENTS, TEXTS, st.lists(VALUES, min_size=1), VALUES)
+def test_a_packed_command_is_written_like_any_other(start, end, name, values, shared) -> None:
+    packed = pack_rows([(name, values), ("type", shared)])
+    rows = [each for value in values for each in (b"4", name.encode(), value, b"type", shared)]
+    assert list(packed) == rows
 
-    written = pack_commands([("PING",), PackedCommand(start, rest), ["ROLE"]])
-    assert written == b"".join(map(pack_command, [("PING",), (*start, *arguments), ("ROLE",)]))
-    assert rest.unpacked() == list(map(as_bytes, arguments))
+    written = pack_commands([("PING",), PackedCommand(start, [packed, end, packed]), ["ROLE"]])
+    assert written == b"".join(map(pack_command, [("PING",), (*start, *rows, *end, *rows), ("ROLE",)]))
