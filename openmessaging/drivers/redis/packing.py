@@ -32,7 +32,8 @@ class PackedArguments(msgspec.Struct):
     def __iter__(self) -> Iterator[bytes]:
         reader = Reader()
         reader.feed(b"".join([_COUNT % self.count, *self.pieces]))
-        return iter(reader.gets())
+        arguments: list[bytes] = reader.gets()
+        return iter(arguments)
 
 
 Arguments = Sequence[Any] | PackedArguments

@@ -56,6 +56,19 @@ async def test_retries_and_dead_letters_with_the_listed_rights(server, queue, ri
             await mq.send("other", b"x")
 
 
+async def test_an_account_without_scripts_sends_a_batch_with_keys_and_properties(server, queue):
+    sent = [(b"body %d" % n, f"key {n}", {"n": n, "type": "order"}) for n in range(20)]
+    async with oms.connect(server.url) as admin:
+        await admin.resource_manager().create_queue(queue, 1)
+
+    async with await account(server, queue, f"~{queue}* +@stream") as mq, mq.create_producer() as producer:
+        await producer.send([producer.create_message(queue, body, key=key, properties=own) for body, key, own in sent])
+        async with mq.create_pull_consumer(queue, group="g") as consumer:
+            received = [await consumer.receive(PATIENCE) for _ in sent]
+
+    assert [(message.body, message.key, message.properties) for message in received] == sent
+
+
 async def test_an_account_that_may_only_add_entries(server, queue):
     async with redis.Redis(port=server.port) as client, await account(server, queue, f"~{queue} +xadd") as mq:
         await client.xadd(queue, {"n": 0})
