@@ -14,6 +14,7 @@ from hiredis import Reader, pack_command
 
 _COUNT = b"*%d\r\n"
 _ARGUMENT = b"$%d\r\n%b\r\n"
+_FEWEST_VALUES = 32
 
 Column = tuple[str, list[bytes] | bytes]
 """The name of a field, with its value in each row, or with one value for all rows."""
@@ -79,6 +80,15 @@ def pack_rows(columns: Sequence[Column]) -> PackedArguments:
 
     rows = [template % row for row in zip(*blanks, strict=True)]
     return PackedArguments(len(rows) * (1 + row_arguments), rows)
+
+
+def with_values(start: Sequence[Any], values: Sequence[bytes]) -> Sequence[Any]:
+    """Return a command that ends with these values. They are packed if they are many."""
+    if len(values) < _FEWEST_VALUES:
+        return (*start, *values)
+
+    pieces = [_ARGUMENT % (len(value), value) for value in values]
+    return PackedCommand(start, [PackedArguments(len(values), pieces)])
 
 
 def _literal(data: bytes) -> bytes:

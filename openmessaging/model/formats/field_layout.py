@@ -24,7 +24,7 @@ KEPT_LAYOUTS = 256
 class FieldLayout:
     """The meaning of each field. `places` has the name of each field to read, with the index of its value."""
 
-    __slots__ = ("_headers", "_properties", "_types_at")
+    __slots__ = ("_headers", "_properties", "_types_at", "has_headers")
 
     def __init__(self, places: Iterable[tuple[str, int]]) -> None:
         self._headers: list[tuple[str, int]] = []
@@ -38,6 +38,8 @@ class FieldLayout:
                 self._types_at = at
             else:
                 self._properties.append((name.removeprefix(PROPERTY_PREFIX), at))
+
+        self.has_headers = bool(self._headers)
 
     def read(self, values: Sequence[bytes], headers: dict[str, Any]) -> dict[str, Any] | None:
         """Put the header fields of one message into `headers`, and return its properties, as `from_fields` reads them.

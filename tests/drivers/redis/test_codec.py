@@ -160,4 +160,6 @@ def test_entries_are_read_together_as_by_the_general_path(field_maps: bool) -> N
         records = from_entries(entries, field_maps)
 
     assert list(map(repr, records)) == list(map(repr, expected))  # `repr` also compares types, order and NaN.
+    properties = [record.properties for record in records if record.properties]
+    assert len(set(map(id, properties))) == len(properties)  # A change to one message leaves the others alone.
     assert general_path.call_count < len(entries) * 0.8
