@@ -31,6 +31,7 @@ nav:
           - how-to/task-options.md
           - how-to/task-arguments.md
           - how-to/job-results.md
+          - how-to/enqueue-many.md
           - how-to/steps.md
           - how-to/organise-tasks.md
           - how-to/job-context.md

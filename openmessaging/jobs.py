@@ -7,6 +7,7 @@ from openmessaging.tasks.context import JobContext, current_job
 from openmessaging.tasks.handle import JobHandle
 from openmessaging.tasks.job import Attempt, Job, JobState
 from openmessaging.tasks.limits import Debounce, Limit
+from openmessaging.tasks.many import EnqueueProgress, aenqueue_many, enqueue_many
 from openmessaging.tasks.steps import Step, group
 from openmessaging.tasks.task import Task
 from openmessaging.tasks.workflows.outcome import Outcome, WorkflowProgress
@@ -14,6 +15,7 @@ from openmessaging.tasks.workflows.outcome import Outcome, WorkflowProgress
 __all__ = [
     "Attempt",
     "Debounce",
+    "EnqueueProgress",
     "Job",
     "JobContext",
     "JobHandle",
@@ -26,6 +28,8 @@ __all__ = [
     "Step",
     "Task",
     "WorkflowProgress",
+    "aenqueue_many",
     "current_job",
+    "enqueue_many",
     "group",
 ]

@@ -206,6 +206,9 @@ async def tasks() -> None:
     group([count.step("a"), label.step(1)]).then(untyped).on_failure(count.step("a")).enqueue()
     handles: list[JobHandle[object]] = [count.enqueue("a"), label.enqueue(1)]
     handles.append(fails.enqueue(1))
+    counts: list[JobHandle[int]] = []
+    assert_type(oms.jobs.enqueue_many((count.step(each) for each in "ab"), on_stored=counts.append), int)
+    assert_type(await oms.jobs.aenqueue_many([count.step("a"), label.step(1)], on_stored=handles.append), int)
     shop.schedule("nightly", count.step("a"), every=60)
     with oms.testing.SyncTestApp(shop, chaos=1) as test:
         test.enqueued(label)
@@ -239,6 +242,7 @@ async def mistakes_with_tasks() -> None:
     step.then(label, 1)  # type: ignore[call-overload]  # pyright: ignore[reportArgumentType]
     step.on_failure(label)  # type: ignore[call-overload]  # pyright: ignore[reportCallIssue, reportArgumentType]
     group([count])  # type: ignore[arg-type]  # pyright: ignore[reportArgumentType]
+    oms.jobs.enqueue_many([count])  # type: ignore[list-item]  # pyright: ignore[reportArgumentType]
     untyped.enqueue()  # type: ignore[call-overload]  # pyright: ignore[reportCallIssue]
     loose.enqueue("1")  # type: ignore[call-overload]  # pyright: ignore[reportCallIssue, reportArgumentType]
     loose_with_options.enqueue("1")  # type: ignore[call-overload]  # pyright: ignore[reportCallIssue, reportArgumentType]

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import hashlib
 import os
-from collections.abc import Container, Iterator
+from collections.abc import Container, Iterator, Sequence
 
 import msgspec
 from msgspec.structs import replace
@@ -36,6 +36,31 @@ class EnqueueRequest(msgspec.Struct, frozen=True, omit_defaults=True):
     def is_debounced(self) -> bool:
         """Whether the request replaces the arguments of the job that holds its unique key, instead of being dropped."""
         return self.max_wait > 0
+
+    def chains(self) -> Iterator[Steps]:
+        """Yield each list of steps that begins now. The steps of such a list follow one another."""
+        yield self.steps
+
+
+class CombinedRequest(EnqueueRequest, frozen=True):
+    """Independent requests that are stored in one write. `steps` has the steps of them all. No outbox stores this."""
+
+    lengths: Sequence[int] = ()
+    """How many of the steps belong to each request."""
+
+    def chains(self) -> Iterator[Steps]:
+        """See `EnqueueRequest.chains`."""
+        start = 0
+        for length in self.lengths:
+            yield self.steps[start : start + length]
+            start += length
+
+
+def combined(requests: Sequence[EnqueueRequest]) -> CombinedRequest:
+    """Return one request in place of several, none of which may be unique or debounced."""
+    steps = [step for request in requests for step in request.steps]
+    chosen_ids = frozenset(job_id for request in requests for job_id in request.chosen_ids)
+    return CombinedRequest(steps, chosen_ids, lengths=[len(request.steps) for request in requests])
 
 
 def new_id(queue: str) -> str:

@@ -16,7 +16,7 @@ from openmessaging.model.jobs.types import JobState
 from openmessaging.runtime.clock import now_ms
 from openmessaging.tasks.handle import JobHandle, new_handle
 from openmessaging.tasks.options import Options
-from openmessaging.tasks.request import EnqueueRequest, debounced_request, new_id, task_step, unique_digest, with_key
+from openmessaging.tasks.request import EnqueueRequest, new_id, task_step, unique_digest, with_key
 from openmessaging.tasks.restriction import forbidden_step
 from openmessaging.tasks.submission import Submission
 from openmessaging.tasks.workflows.numbering import with_record
@@ -179,6 +179,10 @@ class Step(Generic[R_co]):
 
     def _submission(self) -> Submission[R_co]:
         """Check the steps, and give their jobs ids."""
+        first = self._pieces[0]
+        if len(self._pieces) == 1 and type(first) is Invocation:
+            return first.task._submission_of(first.arguments)
+
         try:
             return self._checked_submission()
         except RecursionError:
@@ -205,9 +209,6 @@ class Step(Generic[R_co]):
             steps = with_record(steps, chosen_ids, now_ms(), first._owner.full_name)
 
         request = EnqueueRequest(steps, chosen_ids, unique)
-        if options[0].debounce is not None and isinstance(last, TaskStep):
-            request = debounced_request(last, first._parameters, options[0].debounce)
-
         typed = self._typed() if options[0].keep_results else None
         handle = new_handle(first._owner, last.id, last.queue, typed)
         return Submission(first._owner, request, handle, options)
@@ -266,7 +267,7 @@ def group(steps: Iterable[Step[T]], *, despite_failures: bool = False) -> Step[l
     ```
 
     The group ends when all its members have ended. It fails if one of them has failed, and goes on once the
-    failed ones have been retried and are done.
+    failed ones have been retried and are done. If nothing waits for them all, `enqueue_many` costs far less.
 
     Args:
         steps: The members. Each is the call of a task, a chain or another group.

@@ -1,10 +1,10 @@
-"""`Submission`: sends checked jobs now, in the caller's database transaction, or once that has committed."""
+"""`Submission`: checked jobs. `JobWrite` sends them now, in the caller's transaction, or once that has committed."""
 
 from __future__ import annotations
 
 import sys
 from collections.abc import Sequence
-from typing import Generic, TypeVar
+from typing import Any, Generic, TypeVar
 
 from msgspec.structs import replace
 
@@ -12,7 +12,7 @@ from openmessaging.model.errors import bad_argument
 from openmessaging.tasks.handle import JobHandle
 from openmessaging.tasks.options import Options
 from openmessaging.tasks.owner import TaskOwner
-from openmessaging.tasks.request import EnqueueRequest
+from openmessaging.tasks.request import EnqueueRequest, combined
 
 R_co = TypeVar("R_co", covariant=True)
 
@@ -20,50 +20,89 @@ R_co = TypeVar("R_co", covariant=True)
 class Submission(Generic[R_co]):
     """The jobs of one `enqueue`, with their handle. `options` are those of each of their tasks."""
 
+    __slots__ = ("_options", "connection", "handle", "owner", "request", "tasks")
+
     def __init__(
         self, owner: TaskOwner, request: EnqueueRequest, handle: JobHandle[R_co], options: Sequence[Options]
     ) -> None:
+        self.owner = owner
+        self.tasks = owner.registry()
         self.request = request
         self.handle = handle
         self.connection = _connection_of(options)
         """The database connection whose transaction the jobs join, or None."""
-        self._owner = owner
         self._options = options
-        self._tasks = owner.registry()
 
-        if self._tasks.enqueue_hooks:
+        if self.tasks.enqueue_hooks:
             from openmessaging.tasks.hooks import with_properties
 
             self.request = replace(request, steps=with_properties(request.steps, owner))
 
+    def awaited_database(self) -> str | None:
+        """Return the name of the Django database for whose commit the jobs wait. Raises `ErrorKind.BAD_ARGUMENT`."""
+        if self.connection is not None and not self.tasks.is_eager:
+            return None
+
+        for each in self._options:
+            if each.on_commit:
+                return _database_of(self._options)
+        return None
+
     def send(self) -> JobHandle[R_co]:
         """Enqueue the jobs from sync code."""
-        if self.connection is not None and not self._tasks.is_eager:
-            self._store_joined(self.connection)
-        elif database := _database_of(self._options):
-            self._store_on_commit(database)
-        else:
-            self._store_blocking()
+        JobWrite([self]).send()
         return self.handle
 
     async def asend(self) -> JobHandle[R_co]:
         """Enqueue the jobs from asyncio."""
+        await JobWrite([self]).asend()
+        return self.handle
+
+
+class JobWrite:
+    """Submissions that are stored together.
+
+    They must have the same app, connection and awaited database. One that is unique, debounced or eager must be alone.
+    """
+
+    def __init__(self, submissions: Sequence[Submission[Any]]) -> None:
+        first = submissions[0]
+        self._submissions = submissions
+        self._owner = first.owner
+        self._tasks = first.tasks
+        self._connection = first.connection
+        self._database = first.awaited_database()
+
+        self._request = first.request
+        if len(submissions) > 1:
+            self._request = combined([each.request for each in submissions])
+
+    def send(self) -> None:
+        """Enqueue the jobs from sync code."""
+        if self._connection is not None and not self._tasks.is_eager:
+            self._store_joined(self._connection)
+        elif self._database:
+            self._store_on_commit(self._database)
+        else:
+            self._store_blocking()
+
+    async def asend(self) -> None:
+        """Enqueue the jobs from asyncio."""
         is_eager = self._tasks.is_eager
-        if is_eager and not _database_of(self._options):
-            self._point_handle_at(await self._owner.arun_eagerly(self.request))
-        elif self.connection is not None and not is_eager:
-            self._point_handle_at(await self._owner.enqueue_joined(self.connection, self.request))
-        elif _database_of(self._options) or self._owner.joins_django():
+        if is_eager and not self._database:
+            self._point_handle_at(await self._owner.arun_eagerly(self._request))
+        elif self._connection is not None and not is_eager:
+            self._point_handle_at(await self._owner.enqueue_joined(self._connection, self._request))
+        elif self._database or self._owner.joins_django():
             from asgiref.sync import sync_to_async
 
             await sync_to_async(self.send)()  # The transaction belongs to the thread of the sync code that awaits this.
         else:
             await self._store()
-        return self.handle
 
     def _store_blocking(self) -> None:
         if self._tasks.is_eager:
-            self._point_handle_at(self._owner.run_eagerly(self.request))
+            self._point_handle_at(self._owner.run_eagerly(self._request))
             return
 
         if (connection := self._owner.django_connection()) is not None:
@@ -71,30 +110,34 @@ class Submission(Generic[R_co]):
             return
 
         client = self._owner.client()
-        if not client.enqueue_directly(self._tasks, self.request):
+        if not client.enqueue_directly(self._tasks, self._request):
             self._owner.block(self._store)
 
     def _store_joined(self, connection: object) -> None:
-        holder = self._owner.enqueue_joined_sync(connection, self.request)
+        holder = self._owner.enqueue_joined_sync(connection, self._request)
         self._point_handle_at(holder)
 
         if holder is None and self._owner.joins_django() and hasattr(connection, "in_atomic_block"):
             from openmessaging.drivers.django.isolation import watch_transaction
 
-            self.handle._is_uncommitted = watch_transaction(connection)
+            is_uncommitted = watch_transaction(connection)
+            for each in self._submissions:
+                each.handle._is_uncommitted = is_uncommitted
 
     async def _store(self) -> None:
-        self._point_handle_at(await self._owner.run_connected(lambda client: client.enqueue(self._tasks, self.request)))
+        holder = await self._owner.run_connected(lambda client: client.enqueue(self._tasks, self._request))
+        self._point_handle_at(holder)
 
     def _point_handle_at(self, holder: str | None) -> None:
         """Point the handle at the job that holds the unique key, if another does."""
         if holder is not None:
-            self.handle.id = holder
+            [submission] = self._submissions
+            submission.handle.id = holder
 
     def _check(self) -> None:
         owner = self._owner
-        if not owner.client().check_unconnected(self._tasks, self.request):
-            owner.block(lambda: owner.run_connected(lambda client: client.messages(self._tasks, self.request)))
+        if not owner.client().check_unconnected(self._tasks, self._request):
+            owner.block(lambda: owner.run_connected(lambda client: client.messages(self._tasks, self._request)))
 
     def _store_on_commit(self, database: str) -> None:
         connection = sys.modules["django.db"].connections[database]
@@ -109,13 +152,17 @@ class Submission(Generic[R_co]):
         if connection.in_atomic_block and not self._tasks.is_eager:
             self._check()  # A refusal after the commit could not undo it, and would drop the later hooks.
 
-        self.handle._awaits_commit = True
+        for each in self._submissions:
+            each.handle._awaits_commit = True
         connection.on_commit(self._store_unless_withdrawn)
 
     def _store_unless_withdrawn(self) -> None:
-        self.handle._awaits_commit = False
-        if not self.handle._is_withdrawn:
-            self._store_blocking()
+        for each in self._submissions:
+            each.handle._awaits_commit = False
+
+        wanted = [each for each in self._submissions if not each.handle._is_withdrawn]
+        if wanted:
+            JobWrite(wanted)._store_blocking()
 
 
 def _connection_of(options: Sequence[Options]) -> object:
@@ -131,12 +178,9 @@ def _connection_of(options: Sequence[Options]) -> object:
     return found
 
 
-def _database_of(options: Sequence[Options]) -> str | None:
-    """Return the name of the Django database whose commit comes first, if there is one."""
+def _database_of(options: Sequence[Options]) -> str:
+    """Return the name of the Django database whose commit comes first. One of the options must have `on_commit`."""
     names = sorted({"default" if each.on_commit is True else each.on_commit for each in options if each.on_commit})
-    if not names:
-        return None
-
     if len(names) > 1:
         text = f"the steps wait for commits of two databases, {names[0]} and {names[1]}"
         raise bad_argument(text, next_step="Choose one with task.using(on_commit=…)", field="on_commit")

@@ -3,11 +3,19 @@ import uuid
 import pytest
 
 import openmessaging as oms
+from openmessaging.runtime.bridge import bridge_loop
+from openmessaging.system.loops import block_on
 from openmessaging.tasks.store.emulated.store import EmulatedJobStore
 from openmessaging.testing.servers.oms import OmsServer
 from tests.app.conftest import django_project as django_project
 
 JOB_TABLES = ("postgresql", "redis")
+
+
+def disconnect(app):
+    """Close the connection that an app has opened in order to enqueue without being started."""
+    for connection in app._standalone.values():
+        block_on(bridge_loop(), connection.access_point.shutdown())
 
 
 @pytest.fixture

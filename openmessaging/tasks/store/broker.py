@@ -124,6 +124,8 @@ def _emulated_on_old_brokers[F: Callable[..., Coroutine[Any, Any, Any]]](method:
 class BrokerJobStore(QueueJobStore):
     """A `JobStore` on a directory, in memory, on `oms serve` or in a cluster."""
 
+    is_atomic = True
+
     def __init__(self, access_point: AccessPoint, driver: Driver, producer: Producer) -> None:
         super().__init__(access_point, driver, producer)
         self._broker = cast(JobOperations, driver)

@@ -134,6 +134,9 @@ class JobStore(Protocol):
     A call raises `ErrorKind.NOT_FOUND` if its queue keeps no results, and otherwise the errors of `Producer.send`.
     """
 
+    is_atomic: bool
+    """Whether an `enqueue` of many jobs checks all their chosen ids at once, and stores all of the jobs or none."""
+
     async def prepare(self, queue: JobQueue, *, update: bool = False) -> None:
         """Create the resources that a queue's jobs need. With `update`, also apply the retention to existing ones.
 

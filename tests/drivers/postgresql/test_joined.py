@@ -72,6 +72,41 @@ async def test_an_awaited_connection_is_enough_too(kind, dsn, closed_url, sql):
     assert sql("SELECT id FROM jobs") == [(first.id,)]
 
 
+@pytest.mark.parametrize("kind", BLOCKING)
+def test_many_jobs_join_the_transaction_which_outlives_a_refusal(kind, dsn, closed_url, sql, monkeypatch):
+    monkeypatch.setattr("openmessaging.tasks.write_buffer.MAX_JOBS", 10)
+    app = oms.App(closed_url)
+    with ExitStack() as stack:
+        connection = open_sync(kind, dsn, stack)
+        twice = app.task(double).using(connection=connection)
+
+        oms.jobs.enqueue_many(map(twice.step, range(25)))
+        connection.rollback()
+
+        twice.using(job_id="job-17").enqueue(0)
+        progress = oms.jobs.EnqueueProgress()
+        with pytest.raises(oms.OMSDestinationException, match="job-17"):
+            oms.jobs.enqueue_many((twice.using(job_id=f"job-{n}").step(n) for n in range(25)), progress=progress)
+
+        assert (progress.stored, progress.uncertain, sql("SELECT id FROM jobs")) == (17, [], [])
+        connection.commit()
+
+    assert {job_id for (job_id,) in sql("SELECT id FROM jobs")} == {f"job-{n}" for n in range(18)}
+
+
+@pytest.mark.parametrize("kind", AWAITED)
+async def test_many_jobs_join_an_awaited_transaction(kind, dsn, closed_url, sql):
+    app = oms.App(closed_url)
+    async with AsyncExitStack() as stack:
+        connection, transaction = await open_async(kind, dsn, stack)
+        await oms.jobs.aenqueue_many(map(app.task(double).using(connection=connection).step, range(25)))
+
+        assert sql("SELECT id FROM jobs") == []
+        await transaction.commit()
+
+    assert len(sql("SELECT id FROM jobs")) == 25
+
+
 @pytest.mark.parametrize("ending", ["commit", "rollback"])
 def test_a_unique_job_waits_for_the_transaction_that_has_its_key(ending, dsn, closed_url, connection, sql):
     twice = oms.App(closed_url).task(double, unique=True)

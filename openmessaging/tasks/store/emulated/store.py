@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from openmessaging.model.errors import Code, OMSRuntimeException, OMSUnsupportException
 from openmessaging.model.jobs.operations import JobConditions, NotePage
-from openmessaging.model.jobs.records import STATES, subject_of, unique_lock_key
+from openmessaging.model.jobs.records import CANCELLATIONS, NOTES, STATES, subject_of, unique_lock_key
 from openmessaging.model.jobs.types import (
     CHARTED,
     ENDED,
@@ -34,7 +34,7 @@ from openmessaging.model.jobs.types import (
 )
 from openmessaging.model.message import Message
 from openmessaging.model.spi import Capability, Driver, SubscriptionSpec
-from openmessaging.runtime.sending import send_and_ack, send_in_order
+from openmessaging.runtime.sending import send_and_ack, send_each, send_in_order
 from openmessaging.system.attempts import Attempts, no_jitter
 from openmessaging.tasks.store.base import QueueJobStore, StateConnection
 from openmessaging.tasks.store.changes import Changes, CompletedGroup, Withdrawal
@@ -63,6 +63,7 @@ class EmulatedJobStore(QueueJobStore):
     """
 
     has_state_url = False
+    is_atomic = False
 
     def __init__(
         self, access_point: AccessPoint, driver: Driver, producer: Producer, state: StateConnection | None = None
@@ -166,7 +167,11 @@ class EmulatedJobStore(QueueJobStore):
 
     async def _send_new(self, queue: JobQueue, messages: list[Message], conditions: JobConditions) -> None:  # noqa: ARG002
         """Send new jobs, after their ids and unique key have been found unused."""
-        await self._send(messages)
+        has_state = any(message.destination.endswith((STATES, NOTES, CANCELLATIONS)) for message in messages)
+        if has_state or len(messages) == 1:
+            await self._send(messages)
+        else:  # These jobs are independent, so the producer may batch them as suits the system.
+            await send_each(self._job_producer(), list(messages))
 
     async def _send_unique(
         self, queue: JobQueue, lock: str, messages: list[Message], conditions: JobConditions

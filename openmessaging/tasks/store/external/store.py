@@ -7,7 +7,7 @@ end instead. No transaction spans the two systems, so the order of the writes de
 from __future__ import annotations
 
 from contextlib import suppress
-from itertools import groupby
+from itertools import takewhile
 from typing import TYPE_CHECKING, cast
 
 from msgspec.structs import replace
@@ -18,7 +18,7 @@ from openmessaging.model.errors import (
     OMSSecurityException,
     OMSUnsupportException,
 )
-from openmessaging.model.jobs.call import id_prefix
+from openmessaging.model.jobs.call import JOB_ID, id_prefix
 from openmessaging.model.jobs.operations import JobConditions
 from openmessaging.model.jobs.records import CANCELLATIONS, MARK, NOTES, STATES, waiting_job_of, waiting_key
 from openmessaging.model.jobs.types import ENDED, JobClaim, JobOutcome
@@ -137,11 +137,15 @@ class ExternalJobStore(EmulatedJobStore):
         notes = list(filter(_is_waiting_note, messages))
         await self._send(notes)
 
+        others = [message for message in messages if not _is_waiting_note(message)]
+        unsent = list(others)
         try:
-            await self._send([message for message in messages if not _is_waiting_note(message)])
+            await self._send_and_remove(unsent)
         except OMSRuntimeException:
+            sent_ids = _job_ids_of(others) - _job_ids_of(unsent)
+            needless = [note for note in notes if waiting_job_of(note.key) not in sent_ids]
             with suppress(OMSRuntimeException):  # The sweeper deletes them then.
-                await self._send([self._deletion_of(note) for note in notes])
+                await self._send([self._deletion_of(note) for note in needless])
             raise
 
     async def _send_jobs_first(self, queue: JobQueue, messages: list[Message]) -> None:
@@ -167,16 +171,25 @@ class ExternalJobStore(EmulatedJobStore):
         return self._state.producer.create_message(note.destination, b"", key=note.key, partition=note.partition)
 
     async def _send(self, messages: list[Message]) -> None:
-        """Send jobs to the broker and their state to the second system.
+        await self._send_and_remove(list(messages))
+
+    async def _send_and_remove(self, unsent: list[Message]) -> None:
+        """Send jobs to the broker and their state to the second system. A failure leaves the rest in `unsent`.
 
         Consecutive messages for one queue are sent together, once all earlier messages are stored.
         """
         self._state.producer._intercept_like(self._producer)
 
-        for destination, neighbours in groupby(messages, key=lambda message: message.destination):
-            is_state = destination.endswith((STATES, NOTES, CANCELLATIONS))
+        while unsent:
+            neighbours = list(takewhile(lambda message: message.destination == unsent[0].destination, unsent))
+            is_state = unsent[0].destination.endswith((STATES, NOTES, CANCELLATIONS))
             producer = self._state.producer if is_state else self._job_producer()
-            await send_each(producer, list(neighbours))
+
+            count = len(neighbours)
+            try:
+                await send_each(producer, neighbours)
+            finally:
+                unsent[:count] = neighbours
 
 
 def _with_notes(changes: Changes) -> Changes:
@@ -188,6 +201,10 @@ def _with_notes(changes: Changes) -> Changes:
         if job.id is not None and job.id not in noted
     ]
     return replace(changes, pending=[*changes.pending, *added])
+
+
+def _job_ids_of(messages: list[Message]) -> set[object]:
+    return {message.properties.get(JOB_ID) for message in messages}
 
 
 def _is_waiting_note(message: Message) -> bool:

@@ -95,6 +95,8 @@ def _emulated_without_rows[F: Callable[..., Coroutine[Any, Any, Any]]](method: F
 class NativeJobStore:
     """A `JobStore` on PostgreSQL or Redis. `open_emulation` returns the store for the jobs that have no rows."""
 
+    is_atomic = True
+
     def __init__(
         self, access_point: AccessPoint, driver: Driver, producer: Producer, open_emulation: Callable[[], JobStore]
     ) -> None:
