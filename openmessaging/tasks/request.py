@@ -9,6 +9,7 @@ from __future__ import annotations
 import hashlib
 import os
 from collections.abc import Container, Iterator, Sequence
+from functools import lru_cache
 
 import msgspec
 from msgspec.structs import replace
@@ -19,6 +20,9 @@ from openmessaging.runtime import clock
 from openmessaging.tasks.arguments.parameters import Parameters
 from openmessaging.tasks.limits import Debounce, key_of, times_of
 from openmessaging.tasks.options import Options
+
+_prefix_of = lru_cache(256)(id_prefix)
+_NO_IDS: frozenset[str] = frozenset()
 
 
 class EnqueueRequest(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -65,7 +69,7 @@ def combined(requests: Sequence[EnqueueRequest]) -> CombinedRequest:
 
 def new_id(queue: str) -> str:
     """Return a random job id of 32 hex digits. Its prefix tells a lookup in which queue to search."""
-    return id_prefix(queue) + os.urandom(12).hex()
+    return _prefix_of(queue) + os.urandom(12).hex()
 
 
 def task_step(task: str, arguments: TaskCall, options: Options, chosen: Container[str]) -> TaskStep:
@@ -74,7 +78,9 @@ def task_step(task: str, arguments: TaskCall, options: Options, chosen: Containe
     The retry policy and the time limit are stored with the job only if they were chosen in that way. Otherwise the
     worker takes them from the task, so that a deploy can change them for jobs that are already waiting.
     """
-    call = replace(arguments, due_ms=options.deliver_at or 0, ttl=options.ttl)
+    call = arguments
+    if options.deliver_at or options.ttl is not None:
+        call = replace(call, due_ms=options.deliver_at or 0, ttl=options.ttl)
     if "retry" in chosen:
         call = replace(call, retry=options.retry)
     if "max_processing" in chosen:
@@ -131,7 +137,7 @@ def single_request(
     if options.debounce is not None:
         return debounced_request(step, parameters, options.debounce)
 
-    chosen_ids = frozenset([step.id] if options.job_id else [])
+    chosen_ids = frozenset([step.id]) if options.job_id else _NO_IDS
     return EnqueueRequest([step], chosen_ids, unique_digest(task, parameters, options.unique, arguments))
 
 

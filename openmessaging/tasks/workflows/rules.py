@@ -81,6 +81,11 @@ class Workflow:
 
     def begin(self, steps: Steps) -> None:
         """Start the first of some new steps. The later ones become pending jobs, so they can be seen and cancelled."""
+        first = steps[0]
+        if len(steps) == 1 and isinstance(first, TaskStep) and first.call.workflow is None:
+            self._enqueue(first, _BEGINNING, then=[])  # A lone job has no record, and nothing waits for it.
+            return
+
         for job in jobs_in(steps):
             self._add_to_record(job)
 
@@ -302,9 +307,8 @@ class Workflow:
         if step.delay:
             call = replace(call, due_ms=self._now_ms + round(step.delay * 1000))
 
-        has_waited_for_a_step = waiting_key(step.id) in call.notes
-        is_last_step = all(map(is_failure_handler, then))
-        if has_waited_for_a_step and is_last_step and not call.part_of:
+        has_waited_for_a_step = bool(call.notes) and waiting_key(step.id) in call.notes
+        if has_waited_for_a_step and not call.part_of and all(map(is_failure_handler, then)):
             # Releases before 0.6.0 did not mark the last step of a chain. Once delayed, it would look like a lone job.
             call = replace(call, part_of=step.id)
 

@@ -35,12 +35,19 @@ class Draft(msgspec.Struct):
     def finish(self, max_body: int) -> JobWrites:
         """Give the messages their ids, and return all writes. Raises OMSMessageFormatException as a send does."""
         writes = self.writes
-        bodies = [note.body for note in writes.notes] + [record.body for record in writes.records]
-        for body in bodies:
-            if len(body) > max_body:
-                raise body_too_large(len(body), max_body)
+        for write in (*writes.notes, *writes.records):
+            if len(write.body) > max_body:
+                raise body_too_large(len(write.body), max_body)
 
-        writes.messages += [_message_write(message, max_body) for message in self.messages]
+        origins: dict[str, SentOrigin] = {}
+        for position, message in enumerate(self.messages):
+            record = checked_record(message, max_body)
+            if message.destination not in origins:
+                origins[message.destination] = _new_origin(message.destination)
+
+            message.origin = origins[message.destination]
+            message.position = position
+            writes.messages.append(_message_write(record, origins[message.destination], position))
         return writes
 
 
@@ -97,20 +104,19 @@ def size_of(writes: JobWrites | None) -> int:
     return size
 
 
-def _message_write(message: Message, max_body: int) -> MessageWrite:
-    record = checked_record(message, max_body)
-
-    # No producer numbers these messages, so all of an id but its time is random.
+def _new_origin(queue: str) -> SentOrigin:
+    """Return the origin of one write's messages. No producer numbers them, so their first id is random."""
     random = int.from_bytes(os.urandom((PRODUCER_BITS + SEQUENCE_BITS) // 8))
     producer_id, sequence = divmod(random, 1 << SEQUENCE_BITS)
-    origin = SentOrigin(message.destination, now_ms(), process_name(), producer_id, sequence)
-    message.origin = origin
+    return SentOrigin(queue, now_ms(), process_name(), producer_id, sequence)
 
+
+def _message_write(record: Record, origin: SentOrigin, position: int) -> MessageWrite:
     headers = {
         **(record.headers or {}),
-        "messageId": origin.header("messageId", 0),
+        "messageId": origin.header("messageId", position),
         "bornTimestamp": origin.born_ms,
         "bornHost": origin.born_host,
     }
     stored = Record(record.data, record.message_key, record.properties, headers)
-    return MessageWrite(message.destination, stored, headers.get("delayTime") or 0)
+    return MessageWrite(origin.destination, stored, headers.get("delayTime") or 0)
