@@ -23,6 +23,8 @@ class WriteBuffer:
 
     def __init__(self, first: Submission[Any]) -> None:
         self.submissions: list[Submission[Any]] = []
+        self.is_full = False
+        """Whether no further submission can join them."""
         self._first = first
         self._database = first.awaited_database()
         self._is_atomic = is_stored_atomically(first)
@@ -31,7 +33,7 @@ class WriteBuffer:
         self._bytes = 0
 
         self.add(first)
-        self.is_full = self.is_full or not self._can_share(first)
+        self.is_full |= not self._can_share(first)
 
     def add(self, submission: Submission[Any]) -> bool:
         """Add a submission and return True, or return False if it belongs in another write.
@@ -52,7 +54,7 @@ class WriteBuffer:
         self._chosen_ids |= request.chosen_ids
         self._jobs = jobs
         self._bytes = size
-        self.is_full: bool = jobs >= MAX_JOBS or size >= MAX_BYTES
+        self.is_full = jobs >= MAX_JOBS or size >= MAX_BYTES
         return True
 
     def _goes_with_others(self, submission: Submission[Any]) -> bool:

@@ -41,6 +41,16 @@ class Jobs:
         run_jobs(app)
         assert (enqueued(welcome), User.objects.count()) == ([], 1)
 
+    def test_many_jobs_join_the_transaction_that_reads_their_rows(self):
+        with transaction.atomic():
+            oms.jobs.enqueue_many(welcome.step(name) for name in ("bob", "cem"))
+            transaction.set_rollback(True)
+
+        with transaction.atomic():
+            User.objects.create(username="bob")
+            oms.jobs.enqueue_many(welcome.step(user.username) for user in User.objects.order_by("id").iterator())
+        assert sorted(enqueued(welcome)) == [ANN, (("bob",), {})]
+
     def test_on_commit_joins_too(self):
         with transaction.atomic():
             welcome.using(on_commit=True).enqueue("ann")
