@@ -245,14 +245,20 @@ class BoundedJobTable:
         setattr(self, name, found)
         return found
 
-    def _enqueue_directly(self, enqueue: Callable[..., Any], *arguments: Any) -> Awaitable[Any] | None:
+    def _enqueue_directly(self, enqueue: Callable[..., Any], *arguments: Any) -> Callable[[], Awaitable[Any]] | None:
         began = time.monotonic()
         rest = enqueue(*arguments)
-        if rest is None:
-            return None
+        return rest and self._in_time_left(rest, began)
 
+    async def aenqueue_directly(self, *arguments: Any) -> Callable[[], Awaitable[Any]] | None:
+        """Begin an enqueue in another event loop. The table bounds that part itself."""
+        began = time.monotonic()
+        rest = await self._inner.aenqueue_directly(*arguments)
+        return rest and self._in_time_left(rest, began)
+
+    def _in_time_left(self, rest: Callable[[], Awaitable[Any]], began: float) -> Callable[[], Awaitable[Any]]:
         spent = min(round(time.monotonic() - began), self._limit.timeout / 2)
-        return self._limit.call(_same, rest, more=-spent)
+        return partial(self._limit.call, rest, more=-spent)
 
     async def get(self, queue: str, job_id: str, wait: float) -> Any:
         """Return a job. The timeout begins when the wait for its end is over."""

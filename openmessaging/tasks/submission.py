@@ -73,9 +73,9 @@ class JobWrite:
         self._connection = first.connection
         self._database = first.awaited_database()
 
-        self._request = first.request
-        if len(submissions) > 1:
-            self._request = combined([each.request for each in submissions])
+        self._is_small = len(submissions) == 1
+        """Whether the trip to the connection's event loop is a large part of the cost, and so worth avoiding."""
+        self._request = first.request if self._is_small else combined([each.request for each in submissions])
 
     def send(self) -> None:
         """Enqueue the jobs from sync code."""
@@ -98,7 +98,9 @@ class JobWrite:
 
             await sync_to_async(self.send)()  # The transaction belongs to the thread of the sync code that awaits this.
         else:
-            await self._store()
+            is_stored = self._is_small and await self._owner.client().aenqueue_directly(self._tasks, self._request)
+            if not is_stored:
+                await self._store()
 
     def _store_blocking(self) -> None:
         if self._tasks.is_eager:
@@ -109,8 +111,8 @@ class JobWrite:
             self._store_joined(connection)
             return
 
-        client = self._owner.client()
-        if not client.enqueue_directly(self._tasks, self._request):
+        is_stored = self._is_small and self._owner.client().enqueue_directly(self._tasks, self._request)
+        if not is_stored:
             self._owner.block(self._store)
 
     def _store_joined(self, connection: object) -> None:

@@ -65,12 +65,13 @@ def writes(monkeypatch):
     """Limit a write to ten jobs, and list how many steps each has had."""
     monkeypatch.setattr(write_buffer, "MAX_JOBS", 10)
     sizes = []
+    last = {}
     changes_of = JobClient._changes_of
 
     def count(client, tasks, request):
-        if not sizes or request.steps[0].id != count.last_id or len(request.steps) != sizes[-1]:
-            sizes.append(len(request.steps))  # A write that is left to the event loop comes here twice.
-        count.last_id = request.steps[0].id
+        if request is not last.get("request"):  # One that is left to the event loop comes here twice.
+            sizes.append(len(request.steps))
+        last["request"] = request
         return changes_of(client, tasks, request)
 
     monkeypatch.setattr(JobClient, "_changes_of", count)
@@ -290,7 +291,6 @@ def on_second_write(monkeypatch, fault):
         return await enqueue(client, tasks, request)
 
     monkeypatch.setattr(JobClient, "enqueue", faulty)
-    monkeypatch.setattr(JobClient, "enqueue_directly", lambda *_: False)
 
 
 @on_native_stores

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 from collections import deque
 from functools import lru_cache
 from typing import Any
@@ -22,6 +23,8 @@ IDLE_TIMEOUT = 50.0
 """Seconds after which the last unused connection is closed, before a load balancer can drop it in silence."""
 SPARE_TIMEOUT = 5.0
 """Seconds after which the other unused connections are closed, since a server has few."""
+_NEVER_LENT = 2
+"""The connections that a pool keeps for itself. With only one, it could not vacuum."""
 _REPEAT_WITHIN = 1800.0
 """Seconds for which a statement without an answer is repeated. The server deduplicates a send for an hour."""
 _SLOW = 1.25
@@ -43,8 +46,9 @@ class Pool:
         """The version of the schema, as far as this client knows."""
         self.timeout = timeout
         self.size = database.dialer.max_connections
-        self._database = database
-        self._loop = asyncio.get_running_loop()
+        """The most connections that it may hold now, which is less than `max_connections` while one is lent."""
+        self.database = database
+        self.loop = asyncio.get_running_loop()
         self._retries = Retries("postgresql", timeout, repeat_within=_REPEAT_WITHIN)
         self._sessions: list[Session] = []
         self._waiting: dict[str, deque[Statement]] = {}
@@ -53,10 +57,16 @@ class Pool:
         self._timer: asyncio.Task[None] | None = None
         self._checking: asyncio.Task[None] | None = None
         self._closed = False
+        self._counting = threading.Lock()
+        """Held while the pool grows or `size` changes, since other threads borrow connections."""
+
+    def sql_of_call(self, function: str, arguments: int) -> str:
+        """Return the statement that calls a function of the schema with a number of arguments."""
+        return _in_schema(_call_of(function, arguments, self.database.is_pooled), self.schema)
 
     async def call(self, function: str, *arguments: object, repeat: bool = True) -> list[asyncpg.Record]:
         """Call a function of the schema, and return its rows. Otherwise as `query`."""
-        sql = _call_of(function, len(arguments), self._database.is_pooled)
+        sql = _call_of(function, len(arguments), self.database.is_pooled)
         return await self.query(sql, *arguments, repeat=repeat)
 
     async def value(self, function: str, *arguments: object, repeat: bool = True) -> Any:
@@ -112,8 +122,23 @@ class Pool:
 
     # Sharing the connections
 
+    def lend(self) -> bool:
+        """Let the caller open one of the pool's connections, or return False if none is spare. Thread-safe."""
+        with self._counting:
+            is_spare = self.size > max(len(self._sessions), _NEVER_LENT)
+            if self._closed or not is_spare:
+                return False
+
+            self.size -= 1
+            return True
+
+    def take_back(self) -> None:
+        """Take note that a lent connection is closed. Thread-safe."""
+        with self._counting:
+            self.size += 1
+
     def _submit(self, sql: str, arguments: tuple[object, ...], listen: Notified | None) -> asyncio.Future[Outcome]:
-        statement = Statement(sql, arguments, listen, self._loop.create_future())
+        statement = Statement(sql, arguments, listen, self.loop.create_future())
         if self._closed:
             statement.finish(closed())
         elif sql in self._waiting or not self._try_start(statement):
@@ -148,9 +173,11 @@ class Pool:
         if running_alike >= max(self.size - 1, 1):
             return None
 
-        if chosen is None and len(self._sessions) < self.size:
-            chosen = Session(self._database, self._on_idle, self._on_lost)
-            self._sessions.append(chosen)
+        if chosen is None:
+            with self._counting:
+                if len(self._sessions) < self.size:
+                    chosen = Session(self.database, self._on_idle, self._on_lost)
+                    self._sessions.append(chosen)
         return chosen
 
     def _start_waiting(self) -> None:
@@ -197,7 +224,7 @@ class Pool:
             self._start_waiting()
 
     def _check_time(self, session: Session) -> None:
-        elapsed = self._loop.time() - session.since
+        elapsed = self.loop.time() - session.since
 
         if session.statement is None:
             is_spare = len(self._idle()) > 1 and not session.is_listener
@@ -213,16 +240,16 @@ class Pool:
 
         They are kept until then, because a server that was only frozen still runs the statements that it was sent.
         """
-        began = self._loop.time()
+        began = self.loop.time()
         if not await is_silent(address) or self._answered_at.get(address, began) > began:
             await asyncio.sleep(_TICK)
             return
 
         has_returned = False
-        while not has_returned and not await self._database.dialer.find_other_primary(address):
+        while not has_returned and not await self.database.dialer.find_other_primary(address):
             has_returned = not await is_silent(address)
 
-        recovered_at = self._loop.time()
+        recovered_at = self.loop.time()
         if has_returned:
             await asyncio.sleep(_SLOW)
 

@@ -22,6 +22,7 @@ from openmessaging.drivers.postgresql.cleaner import Cleaner
 from openmessaging.drivers.postgresql.codec import Receipt, to_json
 from openmessaging.drivers.postgresql.connection import Pool
 from openmessaging.drivers.postgresql.database import Database
+from openmessaging.drivers.postgresql.guest import Guests
 from openmessaging.drivers.postgresql.jobs.codec import JobReceipt
 from openmessaging.drivers.postgresql.jobs.table import PostgresJobTable
 from openmessaging.drivers.postgresql.joined import Target, encode_batches
@@ -109,7 +110,10 @@ class PostgresDriver(Admin, SchedulingDriver):
         self._poller.is_notified = not database.is_pooled
         self._cleaner = Cleaner(self._pool)
         self._sender = Sender(self._pool, database.durability, self._changed)
-        self.job_table = PostgresJobTable(self._pool, self._poller, self._join_group, self._changed, default_partitions)
+        self._guests = Guests(self._pool, self._changed)
+        self.job_table = PostgresJobTable(
+            self._pool, self._guests, self._poller, self._join_group, self._changed, default_partitions
+        )
 
     def _changed(self, queue: str) -> None:
         self._cleaner.note(queue)
@@ -203,6 +207,7 @@ class PostgresDriver(Admin, SchedulingDriver):
     async def disconnect(self) -> None:
         """Close the connections."""
         self._poller.close()
+        self._guests.close()
         try:
             await self._cleaner.close()
         finally:

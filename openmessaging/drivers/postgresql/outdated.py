@@ -90,5 +90,5 @@ class OutdatedPool(Pool):
     async def _reopen_if_older_than(self, version: int, upgrade_at: UpgradeTime) -> None:
         async with self._opening:
             if self.version < version:
-                database = await open_database(self._database.dialer, self.schema, self.timeout, upgrade_at)
+                database = await open_database(self.database.dialer, self.schema, self.timeout, upgrade_at)
                 self.version = database.version

@@ -6,7 +6,7 @@ A job is still a message in its queue, and its owner is that message's lease. Th
 
 from __future__ import annotations
 
-from collections.abc import Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from enum import StrEnum
 from typing import Any, Protocol
 
@@ -214,6 +214,10 @@ class JobSource(Protocol):
         """Leave the group."""
 
 
+type Rest = Callable[[], Coroutine[Any, Any, object]]
+"""What is left of an enqueue that another thread has begun. It must be called and awaited in the table's event loop."""
+
+
 class JobTable(Protocol):
     """The rows of all jobs of one system. Calls raise as `Driver.send` does."""
 
@@ -246,6 +250,9 @@ class JobTable(Protocol):
 
         With a unique key, the lock on it is the first note. Without writes, this only checks the conditions.
         """
+
+    async def aenqueue_directly(self, queue: str, group: str, writes: Sequence[JobWrites]) -> Rest | None:
+        """Store writes without conditions from another event loop. Returns what is left, if anything is."""
 
     async def subscribe(self, spec: SubscriptionSpec) -> JobSource:
         """Join a consumer group, creating it and its queue if necessary."""
@@ -325,5 +332,5 @@ class BlockingJobTable(Protocol):
     def can_enqueue_directly(self, queue: str) -> bool:
         """Return whether a job for this queue can probably be sent from the calling thread."""
 
-    def enqueue_directly(self, queue: str, group: str, writes: JobWrites) -> Coroutine[Any, Any, object] | None:
+    def enqueue_directly(self, queue: str, group: str, writes: JobWrites) -> Rest | None:
         """Store writes without conditions on this thread. Returns what is left for the event loop, if anything is."""

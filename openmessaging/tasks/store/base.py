@@ -118,6 +118,14 @@ class QueueJobStore(ABC):
         """Return True, since asking would cost about as much as the upkeep itself."""
         return True
 
+    def can_aenqueue_directly(self) -> bool:
+        """Return False, since the producer belongs to its event loop."""
+        return False
+
+    async def aenqueue_directly(self, queue: JobQueue, changes: Changes) -> None:
+        """Raise, since `can_aenqueue_directly` never allows this."""
+        raise NotImplementedError
+
     # ---- changes as messages -----------------------------------------------------------------------------------------
 
     async def messages(self, queue: JobQueue, changes: Changes) -> list[Message] | None:

@@ -246,10 +246,16 @@ class JobStore(Protocol):
     async def delete(self, queue: JobQueue, job_id: str) -> None:
         """Forget a failed job and its dead letter."""
 
-    # ---- from a thread without an event loop -------------------------------------------------------------------------
+    # ---- from another thread -----------------------------------------------------------------------------------------
 
     def enqueue_directly(self, queue: JobQueue, changes: Changes) -> bool:
         """Do an `enqueue` without conditions on this thread. Returns False, having done nothing, if it cannot."""
+
+    def can_aenqueue_directly(self) -> bool:
+        """Return whether the running event loop may call `aenqueue_directly`. The store's own loop may not."""
+
+    async def aenqueue_directly(self, queue: JobQueue, changes: Changes) -> None:
+        """Do an `enqueue` from another event loop. It has no conditions, and its changes are only new jobs."""
 
     def get_directly(self, queue: JobQueue, job_id: str, wait: float) -> JobRecord | None:
         """Do a `get` on this thread. Returns None if it cannot, and may return before `wait` is over."""

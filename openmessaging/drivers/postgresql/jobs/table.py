@@ -5,18 +5,23 @@ from __future__ import annotations
 import secrets
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import closing
+from functools import partial
+from typing import NamedTuple
 
 import msgspec
 
 from openmessaging.drivers.polling import Poller
 from openmessaging.drivers.postgresql.codec import to_record
 from openmessaging.drivers.postgresql.connection import Pool
+from openmessaging.drivers.postgresql.failures import is_refusal
+from openmessaging.drivers.postgresql.guest import Guest, Guests, NoAnswer
 from openmessaging.drivers.postgresql.jobs.codec import to_conflict, to_enqueue, to_plain_job, to_text, to_withdrawals
 from openmessaging.drivers.postgresql.jobs.source import PostgresJobSource
 from openmessaging.drivers.postgresql.migrations import MIN_CLIENT_VERSION
 from openmessaging.drivers.queues import END
+from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.model.jobs.operations import JobConditions, NotePage
-from openmessaging.model.jobs.table import Adoption, Conflict, JobWithdrawal, JobWrites, StoredJob
+from openmessaging.model.jobs.table import Adoption, Conflict, JobWithdrawal, JobWrites, Rest, StoredJob
 from openmessaging.model.jobs.types import (
     ENDED,
     IntervalCount,
@@ -38,8 +43,21 @@ _SHRINK = """
 SHRINK_STEP = 200_000
 """The number of messages that one statement deletes. That takes about a second, which is far below the timeout."""
 
+_NO_CONDITIONS = JobConditions()
+
 _decode_job = msgspec.json.Decoder(StoredJob).decode
 _decode_retry = msgspec.json.Decoder(Conflict | bool).decode
+
+
+class _Enqueue(NamedTuple):
+    """A call that stores its jobs once, however often and on whichever connection it is made."""
+
+    sender: int
+    number: int
+    queue: str
+    group: str
+    writes: Sequence[JobWrites]
+    conditions: JobConditions
 
 
 class PostgresJobTable:
@@ -47,6 +65,7 @@ class PostgresJobTable:
 
     Args:
         pool: the driver's connections.
+        guests: lends one of them to another event loop.
         poller: wakes workers and waiters.
         join_group: creates a consumer group unless it exists, and returns the settings in effect.
         changed: is told the queues that were written to.
@@ -56,12 +75,14 @@ class PostgresJobTable:
     def __init__(
         self,
         pool: Pool,
+        guests: Guests,
         poller: Poller,
         join_group: Callable[[SubscriptionSpec], Awaitable[SubscriptionSpec]],
         changed: Callable[[str], None],
         create: int | None,
     ) -> None:
         self._pool = pool
+        self._guests = guests
         self._poller = poller
         self._join_group = join_group
         self._changed = changed
@@ -90,19 +111,57 @@ class PostgresJobTable:
         self, queue: str, group: str, writes: Sequence[JobWrites], conditions: JobConditions
     ) -> Conflict | None:
         """See `JobTable.enqueue`."""
-        sender, number = self._idle_senders.pop() if self._idle_senders else (secrets.randbits(63), 1)
+        return await self._enqueue_in_pool(self._new_enqueue(queue, group, writes, conditions))
 
+    async def aenqueue_directly(self, queue: str, group: str, writes: Sequence[JobWrites]) -> Rest | None:
+        """See `JobTable.aenqueue_directly`."""
+        guest = await self._guests.idle_guest()
+        call = self._new_enqueue(queue, group, writes, _NO_CONDITIONS)
+        if guest is None:
+            return partial(self._enqueue_in_pool, call)
+
+        try:
+            await self._run_enqueue(guest, call)
+        except NoAnswer:
+            return partial(self._repeat_in_pool, call)
+
+        guest.written.add(queue)
+        return None
+
+    def _new_enqueue(self, queue: str, group: str, writes: Sequence[JobWrites], conditions: JobConditions) -> _Enqueue:
+        try:
+            sender, number = self._idle_senders.pop()
+        except IndexError:
+            sender, number = secrets.randbits(63), 1
+        return _Enqueue(sender, number, queue, group, writes, conditions)
+
+    async def _enqueue_in_pool(self, call: _Enqueue) -> Conflict | None:
+        conflict = await self._run_enqueue(self._pool, call)
+        self._changed(call.queue)
+        return to_conflict(conflict)
+
+    async def _repeat_in_pool(self, call: _Enqueue) -> None:
+        try:
+            await self._enqueue_in_pool(call)
+        except OMSRuntimeException as failure:
+            if failure.indefinite or is_refusal(failure):  # The first attempt has got the same refusal.
+                raise
+
+            reason = f"{failure.reason}; the call may have taken effect"
+            raise error(Code.REQUEST_TIMEOUT, reason, next_step=failure.next_step) from failure
+
+    async def _run_enqueue(self, connection: Pool | Guest, call: _Enqueue) -> str | None:
+        sender, number, queue, group, writes, conditions = call
         plain_job = to_plain_job(writes, conditions) if number > 1 else None
-        is_stored = plain_job is not None and await self._pool.value("enqueue_plain_job", sender, number, *plain_job)
+        is_stored = plain_job is not None and await connection.value("enqueue_plain_job", sender, number, *plain_job)
 
-        conflict = None
+        conflict: str | None = None
         if not is_stored:
             request = to_enqueue(queue, group, writes, conditions, self._create)
-            conflict = await self._pool.value("enqueue_jobs", sender, number, request)
+            conflict = await connection.value("enqueue_jobs", sender, number, request)
 
         self._idle_senders.append((sender, number + 1))
-        self._changed(queue)
-        return to_conflict(conflict)
+        return conflict
 
     async def subscribe(self, spec: SubscriptionSpec) -> PostgresJobSource:
         """See `JobTable.subscribe`."""

@@ -8,7 +8,9 @@ settings, its master and its replicas are checked once a second.
 from __future__ import annotations
 
 import asyncio
+import sys
 import threading
+from functools import partial
 from time import monotonic
 
 import msgspec
@@ -22,6 +24,7 @@ from openmessaging.drivers.redis.jobs.writer import Ticket
 from openmessaging.drivers.redis.node import Address, Command
 from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.model.jobs.table import JobWrites
+from openmessaging.system import threads
 
 _PERMIT_JOBS = 100
 """Less than the entries that one script indexes."""
@@ -46,7 +49,7 @@ class Append(msgspec.Struct):
 
 
 class Appender:
-    """Appends plain jobs. Any thread may call the methods that are no coroutines."""
+    """Appends plain jobs. Only `send` and `close` are bound to the driver's event loop."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
@@ -107,11 +110,38 @@ class Appender:
         try:
             if not self._permits:
                 return False
-            reply = self._node.ask(append.lone_master, append.command)
-            append.may_have_run = reply is None and self._node.has_sent
+            return self._conclude(append, self._node.ask(append.lone_master, append.command))
         finally:
             self._node_lock.release()
 
+    async def send_awaiting(self, append: Append) -> bool:
+        """Do as `send_blocking`, in the event loop of this thread."""
+        if sys.platform == "win32":  # Its default loop cannot watch a socket that it has not opened.
+            return False
+        if append.lone_master is None or not self._node_lock.acquire(blocking=False):
+            return False
+
+        try:
+            if self._node.is_connected(append.lone_master):
+                return self._conclude(append, await self._node.aask(append.command))
+        finally:
+            self._node_lock.release()
+
+        threads.start(partial(self._connect, append.lone_master))  # That blocks, so only later calls get to use it.
+        return False
+
+    def _connect(self, master: Address) -> None:
+        if not self._node_lock.acquire(blocking=False):
+            return
+
+        try:
+            if self._permits:
+                self._node.connect(master)
+        finally:
+            self._node_lock.release()
+
+    def _conclude(self, append: Append, reply: object) -> bool:
+        append.may_have_run = reply is None and self._node.has_sent
         if reply:
             self._free_tickets.append(append.ticket)
         return bool(reply)

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 from weakref import WeakSet
 
@@ -31,7 +32,7 @@ from openmessaging.drivers.redis.node import Command, as_dict
 from openmessaging.model.errors import Code, OMSRuntimeException, OMSSecurityException, error
 from openmessaging.model.jobs.operations import JobConditions, NotePage
 from openmessaging.model.jobs.records import STATES
-from openmessaging.model.jobs.table import Adoption, Conflict, HeldJob, JobWithdrawal, JobWrites, StoredJob
+from openmessaging.model.jobs.table import Adoption, Conflict, HeldJob, JobWithdrawal, JobWrites, Rest, StoredJob
 from openmessaging.model.jobs.types import (
     ENDED,
     LISTED_CALL_BYTES,
@@ -177,12 +178,19 @@ class RedisJobTable:
         """See `BlockingJobTable.can_enqueue_directly`."""
         return self._appender.can_block(queue)
 
-    def enqueue_directly(self, queue: str, group: str, writes: JobWrites) -> Coroutine[Any, Any, object] | None:
+    def enqueue_directly(self, queue: str, group: str, writes: JobWrites) -> Rest | None:
         """See `BlockingJobTable.enqueue_directly`."""
         append = self._appender.prepare(writes)
         if append is not None and self._appender.send_blocking(append):
             return None
-        return self._enqueue(queue, group, [writes], _NO_CONDITIONS, append)
+        return partial(self._enqueue, queue, group, [writes], _NO_CONDITIONS, append)
+
+    async def aenqueue_directly(self, queue: str, group: str, writes: Sequence[JobWrites]) -> Rest | None:
+        """See `JobTable.aenqueue_directly`."""
+        append = self._appender.prepare(writes[0]) if len(writes) == 1 else None
+        if append is not None and await self._appender.send_awaiting(append):
+            return None
+        return partial(self._enqueue, queue, group, writes, _NO_CONDITIONS, append)
 
     async def _enqueue(
         self, queue: str, group: str, writes: Sequence[JobWrites], conditions: JobConditions, append: Append | None

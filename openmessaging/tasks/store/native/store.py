@@ -59,6 +59,7 @@ from openmessaging.tasks.store.changes import Changes, CompletedGroup, Withdrawa
 from openmessaging.tasks.store.copies import requeued_copy
 from openmessaging.tasks.store.groups import GroupReader
 from openmessaging.tasks.store.interface import LIST_STEP, JobFilter, JobQueue, JobStore, JobSubscription
+from openmessaging.tasks.store.native.other_loops import OtherLoops
 from openmessaging.tasks.store.native.ownership import Ownership, needs_emulation
 from openmessaging.tasks.store.native.rows import position_of, to_record, to_row
 from openmessaging.tasks.store.native.writes import Draft, holder_of, refusal_for, size_of, writes_of
@@ -108,6 +109,7 @@ class NativeJobStore:
         self._table = cast(JobTable, driver.job_table)
         self._ownership = Ownership(self._table)
         self._enqueues = cache(lambda queue: Batcher(partial(self._enqueue_batch, queue)))
+        self._other_loops = OtherLoops(self._table, self._loop)
         self._emulated_workers: set[tuple[str, str]] = set()
 
     @cached_property
@@ -439,8 +441,19 @@ class NativeJobStore:
         with SendHooks(self._producer._interceptors, draft.messages):
             rest = table.enqueue_directly(queue.name, queue.group_name, draft.finish(self._driver.max_body_bytes))
             if rest is not None:
-                block_on(self._loop, rest)
+                block_on(self._loop, rest())
         return True
+
+    def can_aenqueue_directly(self) -> bool:
+        """See `JobStore.can_aenqueue_directly`."""
+        return runs_in_another_thread(self._loop)
+
+    async def aenqueue_directly(self, queue: JobQueue, changes: Changes) -> None:
+        """See `JobStore.aenqueue_directly`."""
+        draft = writes_of(queue, changes, _NO_CONDITIONS)
+        with SendHooks(self._producer._interceptors, draft.messages):
+            writes = draft.finish(self._driver.max_body_bytes)
+            await self._other_loops.batcher(queue).submit(writes, size_of(writes))
 
     def get_directly(self, queue: JobQueue, job_id: str, wait: float) -> JobRecord | None:  # noqa: ARG002
         """Return None, since the drivers need their event loop."""

@@ -35,9 +35,10 @@ class Draft(msgspec.Struct):
     def finish(self, max_body: int) -> JobWrites:
         """Give the messages their ids, and return all writes. Raises OMSMessageFormatException as a send does."""
         writes = self.writes
-        for write in (*writes.notes, *writes.records):
-            if len(write.body) > max_body:
-                raise body_too_large(len(write.body), max_body)
+        bodies = [note.body for note in writes.notes] + [record.body for record in writes.records]
+        for body in bodies:
+            if len(body) > max_body:
+                raise body_too_large(len(body), max_body)
 
         origins: dict[str, SentOrigin] = {}
         for position, message in enumerate(self.messages):
