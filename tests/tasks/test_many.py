@@ -394,6 +394,8 @@ def test_mistaken_arguments_are_explained(echo):
 
     async def callback(handle): ...
 
+    with pytest.raises(AttributeError, match=r"oms\.jobs\.enqueue_many"):
+        echo.enqueue_many([1])
     with pytest.raises(TypeError, match="an iterable of steps"):
         enqueue_many(echo.step(1))
     with pytest.raises(TypeError, match="aenqueue_many"):

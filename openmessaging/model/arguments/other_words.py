@@ -20,6 +20,7 @@ _SEND = 'app.send_sync("queue", value), or await app.send("queue", value)'
 _LISTEN = f'Write @app.listener("queue"), and send to it with {_SEND}'
 _TASK = "Write @app.task, and start a job with task.enqueue(…)"
 _THEN = "Write task.step(…).then(other_task).enqueue()"
+_MANY = "Write oms.jobs.enqueue_many(task.step(x) for x in …), or await oms.jobs.aenqueue_many(…)"
 _GROUP = "Write oms.jobs.group(task.step(x) for x in …), with .then(other_task) for a job after all, and .enqueue()"
 _ON_FAILURE = "Write task.step(…).on_failure(other_task).enqueue()"
 _CRON = 'Write app.schedule(name, task.step(…), cron="0 3 * * *"), or app.add_schedule while the app runs'
@@ -146,6 +147,7 @@ ATTRIBUTES: dict[Owner, dict[str, str]] = {
     },
     "app": {
         "actor send_task enqueue enqueue_job delay apply_async": _TASK,
+        "enqueue_many aenqueue_many": _MANY,
         "subscriber subscribe consumer": _LISTEN,
         "publish": f"Write {_SEND}",
         "periodic_task add_periodic_task": _CRON,
@@ -192,7 +194,8 @@ ATTRIBUTES: dict[Owner, dict[str, str]] = {
         "retry": "Raise oms.Retry(delay=60), or any exception",
         "request update_state": "Write oms.jobs.current_job()",
         "AsyncResult get_result": "Write task.handle(id)",
-        "map starmap chunks": _GROUP,
+        "map starmap": _GROUP,
+        "chunks batch_defer enqueue_many aenqueue_many": _MANY,
     },
     "step": {
         "delay apply_async run": "Write step.enqueue(), or await step.aenqueue()",
