@@ -219,6 +219,21 @@ async def test_no_more_than_a_write_is_held_in_memory(echo, writes, send):
 
 
 @on_native_stores
+@pytest.mark.parametrize("kind", ["chosen ids", "delays", "chains"])
+async def test_a_store_takes_the_largest_write(echo, kind):
+    def step(number):
+        if kind == "chosen ids":
+            return echo.using(job_id=f"job-{number}").step(number)
+        if kind == "delays":
+            return echo.using(delay=ENDLESS + number).step(number)
+        return echo.step(number).then(echo)
+
+    handles = []
+    await aenqueue_many(map(step, range(write_buffer.MAX_JOBS + 1)), on_stored=handles.append)
+    assert {(await each.ajob()).state for each in handles[::100]} == {"waiting"}
+
+
+@on_native_stores
 async def test_a_write_is_bounded_in_bytes(echo, writes):
     sizes = [400_000, 400_000, 400_000, 1, 1_100_000, 1]
     await aenqueue_many(echo.step("x" * size) for size in sizes)

@@ -7,9 +7,11 @@ import psycopg2
 import pytest
 from pydantic import SecretStr
 
+from openmessaging.drivers.postgresql.guest import Guest
 from openmessaging.jobs import current_job, group
+from tests.tasks.conftest import disconnect
 from tests.tasks.test_systems import shop_on
-from tests.waiting import PATIENCE, until_async
+from tests.waiting import PATIENCE, calls_of, until_async
 
 
 @pytest.fixture
@@ -203,3 +205,15 @@ async def test_the_pages_that_a_call_reads_do_not_grow_with_the_jobs(shop, dsn, 
     assert {
         question: (few[question], pages) for question, pages in many.items() if pages > 2 * few[question] + 10
     } == {}
+
+
+async def test_a_busy_loop_enqueues_on_its_own_connection_behind_a_pooler(pooled_url, sql):
+    shop = shop_on(pooled_url, "tasks")
+    with calls_of(Guest, "value") as statements:
+        count = 0
+        while statements.call_count < 3:
+            await shop.double.aenqueue(count)
+            count += 1
+
+    disconnect(shop.app)
+    assert sql("SELECT count(*) FROM jobs") == [(count,)]

@@ -273,3 +273,13 @@ async def test_what_an_emulating_client_wrote_outlasts_its_queues(shop, client, 
 
         await shop.app.access_point.resource_manager().delete_queue(f"{queue}.{queue}.job-states")
         assert await handle.aresult(0) == 7
+
+
+async def test_many_jobs_for_the_queues_of_several_slots_are_all_stored(small_cluster, queue):
+    shop = shop_on(small_cluster.url, queue)
+    tasks = [shop.double, shop.app.task(name="other", queue=f"other-{queue}")(lambda number: number)]
+
+    handles = []
+    async with shop.app.sending():
+        await oms.jobs.aenqueue_many((tasks[n % 2].step(n) for n in range(1200)), on_stored=handles.append)
+        assert [(await each.ajob()).args for each in handles[::99]] == [(n,) for n in range(0, 1200, 99)]
