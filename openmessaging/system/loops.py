@@ -16,6 +16,8 @@ from openmessaging.model.errors import unsupported
 
 _RESPONDS_WITHIN = 1.0
 """Seconds after which an event loop that has not run a callback counts as blocked."""
+CAN_WATCH_SOCKETS = sys.platform != "win32"
+"""Whether `wait_until_readable` works in every event loop. Windows' default loop has no `add_reader`."""
 _NETNAME_DELETED = 64
 """Windows' error for a connection that was reset."""
 
@@ -51,6 +53,21 @@ def selector_loop(needed_by: str) -> asyncio.AbstractEventLoop:
             raise unsupported(f"{needed_by} on Windows' default event loop", next_step=step) from None
         loop.remove_reader(probe.fileno())
     return loop
+
+
+async def wait_until_readable(source: socket.socket, timeout: float) -> None:
+    """Wait until a socket can be read or `timeout` seconds are over. The loop keeps nothing of it afterwards."""
+    loop = asyncio.get_running_loop()
+    woken = loop.create_future()
+    descriptor = source.fileno()
+
+    loop.add_reader(descriptor, settle, woken, None, None)
+    timer = loop.call_later(timeout, settle, woken, None, None)
+    try:
+        await woken
+    finally:
+        timer.cancel()
+        loop.remove_reader(descriptor)
 
 
 def keep_accepting() -> None:

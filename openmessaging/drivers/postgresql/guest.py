@@ -21,7 +21,6 @@ from openmessaging.drivers.postgresql.connection import SPARE_TIMEOUT, Pool
 from openmessaging.drivers.postgresql.failures import FAILURES
 from openmessaging.drivers.postgresql.liveness import transport_info
 from openmessaging.model.errors import OMSRuntimeException
-from openmessaging.system.fork import keep_private
 
 CALLS_BEFORE_LOAN = 32
 """A loop gets a connection after this many calls in a row, which cost about as much as opening one."""
@@ -118,7 +117,6 @@ class Guest:
                     self._connection = await self._pool.database.connect()
 
                 self._socket = transport_info(self._connection, "socket").dup()
-                keep_private(self._socket)
                 await anext(self._end_of_loop)
                 self.is_busy = False
                 self._pool.loop.call_soon_threadsafe(self._watch)

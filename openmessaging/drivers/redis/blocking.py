@@ -5,7 +5,6 @@ It is a bare socket, which belongs to no event loop. So any other loop can await
 
 from __future__ import annotations
 
-import asyncio
 import socket
 import ssl
 import time
@@ -16,7 +15,7 @@ from hiredis import HiredisError, Reader, pack_command
 
 from openmessaging.drivers.redis.node import Address, Command, Dialer
 from openmessaging.model.errors import OMSRuntimeException
-from openmessaging.system.loops import settle
+from openmessaging.system.loops import wait_until_readable
 
 _TIMEOUT = 1.0
 """Seconds after which a call is left to the event loop, which knows how to wait for a server."""
@@ -139,7 +138,7 @@ class BlockingNode:
 
         deadline = time.monotonic() + _TIMEOUT
         while (time_left := deadline - time.monotonic()) > 0:
-            await _wait_until_readable(self._socket, time_left)
+            await wait_until_readable(self._socket, time_left)
             with suppress(BlockingIOError, ssl.SSLWantReadError):
                 if (reply := self._receive()) is not False:
                     return reply
@@ -164,17 +163,3 @@ class BlockingNode:
             self._socket.close()
         self._socket = None
         self._address = None
-
-
-async def _wait_until_readable(source: socket.socket, timeout: float) -> None:
-    loop = asyncio.get_running_loop()
-    woken = loop.create_future()
-    descriptor = source.fileno()
-
-    loop.add_reader(descriptor, settle, woken, None, None)
-    timer = loop.call_later(timeout, settle, woken, None, None)
-    try:
-        await woken
-    finally:
-        timer.cancel()
-        loop.remove_reader(descriptor)

@@ -8,7 +8,6 @@ settings, its master and its replicas are checked once a second.
 from __future__ import annotations
 
 import asyncio
-import sys
 import threading
 from functools import partial
 from time import monotonic
@@ -25,6 +24,7 @@ from openmessaging.drivers.redis.node import Address, Command
 from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.model.jobs.table import JobWrites
 from openmessaging.system import threads
+from openmessaging.system.loops import CAN_WATCH_SOCKETS
 
 _PERMIT_JOBS = 100
 """Less than the entries that one script indexes."""
@@ -116,7 +116,7 @@ class Appender:
 
     async def send_awaiting(self, append: Append) -> bool:
         """Do as `send_blocking`, in the event loop of this thread."""
-        if sys.platform == "win32":  # Its default loop cannot watch a socket that it has not opened.
+        if not CAN_WATCH_SOCKETS:
             return False
         if append.lone_master is None or not self._node_lock.acquire(blocking=False):
             return False
