@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import gc
-import importlib
 import io
 import json
 import logging
@@ -239,8 +238,8 @@ def _collect_garbage_from_now() -> None:
 
     That code stays for good, so no later collection looks at it either. The app comes afterwards, and is not affected.
     """
-    for module in ("openmessaging.app.application", "openmessaging.app.run.runner"):
-        importlib.import_module(module)
+    import openmessaging.app.application
+    import openmessaging.app.run.runner  # noqa: F401
 
     gc.freeze()
     gc.enable()
