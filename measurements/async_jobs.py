@@ -104,16 +104,16 @@ class Trial:
         if self._contender.store == "Redis":
             server = RedisStock()
             server.settings = ("--appendonly", "yes", "--save", "", "--auto-aof-rewrite-percentage", "0")
-            url = f"redis://127.0.0.1:{server.port}"
-        elif self._contender.store == "PostgreSQL":
-            server = Postgresql()
-            url = f"postgresql://oms@127.0.0.1:{server.port}/oms"
-        else:
-            return "./store"
+            self._servers += self._stack.enter_context(server).processes
+            return f"redis://127.0.0.1:{server.port}"
 
-        self._stack.enter_context(server)
-        self._servers += server.processes
-        return url
+        if self._contender.store == "PostgreSQL":
+            database = self._stack.enter_context(Postgresql())
+            database.execute("CREATE DATABASE jobs OWNER oms")
+            self._servers += database.processes
+            return f"postgresql://oms@127.0.0.1:{database.port}/jobs"
+
+        return "./store"
 
     def _start(self, *arguments: str, piped: bool = False) -> subprocess.Popen[bytes]:
         library = self._contender.library
