@@ -42,7 +42,7 @@ class EnqueueProgress:
 
     @property
     def stored(self) -> int:
-        """The number of steps that are stored. If you pass this object to another call, it counts on."""
+        """The number of steps that are stored. Each call that gets this object counts from 0."""
         return self._state[0]
 
     @property
@@ -141,14 +141,13 @@ class _Run:
 
         self._on_stored = on_stored
         self._progress = progress or EnqueueProgress()
-        self._stored_before = self._progress.stored
+        self._progress._state = 0, ()
         self._buffer: WriteBuffer | None = None
-        self._report(uncertain=())
 
     @property
     def stored(self) -> int:
         """The number of steps that this call has stored."""
-        return self._progress.stored - self._stored_before
+        return self._progress.stored
 
     def put(self, step: Step[Any]) -> None:
         """Add a step to the next write, and send what is ready."""

@@ -396,10 +396,10 @@ async def test_where_a_write_can_fail_in_part_its_handles_tell_which_jobs_exist(
 
 
 @on_one_store
-def test_progress_counts_on_in_a_second_call(echo):
+def test_progress_counts_from_zero_in_a_second_call(echo):
     progress = EnqueueProgress()
     assert [enqueue_many(map(echo.step, range(count)), progress=progress) for count in (2, 3)] == [2, 3]
-    assert repr(progress) == "<EnqueueProgress: 5 stored, 0 uncertain>"
+    assert repr(progress) == "<EnqueueProgress: 3 stored, 0 uncertain>"
 
 
 @on_one_store
