@@ -36,21 +36,31 @@ class Prefetch:
         self._may_grow = may_grow
         self._quick_calls = 0
         """The most calls to fetch ahead for a quick listener, at the size of the latest messages."""
+        self._is_paused = False
         self._has_grown = False
         """Whether `calls` has exceeded the usual number since the listener last turned slow."""
 
     def grow(self, body_sizes: list[int]) -> None:
         """Let a quick listener fetch more, as far as there is room for bodies like those of the last fetch."""
+        self._is_paused = False
         if self._may_grow:
             fitting = MAX_BYTES * len(body_sizes) // max(sum(body_sizes), 1)
             self._quick_calls = min(QUICK_PREFETCH, fitting) // self._call_size
 
     def shrink(self) -> None:
         """Fetch no more than usual, until the next `grow`."""
+        self._is_paused = False
         self._quick_calls = 0
+
+    def pause(self) -> None:
+        """Fetch nothing ahead, until the next `grow` or `shrink`."""
+        self._is_paused = True
 
     def calls(self, pace: float | None) -> int:
         """Return how many calls to fetch ahead, if one takes `pace` seconds. A new listener has no pace."""
+        if self._is_paused:
+            return 0
+
         usual = self._usual_calls if self._looks_across else calls_ahead(self._usual_calls, self._concurrency, pace)
         if not pace:
             return usual

@@ -218,7 +218,7 @@ CLAIM = """
 -- ARGV: 1 group, 2 consumer, 3 maximum count, 4 lease in ms for consumers of other libraries, 5 the consumer that holds
 -- entries awaiting a retry, 6 the partition after which reading starts, 7 burst in ms, 8-10 the hash fields for pause,
 -- rate limit and last delivery, 11 the hash field for the last scan for expired leases, 12 ms between such scans,
--- 13 the most expired entries to claim.
+-- 13 the most expired entries to claim, 14 the group's most deliveries.
 -- Returns the ms until the next entry may be due (-1 if unknown); the partition, id, attempt and fields of each claimed
 -- entry; 1 if the group is paused or rate-limited; and 1 if released or expired entries may be left, which come first.
 -- A rate-limited group also reads its new entries here, by the algorithm of `broker/receiving/throttle.py`.
@@ -271,6 +271,11 @@ for at = 1, #KEYS - 1, 2 do
       for _, row in ipairs(redis.call('XPENDING', stream, group, 'IDLE', lease, '-', '+', most, name)) do
         take(at, row[1], lease)
         expired_left = expired_left - 1
+        -- If its last delivery crashes the consumer, it must not make dead letters of the entries behind it.
+        if row[4] == ARGV[14] - 1 then
+          expired_left = 0
+          break
+        end
       end
     elseif name ~= me and pending == 0 and idle > 60000 and string.sub(name, 1, 4) == 'oms-' then
       redis.call('XGROUP', 'DELCONSUMER', stream, group, name)

@@ -51,6 +51,13 @@ class Quarantine:
         """Return whether a unit never comes to the gate, because this is its first attempt and not its last."""
         return unit[0].arrival.delivery.attempt <= 1 < self._failure_handler.max_delivery
 
+    def may_be_last_crash(self, unit: Unit) -> bool:
+        """Return whether a unit is on its last attempt, and may have crashed a process in the one before."""
+        attempt = unit[0].arrival.delivery.attempt
+        if attempt == 1 or attempt != self._failure_handler.max_delivery:
+            return False
+        return not all(self._returns.explains(message.message_id or "", attempt) for message in unit)
+
     def _passes(self, unit: Unit, backlog: WorkerQueue) -> bool:
         """Return whether a unit may start now, and otherwise hold it."""
         suspicion = self._suspicion_of(unit, unit[0].arrival.delivery.attempt)
