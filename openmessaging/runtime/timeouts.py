@@ -88,7 +88,8 @@ class TimeLimit:
                 raise
             self.timed_out = True
             step = "Check the broker's health; the call may still have taken effect"
-            raise error(Code.REQUEST_TIMEOUT, f"no answer within {allowed:g} s", next_step=step) from None
+            waited = allowed - min(more, 0.0)  # What was taken off the limit was spent on the same call.
+            raise error(Code.REQUEST_TIMEOUT, f"no answer within {waited:g} s", next_step=step) from None
         finally:
             if self.left is not None:
                 self.left -= loop.time() - since
