@@ -67,6 +67,7 @@ class Trial:
         self._folder = stack.enter_context(folder())
         self._counts = shared_counts(self._folder)
         self._servers: list[subprocess.Popen[bytes]] = []
+        self._database: Postgresql | None = None
         self._url = self._start_store()
 
     @contextmanager
@@ -87,6 +88,9 @@ class Trial:
 
     def drain(self, count: int) -> tuple[float, float, float]:
         """Start a worker. Returns its jobs a second, the CPU microseconds of one, and its start's CPU milliseconds."""
+        if self._database is not None:  # Autovacuum would do this within a minute, and PgQueuer's plans depend on it.
+            self._database.execute("ANALYZE", role="oms", database="jobs")
+
         worker = self._start(*WORKERS[self._contender.library])
         self._wait_for(1, worker, pause=0.001)
         start_cpu = cpu_seconds_of([worker])
@@ -108,7 +112,7 @@ class Trial:
             return f"redis://127.0.0.1:{server.port}"
 
         if self._contender.store == "PostgreSQL":
-            database = self._stack.enter_context(Postgresql())
+            database = self._database = self._stack.enter_context(Postgresql())
             database.execute("CREATE DATABASE jobs OWNER oms")
             self._servers += database.processes
             return f"postgresql://oms@127.0.0.1:{database.port}/jobs"
