@@ -11,16 +11,17 @@ import subprocess
 import sys
 import time
 from collections import defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
+from operator import truediv
 from pathlib import Path
 from statistics import median
 from typing import NamedTuple
 
-from measurements.common import Table, folder, log_row, main, scaled
+from measurements.common import Table, cell, folder, log_row, main, scaled
 from measurements.postgresql_peers import DONE, shared_counts
 from measurements.processes import cpu_seconds_of, end
-from measurements.tasks import PYTHON, version, with_ratio
+from measurements.tasks import PYTHON, version
 from openmessaging.testing.servers import Postgresql
 from openmessaging.testing.servers.redis import RedisStock
 
@@ -167,7 +168,7 @@ def name_of(library: str) -> str:
     return f"{NAMES[library]} {version(library).split()[-1]}"
 
 
-def rows_on(store: str, scale: float) -> list[tuple[str, ...]]:
+def rows_on(store: str, scale: float) -> list[tuple[str | float, ...]]:
     """Measure the libraries on one store in alternating rounds. Our row has the ratios to the peer."""
     peer = PEERS.get(store) if "PEERS_PYTHON" in os.environ else None
     names = {library: name_of(library) for library in ("openmessaging", peer) if library is not None}
@@ -178,13 +179,18 @@ def rows_on(store: str, scale: float) -> list[tuple[str, ...]]:
             rounds[library].append(one_round(Contender(library, store), scale))
             log_row((library, store, *rounds[library][-1]))
 
-    medians = {library: [median(column) for column in zip(*turns, strict=True)] for library, turns in rounds.items()}
-    no_baseline = [None] * len(COLUMNS)
-    rows = []
-    for library, figures in medians.items():
-        baseline = medians[peer] if peer not in (None, library) else no_baseline
-        rows.append((names[library], store, *map(with_ratio, figures, baseline, strict=True)))
-    return rows
+    columns = {library: list(zip(*turns, strict=True)) for library, turns in rounds.items()}
+    ours = columns["openmessaging"]
+    if peer is None:
+        return [(names["openmessaging"], store, *map(median, ours))]
+
+    compared = map(with_median_ratio, ours, columns[peer], strict=True)
+    return [(names["openmessaging"], store, *compared), (names[peer], store, *map(median, columns[peer]))]
+
+
+def with_median_ratio(ours: Sequence[float], theirs: Sequence[float]) -> str:
+    """A table's cell with our median, and that of each round's ratio, which a change of the machine's speed spares."""
+    return f"{cell(median(ours))} ({median(map(truediv, ours, theirs, strict=True)):.2f})"
 
 
 def measure(scale: float) -> list[Table]:
@@ -195,7 +201,7 @@ def measure(scale: float) -> list[Table]:
         "runs on uvloop. Redis syncs once a second, PostgreSQL has stock settings, and the directory syncs every "
         "write. All but PgQueuer keep results, and ArdiQ fetches jobs before it has slots for them.\n\n"
         "The CPU time of a job includes the server's. The figures are medians of "
-        f"{scaled(ROUNDS, min(scale, 1))} alternating rounds, with our ratio to the peer in brackets."
+        f"{scaled(ROUNDS, min(scale, 1))} alternating rounds, with the median of each round's ratio in brackets."
     )
     rows = [row for store in STORES for row in rows_on(store, scale)]
     return [Table(caption, ("library", "on", *COLUMNS), rows)]
