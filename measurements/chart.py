@@ -98,7 +98,28 @@ BATCHES = Panel(
     "systems",
     _message_bars("produce and consume batches, 1 KiB"),
 )
-LAYOUT = ((JOBS, JOBS_ON_POSTGRESQL), (SINGLE_MESSAGES, BATCHES))
+_DRAIN_RATE = "jobs drained a second"
+ASYNC_JOBS = Panel(
+    "Async jobs a second",
+    "run from a backlog; Redis syncs once a second",
+    "async_jobs",
+    (
+        Bar(f"{OURS}, directory", r"OpenMessaging \| a directory", _DRAIN_RATE),
+        Bar(f"{OURS}, Redis", r"OpenMessaging \| Redis", _DRAIN_RATE),
+        Bar("ArdiQ, Redis", "ArdiQ", _DRAIN_RATE),
+    ),
+)
+CLIENTS = Panel(
+    "CPU µs for a message on Redis",
+    "sent and received with properties; less is better",
+    "ordinary_clients",
+    (
+        Bar(OURS, r"redis \S+ \| pipelined", "this library's"),
+        Bar("redis-py, pipelined", r"redis \S+ \| pipelined", "its CPU"),
+        Bar("redis-py, one by one", r"redis \S+ \| a call for each", "its CPU"),
+    ),
+)
+LAYOUT = ((JOBS, JOBS_ON_POSTGRESQL), (ASYNC_JOBS, CLIENTS), (SINGLE_MESSAGES, BATCHES))
 
 
 def draw(results: str) -> str:
