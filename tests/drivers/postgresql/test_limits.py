@@ -239,7 +239,8 @@ async def test_the_pages_that_a_claim_reads_do_not_grow_with_the_keys(url, dsn, 
             cursor = connection.cursor()
 
             await pages_with(40, keys=10)
-            cursor.execute(f"{statistics}; SELECT")
+            if statistics:  # Beside another statement, it would lock the tables of all tests in one transaction.
+                cursor.execute(statistics)
             await pages_with(41, keys=10)
             few = await pages_with(1_000, keys=10)
             many = await pages_with(20_000, keys=20_000)
