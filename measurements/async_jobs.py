@@ -189,7 +189,10 @@ def rows_on(store: str, scale: float) -> list[tuple[str | float, ...]]:
 
 
 def with_median_ratio(ours: Sequence[float], theirs: Sequence[float]) -> str:
-    """A table's cell with our median, and that of each round's ratio, which a change of the machine's speed spares."""
+    """Format our median, followed by the median of our ratios to the peer.
+
+    Each ratio is taken within one round, because the machine's speed changes from round to round.
+    """
     return f"{cell(median(ours))} ({median(map(truediv, ours, theirs, strict=True)):.2f})"
 
 
