@@ -242,7 +242,7 @@ async def mistakes_with_tasks() -> None:
     step.then(label, 1)  # type: ignore[call-overload]  # pyright: ignore[reportArgumentType]
     step.on_failure(label)  # type: ignore[call-overload]  # pyright: ignore[reportCallIssue, reportArgumentType]
     group([count])  # type: ignore[arg-type]  # pyright: ignore[reportArgumentType]
-    oms.jobs.enqueue_many([count])  # type: ignore[list-item]  # pyright: ignore[reportArgumentType]
+    oms.jobs.enqueue_many([count])  # type: ignore[arg-type]  # pyright: ignore[reportArgumentType]
     untyped.enqueue()  # type: ignore[call-overload]  # pyright: ignore[reportCallIssue]
     loose.enqueue("1")  # type: ignore[call-overload]  # pyright: ignore[reportCallIssue, reportArgumentType]
     loose_with_options.enqueue("1")  # type: ignore[call-overload]  # pyright: ignore[reportCallIssue, reportArgumentType]
