@@ -32,8 +32,11 @@ _MAX_CONCURRENT = 64
 """The limit of concurrent reads."""
 _IDLE = 4
 """Clients kept for later reads."""
-_STALE = (KafkaError._TRANSPORT, KafkaError._UNKNOWN_PARTITION)
-"""The errors of a kept client whose connection or login has ended meanwhile. A new one may succeed."""
+_STALE = (KafkaError._TRANSPORT, KafkaError._DESTROY_BROKER, KafkaError._UNKNOWN_PARTITION)
+"""The errors of a kept client whose connection or login has ended meanwhile. A new one may succeed.
+
+A client that has lost all connections starts again from its bootstrap servers, which destroys the brokers it knew.
+"""
 _STEPS_BACK = (1, 16, 256, 4096, 65_536, 1 << 62)
 """How far `read_before` looks back: offsets may be missing, after compaction and behind transactions."""
 _SAMPLE, _SAMPLE_EACH = 2_000, (10, 200)
