@@ -189,9 +189,9 @@ def rows_on(store: str, scale: float) -> list[tuple[str | float, ...]]:
 
 
 def with_median_ratio(ours: Sequence[float], theirs: Sequence[float]) -> str:
-    """Format our median, followed by the median of our ratios to the peer.
+    """Return a table cell that shows our median result and, in brackets, its ratio to the other library's.
 
-    Each ratio is taken within one round, because the machine's speed changes from round to round.
+    That ratio is the median of one ratio per round, because the machine's speed changes from round to round.
     """
     return f"{cell(median(ours))} ({median(map(truediv, ours, theirs, strict=True)):.2f})"
 

@@ -33,9 +33,10 @@ _MAX_CONCURRENT = 64
 _IDLE = 4
 """Clients kept for later reads."""
 _STALE = (KafkaError._TRANSPORT, KafkaError._DESTROY_BROKER, KafkaError._UNKNOWN_PARTITION)
-"""The errors of a kept client whose connection or login has ended meanwhile. A new one may succeed.
+"""If a reused consumer fails with one of these errors, the read is tried once more with a new consumer.
 
-A client that has lost all connections starts again from its bootstrap servers, which destroys the brokers it knew.
+Its connection may have closed, or its credentials may have changed, while it was idle. librdkafka reports
+`_DESTROY_BROKER` when it has lost all connections and starts again from the bootstrap servers.
 """
 _STEPS_BACK = (1, 16, 256, 4096, 65_536, 1 << 62)
 """How far `read_before` looks back: offsets may be missing, after compaction and behind transactions."""

@@ -1,4 +1,7 @@
-"""The pool of clients that read without a group. The errors are planted, because a race decides which one occurs."""
+"""A read is tried again with a new Kafka consumer if a reused one has lost its connection.
+
+The consumers are mocks, because with a real broker the timing decides which error is raised.
+"""
 
 from types import SimpleNamespace
 from unittest import mock
