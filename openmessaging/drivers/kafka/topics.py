@@ -103,6 +103,7 @@ class Topics:
         self._former: AdminClient | None = None
         """The client that was replaced, kept so that its requests end with their timeouts."""
         self.brokers = brokers
+        self._has_seen_configs = bool(brokers.config)
         self._timeout = timeout
         self.new_partitions = partitions
         self.creates = partitions is not None
@@ -235,16 +236,26 @@ class Topics:
                 self._former, self.admin = self.admin, fresh
 
     async def _configuration_if_shown(self, native: str) -> dict[str, str]:
-        """Return a topic's configs, or none if they cannot be read. The weakest durability is then assumed."""
+        """Return a topic's configs, or none if they are not shown. The weakest durability is then assumed.
+
+        Raises OMSRuntimeException if brokers that have shown configs before do not answer, because that is an outage.
+        """
         if not self.brokers.shows_configs:
             return {}
 
         try:
-            return await self._configuration(native)
+            config = await self._configuration(native)
         except OMSRuntimeException as failure:
-            if failure.code in UNANSWERED:
-                logger.warning("the compaction and size limit of %s are unknown. %s", native, IF_NO_CONFIGS)
+            if failure.code not in UNANSWERED:
+                return {}
+            if self._has_seen_configs:
+                raise
+
+            logger.warning("the compaction and size limit of %s are unknown. %s", native, IF_NO_CONFIGS)
             return {}
+
+        self._has_seen_configs = True
+        return config
 
     async def _configuration(self, native: str) -> dict[str, str]:
         resource = ConfigResource(ResourceType.TOPIC, native)

@@ -6,6 +6,7 @@ import pytest
 from confluent_kafka import KafkaError
 
 import openmessaging as oms
+from openmessaging.drivers.kafka.failures import UNANSWERED
 from openmessaging.model.driver.checking import Use
 from openmessaging.model.spi import Capability
 from openmessaging.server.kafka import messages as m
@@ -93,6 +94,22 @@ async def test_configs_that_get_no_answer_are_logged(managed, caplog):
     service.intercept = lambda request: SILENCE if isinstance(request, m.DescribeConfigsRequest) else None
     async with oms.connect(*managed(service)):
         assert "describe_configs=false" in caplog.text
+
+
+async def test_an_outage_does_not_make_the_driver_forget_the_configs_of_a_topic(managed, queue, caplog):
+    service = Service()
+    async with oms.connect(*managed(service, "OPERATION_TIMEOUT=3000")) as mq:
+        await mq.resource_manager().create_queue(queue, compact=True)
+        catalog = (await mq.get_driver()).inner._catalog
+        assert (await catalog.find(mq.full(queue))).compact
+
+        service.intercept = lambda request: SILENCE if isinstance(request, m.DescribeConfigsRequest) else None
+        with pytest.raises(oms.OMSRuntimeException) as raised:
+            await catalog.find(mq.full(queue))
+
+        assert raised.value.code in UNANSWERED
+        assert catalog.known[mq.full(queue)].compact
+    assert "describe_configs=false" not in caplog.text
 
 
 async def test_silence_leaves_idempotence_on_and_sends_that_wait_are_logged(managed, queue, caplog):

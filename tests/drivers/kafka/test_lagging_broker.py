@@ -28,7 +28,7 @@ class Admin:
 
 async def test_a_new_topic_is_found_although_a_broker_does_not_know_it_yet():
     admin = Admin([False, *[True] * 5, False, False, True])
-    topics = Topics(admin, {}, Some(count=3), 30.0, 1, None)
+    topics = Topics(admin, {}, Some(count=3, config={}), 30.0, 1, None)
     with pytest.raises(OMSDestinationException):
         await topics.find("default://orders")
     await topics._await_propagation("orders", True)
