@@ -42,6 +42,13 @@ _STRATEGIES = ("cooperative-sticky", "range,roundrobin")
 """Tried in turn, because librdkafka cannot offer cooperative and eager ones together. The second is its default."""
 _SESSION = (6.0, 45.0)
 """The range of the session timeout in seconds; brokers allow 6 to 1800."""
+_REBALANCE = (60.0, 300.0)
+"""The range of `max.poll.interval.ms` in seconds, which is also how long a rebalance waits for a member.
+
+The session timeout does not always end that wait: a member whose thread hangs still sends heartbeats, and a restarted
+Kafka 4.3 can bring back members that left long ago, and never expire them. The lower end allows for the wait for a
+killed worker's transaction.
+"""
 _HAND_OVER = 10.0
 """The longest wait for in-flight messages to be settled when their partition is revoked, in seconds."""
 _REST, _SOON = 0.05, 0.005
@@ -54,7 +61,13 @@ _DELAYED = 10.0
 """Seconds allowed for joining, on top of the session timeout for which a dead member can delay the rebalance."""
 _NO_PARTITION = (1 << 31) - 1
 """The partition whose offset a probe asks for. The answer for a real one would wait for open transactions."""
-_NO_ANSWER = (KafkaError._TIMED_OUT, KafkaError._TIMED_OUT_QUEUE, KafkaError._TRANSPORT, KafkaError._WAIT_COORD)
+_NO_ANSWER = (
+    KafkaError._TIMED_OUT,
+    KafkaError._TIMED_OUT_QUEUE,
+    KafkaError._TRANSPORT,
+    KafkaError._WAIT_COORD,
+    KafkaError._DESTROY_BROKER,
+)
 
 
 def member_settings(settings: Mapping[str, Any], invisible_time: float) -> list[dict[str, Any]]:
@@ -62,9 +75,20 @@ def member_settings(settings: Mapping[str, Any], invisible_time: float) -> list[
     settings = {**settings, "client.id": f"{settings.get('client.id', '')}{MARK}"}
     if settings.get("group.protocol") == "consumer":  # the brokers decide on assignment and times
         return [dict(settings)]
-    session = int(settings.get("session.timeout.ms") or min(max(invisible_time, _SESSION[0]), _SESSION[1]) * 1000)
-    classic = {"session.timeout.ms": session, "heartbeat.interval.ms": min(session // 3, 3_000), **settings}
+
+    session = int(settings.get("session.timeout.ms") or _milliseconds_within(invisible_time, _SESSION))
+    classic = {
+        "session.timeout.ms": session,
+        "heartbeat.interval.ms": min(session // 3, 3_000),
+        "max.poll.interval.ms": max(session, _milliseconds_within(invisible_time, _REBALANCE)),
+        **settings,
+    }
     return [classic] if STRATEGY in settings else [{**classic, STRATEGY: each} for each in _STRATEGIES]
+
+
+def _milliseconds_within(seconds: float, limits: tuple[float, float]) -> int:
+    shortest, longest = limits
+    return int(min(max(seconds, shortest), longest) * 1000)
 
 
 def instance_id(given: str, topic: str, order: str) -> str:
@@ -120,6 +144,8 @@ class Membership:
         self.joins_within = self._session + _DELAYED
         """The seconds that joining may take."""
         self.joined = False
+        self.is_rejoining = False
+        """Whether it has given up partitions, and waits for its next assignment."""
         self.failure: OMSRuntimeException | None = None
         """The error that stopped the thread, if any."""
         self._committing = threading.Lock()
@@ -297,6 +323,9 @@ class Membership:
         failure = message.error() if message is not None else None
         if failure is None or is_retriable(failure):
             return
+        if failure.code() == KafkaError._MAX_POLL_EXCEEDED:  # The client has logged it, and joins again.
+            return
+
         if failure.code() == KafkaError.INCONSISTENT_GROUP_PROTOCOL and self._refusals + 1 < len(self._choices):
             self._refusals += 1
             self._consumer.close()
@@ -390,7 +419,7 @@ class Membership:
         self.identity = consumer.consumer_group_metadata()
         self.overflow.census.note_rebalance()
         self._begin(partitions)
-        self.joined, self._refusals = True, 0
+        self.joined, self.is_rejoining, self._refusals = True, False, 0
         consumer.assign([]) if self._is_eager else consumer.incremental_assign([])  # this client reads nothing
 
     def _begin(self, partitions: list[TopicPartition]) -> None:
@@ -452,6 +481,7 @@ class Membership:
             self._give_up(consumer, partitions)
 
     def _give_up(self, consumer: Consumer, partitions: list[TopicPartition]) -> None:
+        self.is_rejoining = True
         self._feed.end([each.partition for each in partitions])
         consumer.unassign() if self._is_eager else consumer.incremental_unassign([])
         self._signal(True, None)
@@ -476,6 +506,7 @@ class Broadcast:
 
     failure = None
     joined = True
+    is_rejoining = False
     joins_within = _DELAYED
 
     def __init__(self, partitions: int, starts: dict[int, int], feed: Feed, signal: Signal) -> None:

@@ -49,7 +49,7 @@ _RESERVE_AGAIN = 0.1
 _SHORTEST_STORED_DELAY = 1.0
 """A shorter delay of a retry is not committed, since it is over before another member could begin."""
 _LOG_STANDBY_AFTER = 15.0
-"""Seconds without a partition after which a worker logs that. A rebalance is over by then."""
+"""Seconds without a partition after which a worker logs that. Partitions that move have arrived by then."""
 
 
 class Group(msgspec.Struct, frozen=True):
@@ -317,7 +317,7 @@ class Member:
             self._check_standby()
 
     def _check_standby(self) -> None:
-        if self._feed.trackers or not self.group.joined:
+        if self._feed.trackers or not self.group.joined or self.group.is_rejoining:
             self._log_standby_at = None
         elif self._log_standby_at is None:
             self._log_standby_at = self._loop.time() + _LOG_STANDBY_AFTER

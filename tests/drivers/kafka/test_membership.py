@@ -9,7 +9,7 @@ from confluent_kafka import KafkaError, KafkaException
 import openmessaging as oms
 from openmessaging.drivers.kafka.feed import Feed
 from openmessaging.drivers.kafka.groups import committed
-from openmessaging.drivers.kafka.membership import Broadcast, Membership, instance_id
+from openmessaging.drivers.kafka.membership import Broadcast, Membership, instance_id, member_settings
 from tests.drivers.kafka.conftest import idle_overflow, opened, run, send
 from tests.waiting import PATIENCE, until
 
@@ -17,7 +17,7 @@ from tests.waiting import PATIENCE, until
 class GroupMember:
     """A membership with its feed, as a member has them."""
 
-    def __init__(self, kafka: Any, queue: str) -> None:
+    def __init__(self, kafka: Any, queue: str, invisible_time: float = 30.0) -> None:
         settings = {
             "bootstrap.servers": f"127.0.0.1:{kafka.port}",
             "auto.offset.reset": "earliest",
@@ -26,9 +26,14 @@ class GroupMember:
             "heartbeat.interval.ms": 500,
         }
         self.feed = Feed(settings, queue, lambda *_: None)
+        self.failures: list[Exception] = []
         self.group = Membership(
-            {**settings, "group.id": queue}, queue, {0: 3}, self.feed, lambda *_: None, 30.0, idle_overflow()
+            {**settings, "group.id": queue}, queue, {0: 3}, self.feed, self._signal, invisible_time, idle_overflow()
         )
+
+    def _signal(self, _: bool, failure: Exception | None) -> None:
+        if failure is not None:
+            self.failures.append(failure)
 
     def close(self) -> None:
         """Leave."""
@@ -55,6 +60,38 @@ def test_partitions_are_shared_and_come_back(kafka: Any, queue: str) -> None:
     until(lambda: len(two.feed.trackers) == 2)
     two.close()
     assert two.group.commit().result(20) is None  # that is done
+
+
+def test_a_member_that_hangs_holds_up_its_group_for_a_limited_time_and_comes_back(kafka, queue, monkeypatch):
+    monkeypatch.setattr("openmessaging.drivers.kafka.membership._REBALANCE", (6.0, 300.0))
+    run(made(kafka, queue))
+    one = GroupMember(kafka, queue, invisible_time=6.0)
+    until(lambda: len(one.feed.trackers) == 2)
+
+    with one.group.committing():
+        one.group.commit()
+        two = GroupMember(kafka, queue, invisible_time=6.0)
+        until(lambda: len(two.feed.trackers) == 2)
+
+    until(lambda: len(one.feed.trackers) == len(two.feed.trackers) == 1)
+    assert one.feed.trackers.keys().isdisjoint(two.feed.trackers)
+    assert not one.failures
+    one.close()
+    two.close()
+
+
+@pytest.mark.parametrize(
+    ("given", "invisible_time", "milliseconds"),
+    [
+        ({}, 30.0, 60_000),
+        ({}, 120.0, 120_000),
+        ({}, 3600.0, 300_000),
+        ({"session.timeout.ms": "90000"}, 30.0, 90_000),
+        ({"max.poll.interval.ms": 600_000}, 30.0, 600_000),
+    ],
+)
+def test_a_rebalance_waits_for_a_member_for_a_minute_or_its_lease(given, invisible_time, milliseconds):
+    assert {each["max.poll.interval.ms"] for each in member_settings(given, invisible_time)} == {milliseconds}
 
 
 def test_it_asks_until_the_coordinator_says_where_to_begin(

@@ -2,9 +2,10 @@
 
 import asyncio
 from collections import Counter
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 
 import pytest
+from confluent_kafka import Consumer
 from confluent_kafka.admin import AdminClient
 from hypothesis import given
 from hypothesis import strategies as st
@@ -89,6 +90,24 @@ async def test_an_existing_topic_is_kept_and_its_idle_worker_says_why(kafka, que
 
     assert f"kafka-topics.sh --alter --topic {queue} --partitions 12" in caplog.text
     assert (await described(kafka, queue)).partitions == 1
+
+
+async def test_a_worker_that_waits_for_a_rebalance_does_not_ask_for_more_partitions(kafka, queue, caplog, monkeypatch):
+    monkeypatch.setattr(source, "_LOG_STANDBY_AFTER", 0.0)
+    eager = {"partition.assignment.strategy": "range"}
+    slow, waiting = (shop_on(kafka.url, queue, {"KAFKA_SETTINGS": eager}) for _ in range(2))
+    async with slow.app, waiting.app:
+        await until_async(lambda: partitions_of(slow) == partitions_of(waiting) == PARTITIONS // 2)
+        [slow_member], [waiting_member] = members_of(slow), members_of(waiting)
+        settings = {"bootstrap.servers": f"127.0.0.1:{kafka.port}", "group.id": queue, **eager}
+
+        with closing(Consumer(settings)) as newcomer, slow_member.group.committing():
+            newcomer.subscribe([queue])
+            await until_async(lambda: partitions_of(waiting) == 0)
+            waiting_member.check()
+            waiting_member.check()
+
+    assert "gets no jobs" not in caplog.text
 
 
 @pytest.mark.parametrize("kind", ["new", "existing", "declared"])
