@@ -25,6 +25,7 @@ from openmessaging.model.arguments.url_options import with_options
 from openmessaging.model.dead_letter import queue_of
 from openmessaging.model.errors import bad_argument
 from openmessaging.runtime.drivers import parse_by_driver, resolve, split_password
+from openmessaging.system.loops import shielded
 from openmessaging.testing.servers import SETUPS, Cluster, Rabbitmq, Server
 from openmessaging.testing.servers.cluster import LocalCluster
 from openmessaging.testing.servers.oms import OmsServer, child_environment
@@ -363,7 +364,7 @@ class _SecuredNode:
     async def start(self) -> Secured:
         if self._starting is None:  # one start serves all cases, also if the first to ask runs out of time
             self._starting = asyncio.create_task(asyncio.to_thread(self._launch))
-        return await asyncio.shield(self._starting)
+        return await shielded(self._starting)
 
     def _launch(self) -> Secured:
         node = self._node = OmsServer(http=True)

@@ -39,6 +39,7 @@ from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, err
 from openmessaging.model.message import Record
 from openmessaging.model.spi import Delivery, SubscriptionDefaults, SubscriptionSpec
 from openmessaging.model.timing import FOREVER, check_nack_delay
+from openmessaging.system.loops import shielded
 from openmessaging.system.supervisor import detach, supervise
 
 logger = logging.getLogger("openmessaging")
@@ -682,7 +683,7 @@ class ForeignSubscription(SubscriptionDefaults):
         """
         await self._settled()
         if self._unstored.is_system_busy:  # That may be over by now.
-            await asyncio.shield(detach("dead-letter-flush", self._unstored.try_again()))
+            await shielded(detach("dead-letter-flush", self._unstored.try_again()))
             await self._settled()
 
         failure, self._failure = self._failure or self._unstored.failure, None

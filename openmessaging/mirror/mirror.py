@@ -39,6 +39,7 @@ from openmessaging.model.spi import (
 from openmessaging.runtime.aio.consuming.reader import Reader
 from openmessaging.runtime.aio.primitives import settled
 from openmessaging.system.attempts import Attempts
+from openmessaging.system.loops import shielded
 
 if TYPE_CHECKING:
     from openmessaging.runtime.aio.access_point import AccessPoint
@@ -451,7 +452,7 @@ async def _finishing(work: Awaitable[None]) -> None:
     """Await a write. If cancelled, wait up to `FINISH` seconds for it, so that a stored batch is also counted."""
     task = asyncio.ensure_future(work)
     try:
-        await asyncio.shield(task)
+        await shielded(task)
     except asyncio.CancelledError:
         with suppress(TimeoutError, OMSRuntimeException):  # the next run finds out what was stored
             await asyncio.wait_for(task, FINISH)

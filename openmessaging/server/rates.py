@@ -20,6 +20,7 @@ from openmessaging.endpoint.metrics import Metrics
 from openmessaging.endpoint.native.server import Server
 from openmessaging.endpoint.spi import Driver
 from openmessaging.endpoint.timing import Timing
+from openmessaging.system.loops import shielded
 from openmessaging.system.supervisor import supervise
 
 KEPT = 300
@@ -312,7 +313,7 @@ class RateSampler:
             return False
         if self._next is None:
             self._next = asyncio.get_running_loop().create_future()
-        return await asyncio.shield(self._next)
+        return await shielded(self._next)
 
     def _notify(self, sampled: bool) -> None:
         if self._next is not None:

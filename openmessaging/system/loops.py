@@ -12,7 +12,7 @@ from concurrent.futures import CancelledError, Future, wait
 from contextlib import suppress
 from typing import Any, TypeGuard
 
-from openmessaging.model.errors import unsupported
+from openmessaging.model.errors import OMSRuntimeException, unsupported
 
 _RESPONDS_WITHIN = 1.0
 """Seconds after which an event loop that has not run a callback counts as blocked."""
@@ -154,6 +154,34 @@ def call_all(loop: asyncio.AbstractEventLoop, callbacks: Sequence[Callable[[], o
             callback()
         except Exception as cause:
             loop.call_exception_handler({"message": "a sender failed", "exception": cause})
+
+
+async def shielded[T](work: Awaitable[T]) -> T:
+    """Await work that goes on if the caller is cancelled.
+
+    If it then fails with an OMSRuntimeException, as it does in any outage, nothing is logged. `asyncio.shield` would
+    log a traceback, even of an error that others handle.
+    """
+    future = asyncio.ensure_future(work)
+    if future.done():
+        return future.result()
+
+    try:
+        await asyncio.wait([future])
+    except asyncio.CancelledError:
+        future.remove_done_callback(_report_if_unexpected)  # Many callers may give up on one future.
+        future.add_done_callback(_report_if_unexpected)
+        raise
+    return future.result()
+
+
+def _report_if_unexpected(future: asyncio.Future[Any]) -> None:
+    failure = None if future.cancelled() else future.exception()
+    if failure is None or isinstance(failure, OMSRuntimeException):
+        return
+
+    context = {"message": "work failed after its caller had given up", "exception": failure, "future": future}
+    future.get_loop().call_exception_handler(context)
 
 
 def settle(future: asyncio.Future[Any], body: Any, failure: BaseException | None) -> None:

@@ -32,6 +32,7 @@ from openmessaging.runtime.last_attempt import is_last_delivery
 from openmessaging.runtime.listener import ListenerContext, Refusal, Reject, Retry, reason_of
 from openmessaging.runtime.packer import process_name
 from openmessaging.runtime.sending import is_pending, send_and_ack, send_in_order
+from openmessaging.system.loops import shielded
 from openmessaging.system.supervisor import supervise
 from openmessaging.tasks.arguments.masking import WHOLE_VALUE
 from openmessaging.tasks.context import ATTRIBUTE, PROGRESS_INTERVAL, current
@@ -148,7 +149,7 @@ class Tracker(ConsumerInterceptor):
                 # A listener may heed its cancellation before the interruption arrives, which must not end this instead.
                 ending = self._loop.create_task(self._end_cancelled(messages, context))
                 try:
-                    await asyncio.shield(ending)
+                    await shielded(ending)
                 finally:
                     await ending
                 raise

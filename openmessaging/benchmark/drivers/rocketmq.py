@@ -33,6 +33,7 @@ from openmessaging.drivers.rocketmq.groups import Groups
 from openmessaging.drivers.rocketmq.remoting import NO_TOPIC
 from openmessaging.model.access_point import DEFAULT_PORTS
 from openmessaging.model.errors import Code, error
+from openmessaging.system.loops import shielded
 from openmessaging.system.threads import in_thread
 
 BATCH = 32
@@ -191,7 +192,7 @@ class RocketmqDriver(Driver):
             call = producer.rpc_client.send_message_async(proxy, request, producer.sign(), REQUEST_SECONDS)
             self._unanswered.add(answer := asyncio.wrap_future(call))
             answer.add_done_callback(answered)
-            MessagingResultChecker.check((await asyncio.shield(answer)).status)
+            MessagingResultChecker.check((await shielded(answer)).status)
 
         return batched(send, self._pattern, self._max_calls)
 
@@ -252,8 +253,8 @@ async def _deliveries(consumer: Any) -> Deliveries:
     poll = asyncio.wrap_future(consumer.receive_async(BATCH, INVISIBLE_SECONDS))
     try:
         while True:
-            await asyncio.shield(acks)
-            messages = await asyncio.shield(poll)
+            await shielded(acks)
+            messages = await shielded(poll)
             poll = asyncio.wrap_future(consumer.receive_async(BATCH, INVISIBLE_SECONDS))
             bodies: dict[int, list[bytes]] = {}
             for message in messages:

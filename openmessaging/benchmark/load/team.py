@@ -20,6 +20,7 @@ from openmessaging.benchmark.results.result import WorkerFacts
 from openmessaging.benchmark.workload import FLAT_OUT, Workload
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.system.fine_clock import Clock
+from openmessaging.system.loops import shielded
 
 CLOCK_READINGS = 16
 
@@ -153,7 +154,7 @@ class Team:
     async def sample(self) -> list[Sample]:
         """Take a sample of each worker. Those of a cancelled call come with the next, so that no count is lost."""
         self._sampling = asyncio.create_task(self._sample(self._sampling))
-        samples = await asyncio.shield(self._sampling)
+        samples = await shielded(self._sampling)
         self._sampling = None
         return samples
 

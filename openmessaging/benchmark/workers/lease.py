@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple
 
 from openmessaging.model.errors import Code, OMSRuntimeException, error
+from openmessaging.system.loops import shielded
 
 SETUP_SECONDS = 1800.0
 """The lease timeout for the Java coordinator before the load starts, while other workers create clients."""
@@ -111,7 +112,7 @@ class Lease:
         if not caller.is_same(self.holder):
             return None
         self._ending = self._ending or asyncio.create_task(self._end(""))
-        return await asyncio.shield(self._ending)
+        return await shielded(self._ending)
 
     async def _end(self, why: str) -> OMSRuntimeException | None:
         if self._timer is not None:

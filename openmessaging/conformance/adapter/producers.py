@@ -14,6 +14,7 @@ from openmessaging.model.formats.value_text import read_binary
 from openmessaging.model.message import Message
 from openmessaging.runtime.result import SendResult
 from openmessaging.runtime.transaction_check import TransactionStateCheckContext
+from openmessaging.system.loops import shielded
 
 
 def as_result(result: SendResult) -> dict[str, Any]:
@@ -122,7 +123,7 @@ class Producing(Core):
         """Wait for a future's result."""
         found = self.get(future)
         try:
-            result = await asyncio.wait_for(asyncio.shield(found), timeout)
+            result = await asyncio.wait_for(shielded(found), timeout)
         except TimeoutError as cause:
             raise error(Code.REQUEST_TIMEOUT, f"{future} is not done") from cause
         return {"result": as_result(result), "isDone": found.is_done(), "isCancelled": found.is_cancelled()}

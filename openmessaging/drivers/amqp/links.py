@@ -9,6 +9,8 @@ from typing import Any
 
 from proton import Delivery, Event
 
+from openmessaging.system.loops import shielded
+
 
 class LinkEnded(ConnectionError):
     """A link or connection was closed by the peer, or lost. `condition`: the AMQP error condition, or empty."""
@@ -151,7 +153,7 @@ class Receiver(Endpoint):
             self._drained = asyncio.get_running_loop().create_future()
             self._link.drain(0)
             self._flush()
-        await asyncio.shield(self._drained)
+        await shielded(self._drained)
 
     def on_delivery(self, delivery: Delivery) -> None:
         """Read a message, or a part of one."""

@@ -20,6 +20,7 @@ from openmessaging.drivers.amqp.links import LinkEnded, Receiver
 from openmessaging.drivers.amqp.sender import Sender
 from openmessaging.drivers.consuming import PAUSE_AFTER, RELEASE_AFTER, KeyOrder, PushedSource, Received
 from openmessaging.model.errors import Code, error
+from openmessaging.system.loops import shielded
 
 MAX_PENDING = 1_000
 """The limit of extra credit granted for messages queued behind their keys."""
@@ -133,7 +134,7 @@ class AmqpSource(PushedSource):
     async def _on_idle(self) -> None:
         """Drain the idle credit, and release buffered messages after `RELEASE_AFTER` seconds."""
         await asyncio.sleep(PAUSE_AFTER)
-        await asyncio.shield(self._drain())
+        await shielded(self._drain())
         await asyncio.sleep(RELEASE_AFTER)
         if self._key_order is None:
             while self._ready:

@@ -16,6 +16,7 @@ import proton
 from proton import Delivery, Event
 
 from openmessaging.drivers.amqp.links import LinkEnded, Receiver, SendingLink, close_reason_of, fail
+from openmessaging.system.loops import shielded
 from openmessaging.system.supervisor import supervise
 
 IDLE_S = 20.0
@@ -205,7 +206,7 @@ class Wire(asyncio.Protocol):
         self._flush()
         with suppress(TimeoutError):
             async with asyncio.timeout(1.0):
-                await asyncio.shield(self.lost)
+                await shielded(self.lost)
         self._end(LinkEnded("closed"))
 
 

@@ -23,6 +23,7 @@ from openmessaging.drivers.emulation.state import SharedState, logger
 from openmessaging.model.errors import Code, ErrorKind, OMSRuntimeException, error
 from openmessaging.model.spi import Capability, Driver, Durability, OutgoingBatch, Placement
 from openmessaging.system.attempts import Attempts
+from openmessaging.system.loops import shielded
 from openmessaging.system.supervisor import detach, supervise
 
 CLAIM_MS = 10_000
@@ -111,7 +112,7 @@ class Commits:
 
         sending = asyncio.create_task(self._send(commit_id, pending, batches, undo, note))
         self._track(commit_id, sending)
-        return await asyncio.shield(sending)
+        return await shielded(sending)
 
     def require_sent(self, view: View, commit_id: str) -> None:
         """If a transaction is still being completed, make the running state update wait for it and start again."""

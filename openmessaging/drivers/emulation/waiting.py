@@ -43,6 +43,7 @@ from openmessaging.model.spi import (
     SubscriptionSpec,
 )
 from openmessaging.model.timing import DelayedInfo, Timing, due_ms, expires_ms, unpack_times
+from openmessaging.system.loops import shielded
 from openmessaging.system.supervisor import supervise
 
 logger = logging.getLogger("openmessaging.emulation")
@@ -351,7 +352,7 @@ async def _uninterrupted(move: Coroutine[None, None, None]) -> None:
     """Finish a move even if the consumer closes, because a send without its ack makes a duplicate."""
     task = asyncio.ensure_future(move)
     try:
-        await asyncio.shield(task)
+        await shielded(task)
     except asyncio.CancelledError:
         await asyncio.gather(task, return_exceptions=True)
         raise

@@ -18,6 +18,7 @@ from openmessaging.drivers.kafka.task_queues import Rotation, first_turn
 from openmessaging.drivers.kafka.topics import UNSEEN, Topic, Topics
 from openmessaging.model.errors import Code, OMSRuntimeException
 from openmessaging.model.keys import Partitions
+from openmessaging.system.loops import shielded
 from openmessaging.system.supervisor import supervise
 
 logger = logging.getLogger("openmessaging.driver.kafka")
@@ -67,7 +68,7 @@ class Catalog:
     async def get(self, name: str) -> Topic:
         """Return a queue's topic as `ask` does, without waiting if it is known. Raises `Code.DESTINATION_NOT_FOUND`."""
         known = self.known.get(name)
-        return known if known is not None else await asyncio.shield(self.ask(name))
+        return known if known is not None else await shielded(self.ask(name))
 
     async def use(self, name: str, partitions: int | None = None, config: dict[str, Any] | None = None) -> Topic:
         """Look up a queue, bypassing the cache, and create it if allowed; see `Topics.use`."""
@@ -118,7 +119,7 @@ class Catalog:
         topic = await self.get(name)
         chosen = topic.partitioner
         if chosen is None and self._places_keys(topic):
-            chosen = await asyncio.shield(_shared(self._choosing, name, partial(self._choose, topic)))
+            chosen = await shielded(_shared(self._choosing, name, partial(self._choose, topic)))
         return Partitions(topic.partitions, PARTITIONERS[chosen or MURMUR2])
 
     async def _choose(self, topic: Topic) -> str:

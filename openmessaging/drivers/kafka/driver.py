@@ -62,6 +62,7 @@ from openmessaging.model.spi import (
     SubscriptionSpec,
     Traits,
 )
+from openmessaging.system.loops import shielded
 from openmessaging.system.supervisor import supervise
 
 logger = logging.getLogger("openmessaging.driver.kafka")
@@ -374,7 +375,7 @@ class KafkaDriver(PartialDriver):
             # The messages stay out of their leases until the outcome is known, even if the caller gives up.
             answer.add_done_callback(partial(_committed, leases.pop_all(), taken))
         try:
-            return await asyncio.shield(answer)
+            return await shielded(answer)
         except asyncio.CancelledError:
             self._given_up.add(answer)
             answer.add_done_callback(self._given_up.discard)

@@ -17,6 +17,7 @@ from openmessaging.model import dead_letter
 from openmessaging.model.destination import DEFAULT_NAMESPACE, full_name
 from openmessaging.model.errors import Code, OMSDestinationException, bad_argument, error
 from openmessaging.model.spi import DelayedInfo, GroupInfo, QueueInfo
+from openmessaging.system.loops import shielded
 
 MAX_PARTITIONS = 256
 SETTINGS = ("retention", "retention_age", "retention_bytes", "compact", "tombstone_age", "deduplication_window")
@@ -134,9 +135,8 @@ class Admin(Reader):
             return info
 
         if name not in self._refreshes:
-            refresh = self._refreshes[name] = asyncio.create_task(self._refresh(name))
-            refresh.add_done_callback(lambda task: task.cancelled() or task.exception())  # All callers may have left.
-        return await asyncio.shield(self._refreshes[name])
+            self._refreshes[name] = asyncio.create_task(self._refresh(name))
+        return await shielded(self._refreshes[name])
 
     async def _refresh(self, name: str) -> QueueInfo:
         try:

@@ -18,6 +18,7 @@ import pulsar
 from openmessaging.drivers.partial import unexpected
 from openmessaging.drivers.pulsar.offsets import Layout, Position
 from openmessaging.model.errors import Code, OMSRuntimeException, error
+from openmessaging.system.loops import shielded
 from openmessaging.system.supervisor import supervise
 
 _ACK_GROUPING = 0.11
@@ -156,7 +157,7 @@ class PartitionConsumer:
 
     async def _probe(self) -> bool:
         await asyncio.sleep(_ACK_GROUPING)
-        result, _ = await asyncio.shield(self._answer(self._consumer.get_last_message_id_async))
+        result, _ = await shielded(self._answer(self._consumer.get_last_message_id_async))
         return not result.value
 
     def forget(self, receipts: Sequence[Receipt]) -> None:

@@ -29,6 +29,7 @@ from openmessaging.model.errors import Code, bad_argument, error
 from openmessaging.model.message import Record
 from openmessaging.model.spi import Delivery
 from openmessaging.system.attempts import Attempts
+from openmessaging.system.loops import shielded
 
 _MAX_READERS = 16
 """The size of the reader cache."""
@@ -86,7 +87,7 @@ class Reader:
         try:
             records = await self._take(reader, maximum, wait)
         except BaseException:
-            await asyncio.shield(self._connection.release(reader.handle))
+            await shielded(self._connection.release(reader.handle))
             raise
         await self._keep((name, _offset(records[-1]) + 1 if records else offset), reader)
         return _runs(topic.queue, partition, records)

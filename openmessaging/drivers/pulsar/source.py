@@ -42,6 +42,7 @@ from openmessaging.drivers.repeating import repeat
 from openmessaging.model.errors import Code, OMSRuntimeException, error
 from openmessaging.model.spi import SubscriptionSpec
 from openmessaging.model.timing import due_ms
+from openmessaging.system.loops import shielded
 from openmessaging.system.supervisor import supervise
 
 logger = logging.getLogger("openmessaging")
@@ -148,14 +149,14 @@ class PulsarSource:
         try:
             await self._join(topic)
         except BaseException:
-            await asyncio.shield(self.close())
+            await shielded(self.close())
             raise
         self._watching = supervise("pulsar-partition-watcher", partial(self._watch, topics))
 
     async def _join(self, topic: Topic) -> None:
         numbers = [number for number in range(len(topic.names)) if number not in self._partitions]
         joining = asyncio.gather(*[self._add(topic, number) for number in numbers], return_exceptions=True)
-        for failure in await asyncio.shield(joining):  # a consumer that nobody closes would keep messages for ever
+        for failure in await shielded(joining):  # a consumer that nobody closes would keep messages for ever
             if failure is not None:
                 raise failure
 

@@ -20,6 +20,7 @@ from openmessaging.drivers.rabbitmq.retries import Copier, Copy
 from openmessaging.drivers.rabbitmq.settings import plan_of
 from openmessaging.drivers.rabbitmq.topology import STREAM, Layout, Topology
 from openmessaging.drivers.rabbitmq.wire import Message
+from openmessaging.system.loops import shielded
 
 _BATCH = 100
 """The number of messages copied at a time, which is also the most that a crash can duplicate."""
@@ -63,7 +64,7 @@ class Backfill:
         left = counts.ready if counts else 0
         while left > 0:
             copy = partial(self._copy_batch, layout, queue, min(left, _BATCH))
-            copied = await asyncio.shield(self._link.call(f"queue {queue}", copy))  # Half a batch leaves duplicates.
+            copied = await shielded(self._link.call(f"queue {queue}", copy))  # Half a batch leaves duplicates.
             if not copied:
                 return
             left -= copied

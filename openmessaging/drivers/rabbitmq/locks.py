@@ -23,6 +23,7 @@ from openmessaging.drivers.rabbitmq.sender import Publication, Sender
 from openmessaging.drivers.rabbitmq.wire import Properties
 from openmessaging.model.errors import OMSRuntimeException, OMSSecurityException
 from openmessaging.system.attempts import Attempts
+from openmessaging.system.loops import shielded
 
 LOCK = "__lock"
 CLASSIC: dict[str, Any] = {"x-queue-type": "classic"}
@@ -130,7 +131,7 @@ class Lock:
             taken = await self._declare_one() and not await self.is_contested()
         finally:
             if not taken:
-                await asyncio.shield(self.drop())
+                await shielded(self.drop())
         return taken
 
     async def _declare_one(self) -> bool:
@@ -179,7 +180,7 @@ class Lock:
                     await attempts.pause()
             yield
         finally:
-            await asyncio.shield(self.drop())
+            await shielded(self.drop())
 
     async def wait_until_free(self) -> bool:
         """Wait while another connection has the lock, and return whether one had."""

@@ -40,6 +40,7 @@ from openmessaging.drivers.rabbitmq.wire import Message
 from openmessaging.model.driver.rpc import IDEMPOTENT, REPLY_TO
 from openmessaging.model.errors import Code, OMSRuntimeException, OMSSecurityException, error
 from openmessaging.system.attempts import Attempts
+from openmessaging.system.loops import shielded
 from openmessaging.system.supervisor import detach
 
 SETTLE_WAIT = 0.005
@@ -421,7 +422,7 @@ class RabbitmqSource(PushedSource):
         while not self._steady and (self._consumers or self._ready):
             await asyncio.sleep(pause)
             self._wake.clear()
-            await asyncio.shield(self._settle_later(partial(self._rest, self._loop.time() > overdue)))
+            await shielded(self._settle_later(partial(self._rest, self._loop.time() > overdue)))
             pause = min(pause * 2, RELEASE_AFTER) if self._ready else PAUSE_AFTER
             if self._consumers and not self._ready:
                 await self._wake.wait()
@@ -687,7 +688,7 @@ class RabbitmqSource(PushedSource):
         for deliveries in self._channels.values():
             for timer in deliveries.postponed.values():
                 timer.cancel()
-        await asyncio.shield(self._start(self._part(list(self._tasks))))  # it goes on if the caller gives up
+        await shielded(self._start(self._part(list(self._tasks))))  # it goes on if the caller gives up
 
     async def _part(self, tasks: Sequence[asyncio.Task[None]]) -> None:
         alarm = self._copier.alarm

@@ -30,6 +30,7 @@ from openmessaging.drivers.rabbitmq.locks import Lock, Locks
 from openmessaging.drivers.rabbitmq.settings import Binding, Plan
 from openmessaging.model.errors import Code, OMSRuntimeException, OMSSecurityException, bad_argument, error
 from openmessaging.model.message import Record
+from openmessaging.system.loops import shielded
 
 logger = logging.getLogger("openmessaging")
 
@@ -196,7 +197,7 @@ class Topology:
                 raise bad_argument(reason, next_step="Use a shorter name", field="queue")
             # A half-created queue would look like another client's exchange, so finish it even if the caller is
             # cancelled.
-            found = await asyncio.shield(self._create(layout, plan))
+            found = await shielded(self._create(layout, plan))
             return self._remember(name, found), found is layout
 
     async def _create(self, layout: Layout, plan: Plan) -> Layout:

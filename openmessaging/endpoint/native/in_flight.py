@@ -19,6 +19,7 @@ from openmessaging.endpoint.spi import Subscription
 from openmessaging.endpoint.timing import Timing
 from openmessaging.model.driver.in_flight import LeaseProgress
 from openmessaging.model.errors import OMSRuntimeException
+from openmessaging.system.loops import shielded
 from openmessaging.system.supervisor import detach
 from openmessaging.wire.bodies import AT_ONCE, SOON
 
@@ -133,7 +134,7 @@ class InFlightTracker:
         Returns the named leases that have ended.
         """
         if self._requeuing is not None:  # the client is late, and must hear of all that it has lost
-            await asyncio.shield(self._requeuing)
+            await shielded(self._requeuing)
 
         holders = member.subscription.lease_holders()
         for lease_id, holder in holders.items():

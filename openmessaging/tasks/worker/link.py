@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 from openmessaging.model.errors import OMSUnsupportException
 from openmessaging.model.jobs.types import AttemptRecord, ClaimStatus, JobHeartbeat
 from openmessaging.runtime.listener import Refusal
-from openmessaging.system.loops import runs_here
+from openmessaging.system.loops import runs_here, shielded
 from openmessaging.tasks.context import Operation, WorkerLink, needs_kept_state
 from openmessaging.tasks.worker.execution import AwaitedJob, Execution
 from openmessaging.tasks.worker.history import earlier_runs, has_interruption
@@ -65,7 +65,7 @@ class ExecutionLink(WorkerLink):
             return self.call(operation, *arguments)
 
         # A save that is given up halfway could reach the store after the next one.
-        return await asyncio.shield(asyncio.wrap_future(self.submit(operation, *arguments)))
+        return await shielded(asyncio.wrap_future(self.submit(operation, *arguments)))
 
     def submit(self, operation: Operation, *arguments: Any) -> concurrent.futures.Future[Any]:
         """Start an operation from any thread. Its future is cancelled if the execution is stopped."""

@@ -7,6 +7,7 @@ import pytest
 
 from openmessaging.benchmark import read_workloads
 from openmessaging.benchmark.drivers.batching import MAX_BYTES, Pattern, batched, pattern_of
+from openmessaging.system.loops import shielded
 from tests.waiting import until_async
 
 
@@ -19,7 +20,7 @@ class Held:
 
     async def send(self, bodies: Sequence[bytes], keys: Sequence[str] | None) -> None:
         self.calls.append((list(bodies), keys))
-        await asyncio.shield(self.answer)
+        await shielded(self.answer)
 
 
 @pytest.mark.parametrize(

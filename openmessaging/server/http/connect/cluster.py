@@ -16,6 +16,7 @@ from openmessaging.server.http.auth import require
 from openmessaging.server.http.clients import RequestAccessPoint
 from openmessaging.server.http.protocol.request import Request
 from openmessaging.server.http.settings import HttpLimits
+from openmessaging.system.loops import shielded
 
 if TYPE_CHECKING:
     from openmessaging.connectors.worker import Connect
@@ -54,7 +55,7 @@ class ConnectCluster:
         """
         if self._probe is None or self._probe.done():
             self._probe = asyncio.create_task(self._none_failed())
-        return await asyncio.shield(self._probe)
+        return await shielded(self._probe)
 
     async def _none_failed(self) -> bool:
         try:

@@ -14,6 +14,7 @@ from openmessaging.server.http.forwarding.upstream import Streams, Upstream
 from openmessaging.server.http.protocol.flow_control import FlowControl
 from openmessaging.server.http.protocol.http1 import closing_problem
 from openmessaging.server.http.protocol.request import Request
+from openmessaging.system.loops import shielded
 from openmessaging.system.supervisor import supervise
 
 if TYPE_CHECKING:
@@ -119,7 +120,7 @@ class Relay(FlowControl):
         while (data := await reader.read(_PIECE_BYTES)) and not self._transport.is_closing():
             self._transport.write(data)
             if self._writable is not None:
-                await asyncio.shield(self._writable)
+                await shielded(self._writable)
 
     def overdue(self) -> None:
         """Drop a client that does not read."""

@@ -19,6 +19,7 @@ from openmessaging.server.http.problem import HttpError
 from openmessaging.server.http.protocol.flow_control import FlowControl
 from openmessaging.server.http.protocol.http1 import closing_problem, head_of
 from openmessaging.server.http.protocol.request import Request, Response
+from openmessaging.system.loops import shielded
 from openmessaging.system.supervisor import supervise
 
 if TYPE_CHECKING:
@@ -92,7 +93,7 @@ class WebSocket(FlowControl):
     async def ready(self) -> None:
         """Wait until the connection is writable or closed."""
         while self._writable is not None:
-            await asyncio.shield(self._writable)
+            await shielded(self._writable)
 
     @property
     def closed(self) -> bool:

@@ -34,6 +34,7 @@ from openmessaging.model.timing import check_nack_delay
 from openmessaging.runtime.aio.consuming.message import ReceivedMessage
 from openmessaging.runtime.clock import now_ms
 from openmessaging.runtime.lease import DeliveryOrigin, Lease
+from openmessaging.system.loops import shielded
 from openmessaging.tasks.worker.claimed import ClaimedJob
 
 if TYPE_CHECKING:
@@ -250,7 +251,7 @@ class JobLease(HeldJob):
 
     async def flush(self) -> None:
         """Wait until the message is settled. Raises `ErrorKind.BAD_ARGUMENT` if its lease had ended."""
-        if self._settling is not None and await asyncio.shield(self._settling) is ClaimStatus.LOST:
+        if self._settling is not None and await shielded(self._settling) is ClaimStatus.LOST:
             raise bad_receipt("the job's lease has ended", next_step="Leave the job to the worker that has it now")
 
     def _settle_in_background(self, state: JobState, delay: float = 0.0, writes: JobWrites | None = None) -> None:
