@@ -45,9 +45,9 @@ _SESSION = (6.0, 45.0)
 _REBALANCE = (60.0, 300.0)
 """The range of `max.poll.interval.ms` in seconds, which is also how long a rebalance waits for a member.
 
-The session timeout does not always end that wait: a member whose thread hangs still sends heartbeats, and a restarted
-Kafka 4.3 can bring back members that left long ago, and never expire them. The lower end allows for the wait for a
-killed worker's transaction.
+The session timeout does not always end that wait. A member whose thread hangs still sends heartbeats. And Kafka 4.3 can
+serve a group that it is still loading after a restart, and then never expires the members that it loads afterwards.
+The lower end allows for the wait for a killed worker's transaction.
 """
 _HAND_OVER = 10.0
 """The longest wait for in-flight messages to be settled when their partition is revoked, in seconds."""
