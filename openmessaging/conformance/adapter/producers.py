@@ -123,7 +123,8 @@ class Producing(Core):
         """Wait for a future's result."""
         found = self.get(future)
         try:
-            result = await asyncio.wait_for(shielded(found), timeout)
+            async with asyncio.timeout(timeout):
+                result = await shielded(found)
         except TimeoutError as cause:
             raise error(Code.REQUEST_TIMEOUT, f"{future} is not done") from cause
         return {"result": as_result(result), "isDone": found.is_done(), "isCancelled": found.is_cancelled()}

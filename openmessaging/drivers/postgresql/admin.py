@@ -17,7 +17,6 @@ from openmessaging.model import dead_letter
 from openmessaging.model.destination import DEFAULT_NAMESPACE, full_name
 from openmessaging.model.errors import Code, OMSDestinationException, bad_argument, error
 from openmessaging.model.spi import DelayedInfo, GroupInfo, QueueInfo
-from openmessaging.system.loops import shielded
 
 MAX_PARTITIONS = 256
 SETTINGS = ("retention", "retention_age", "retention_bytes", "compact", "tombstone_age", "deduplication_window")
@@ -134,9 +133,13 @@ class Admin(Reader):
         if info is not None and time.monotonic() <= until:
             return info
 
-        if name not in self._refreshes:
-            self._refreshes[name] = asyncio.create_task(self._refresh(name))
-        return await shielded(self._refreshes[name])
+        refresh = self._refreshes.get(name)
+        if refresh is None:
+            refresh = self._refreshes[name] = asyncio.create_task(self._refresh(name))
+            refresh.add_done_callback(lambda task: task.cancelled() or task.exception())  # All callers may have left.
+
+        await asyncio.wait([refresh])  # It goes on for the others if this caller is cancelled.
+        return refresh.result()
 
     async def _refresh(self, name: str) -> QueueInfo:
         try:
