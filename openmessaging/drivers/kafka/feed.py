@@ -107,6 +107,14 @@ class Feed:
             return []
         if self._changes:
             self._change()
+
+        found, had_events = self._take_polled(maximum)
+        while had_events and not found:  # Messages can wait behind the ends of other partitions.
+            found, had_events = self._take_polled(maximum)
+        return found
+
+    def _take_polled(self, maximum: int) -> tuple[list[Received], bool]:
+        """Handle up to `maximum` of the client's messages and events. Returns the messages, and whether events came."""
         messages, self._polled = self._polled, []
         if len(messages) < maximum:
             messages += self._consumer.consume(min(maximum - len(messages), _CHUNK), 0.0)
@@ -122,7 +130,7 @@ class Feed:
                 found += _received(tracker, list(run))
         for event in events:  # after the messages, or a commit could pass over them
             self._handle(event)
-        return found
+        return found, bool(events)
 
     def _change(self) -> None:
         """Apply pending assignment changes to the client."""

@@ -3,6 +3,7 @@
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
+from types import SimpleNamespace
 from typing import Any
 
 from confluent_kafka import KafkaError, Message
@@ -69,6 +70,21 @@ def test_rights_on_a_group_that_is_never_joined_are_not_needed(kafka: Any, queue
     feed._polled.append(Message(error=KafkaError(KafkaError.GROUP_AUTHORIZATION_FAILED)))
     assert feed.take(1) == problems == []
     feed.close().result(20)
+
+
+def test_a_fetched_message_is_taken_although_the_ends_of_other_partitions_came_first(kafka, queue):
+    with reading(kafka, queue) as (feed, _):
+        feed.begin(0, 4)
+        feed._change()
+        message = feed._consumer.poll(20)
+
+        ends = [Message(partition=1, offset=5, error=KafkaError(KafkaError._PARTITION_EOF))] * 3
+        fetched = [*ends, message]
+        client, feed._consumer = feed._consumer, SimpleNamespace(consume=lambda *_: [fetched.pop(0)])
+        found = feed.take(1)
+        feed._consumer = client
+
+    assert [each.record.data for each in found] == [b"4"]
 
 
 def test_what_was_settled_before_is_passed_over(kafka: Any, queue: str) -> None:
