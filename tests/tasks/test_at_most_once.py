@@ -16,8 +16,8 @@ from openmessaging.model.jobs.types import INTERRUPTED, LOST
 from openmessaging.tasks.catalog import Catalog
 from openmessaging.testing import TestApp
 from openmessaging.testing.servers.oms import child_environment
+from tests.tasks.portable_shop import THRICE
 from tests.tasks.test_interruptions import CRASHING_WORKER
-from tests.tasks.test_systems import THRICE
 from tests.waiting import ENDLESS, PATIENCE, until_async
 
 FORKING = pytest.mark.skipif(not FORKS, reason="only a fork has the tasks that a test declares")

@@ -6,8 +6,9 @@ import pytest
 
 import openmessaging as oms
 from openmessaging.model.driver.checking import Advice
+from tests.tasks.portable_shop import shop_on
 from tests.tasks.test_plain_urls import command, timed_shop
-from tests.tasks.test_systems import STREAMS, on, shop_on
+from tests.tasks.test_systems import STREAMS, on
 from tests.tasks.test_systems import queue as queue
 from tests.tasks.test_systems import url as url
 from tests.waiting import PATIENCE, until_async

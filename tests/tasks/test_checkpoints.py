@@ -16,7 +16,7 @@ from openmessaging.model.errors import Code, error
 from openmessaging.model.jobs.types import ClaimStatus
 from openmessaging.tasks.catalog import Catalog
 from openmessaging.testing import SyncTestApp
-from tests.tasks.test_systems import ONCE, THRICE
+from tests.tasks.portable_shop import ONCE, THRICE
 from tests.tasks.test_systems import queue as queue
 from tests.waiting import ENDLESS, PATIENCE, until, until_async
 

@@ -7,9 +7,9 @@ import pytest
 
 import openmessaging as oms
 from openmessaging.jobs import Limit
+from tests.tasks.portable_shop import ONCE
 from tests.tasks.test_checkpoints import IN_CHILD
 from tests.tasks.test_checkpoints import url as url
-from tests.tasks.test_systems import ONCE
 from tests.tasks.test_systems import queue as queue
 from tests.waiting import ENDLESS, PATIENCE, until_async
 

@@ -5,7 +5,8 @@ from pathlib import Path
 import openmessaging as oms
 from openmessaging.tasks.store.interface import JobQueue
 from openmessaging.tasks.store.queues import create_queues
-from tests.tasks.test_systems import on, shop_on
+from tests.tasks.portable_shop import shop_on
+from tests.tasks.test_systems import on
 from tests.tasks.test_systems import queue as queue
 from tests.tasks.test_systems import url as url
 from tests.waiting import PATIENCE

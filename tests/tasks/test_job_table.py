@@ -20,7 +20,8 @@ from openmessaging.tasks.catalog import Catalog
 from openmessaging.tasks.store.changes import Changes
 from openmessaging.tasks.store.interface import JobFilter
 from openmessaging.tasks.worker.claimed import ClaimedJob
-from tests.tasks.test_systems import on, shop_on
+from tests.tasks.portable_shop import shop_on
+from tests.tasks.test_systems import on
 from tests.tasks.test_systems import queue as queue
 from tests.tasks.test_systems import url as url
 from tests.waiting import ENDLESS, PATIENCE, until_async

@@ -16,8 +16,8 @@ from openmessaging.tasks.store.emulated.cancellations import Cancellations
 from openmessaging.tasks.store.emulated.index import Index
 from openmessaging.tasks.store.emulated.locks import take_unique_lock
 from openmessaging.tasks.store.external.sweeper import Sweeper
+from tests.tasks.portable_shop import shop_on
 from tests.tasks.test_systems import queue as queue
-from tests.tasks.test_systems import shop_on
 from tests.waiting import PATIENCE, until_async
 
 pytestmark = pytest.mark.system("nats")

@@ -7,8 +7,9 @@ import pytest
 from openmessaging.drivers.redis.jobs.source import RedisJobSource
 from openmessaging.model.jobs.table import LeaseAction
 from openmessaging.tasks.store.native.subscription import TableSubscription
+from tests.tasks.portable_shop import shop_on
 from tests.tasks.test_job_table import ManualWorker, counts_of
-from tests.tasks.test_systems import on, shop_on
+from tests.tasks.test_systems import on
 from tests.tasks.test_systems import queue as queue
 from tests.tasks.test_systems import url as url
 from tests.waiting import PATIENCE, until_async

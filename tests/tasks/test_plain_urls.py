@@ -17,7 +17,8 @@ from openmessaging.server.standalone import dashboard
 from tests import released
 from tests.app.outbox.test_orders import add
 from tests.app.outbox.test_relay import Rows
-from tests.tasks.test_systems import STREAMS, on, shop_on
+from tests.tasks.portable_shop import shop_on
+from tests.tasks.test_systems import STREAMS, on
 from tests.tasks.test_systems import queue as queue
 from tests.tasks.test_url_options import unscripted_redis as unscripted_redis
 from tests.tasks.test_url_options import url as url

@@ -13,7 +13,8 @@ from openmessaging.app.run.pool.pool import FORKS
 from openmessaging.jobs import JobContext, current_job
 from openmessaging.model.errors import ErrorKind, OMSRuntimeException
 from openmessaging.testing import TestApp
-from tests.tasks.test_systems import ONCE, THRICE, WITH_RESULTS, WITHOUT_RESULTS, on
+from tests.tasks.portable_shop import ONCE, THRICE
+from tests.tasks.test_systems import WITH_RESULTS, WITHOUT_RESULTS, on
 from tests.tasks.test_systems import queue as queue
 from tests.tasks.test_systems import url as url
 from tests.waiting import PATIENCE, until_async

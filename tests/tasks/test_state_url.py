@@ -21,7 +21,8 @@ from openmessaging.tasks.store.external.sweeper import Sweeper
 from openmessaging.tasks.store.interface import JobFilter
 from openmessaging.testing.servers.oms import child_environment
 from openmessaging.testing.servers.redis import Redis
-from tests.tasks.test_systems import check_results_retries_failures_unique_jobs_and_steps, notes_of, shop_on
+from tests.tasks.portable_shop import shop_on
+from tests.tasks.test_systems import check_results_retries_failures_unique_jobs_and_steps, notes_of
 from tests.tasks.test_systems import queue as queue
 from tests.waiting import PATIENCE, until_async
 

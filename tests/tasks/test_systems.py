@@ -4,7 +4,6 @@ import asyncio
 import signal
 import sys
 import uuid
-from types import SimpleNamespace
 
 import pytest
 
@@ -15,6 +14,7 @@ from openmessaging.model.arguments.url_options import with_options
 from openmessaging.model.jobs.records import STATES, report_of
 from openmessaging.tasks.store.queues import CANCELLATION_AGE
 from openmessaging.testing.servers.oms import child_environment
+from tests.tasks.portable_shop import ONCE, shop_on
 from tests.tasks.test_ownership import check_that_a_redelivery_stops_the_first_run
 from tests.waiting import ENDLESS, PATIENCE, until_async
 
@@ -25,7 +25,6 @@ WITH_RESULTS = [("redis", {}), ("kafka", {}), ("rabbitmq", STREAMS), *WITH_DELAY
 WITH_SIDE_QUEUES = [each for each in WITH_RESULTS if each[0] not in ("redis", "postgresql")]
 WITHOUT_RESULTS = [("rabbitmq", {}), ("rocketmq", {})]
 COUNTING = [("redis", {}), ("nats", {}), ("kafka", {}), ("postgresql", {}), *WITHOUT_RESULTS]
-ONCE, THRICE = (oms.Backoff(0.01, max_delivery=count) for count in (1, 3))
 
 
 def on(systems):
@@ -46,33 +45,6 @@ def url(request):
 @pytest.fixture
 def queue():
     return f"tasks-{uuid.uuid4().hex[:8]}"
-
-
-def shop_on(url, queue, attributes=None, **options):
-    app = oms.App(url, attributes, group=queue, tasks={"queue": queue, "retry": ONCE, **options})
-    calls, gate = [], asyncio.Event()
-
-    @app.task(name="double", run_in="thread")
-    def double(n):
-        calls.append(n)
-        return 2 * n
-
-    @app.task(name="flaky", retry=THRICE)
-    async def flaky(needs):
-        calls.append((needs, current_job().attempt))
-        if current_job().attempt < needs:
-            raise ValueError("no luck")
-
-    @app.task(name="held")
-    async def held(n):
-        calls.append(n)
-        await gate.wait()
-
-    @app.task(name="alarm")
-    async def alarm(job_id, error):
-        calls.append(error)
-
-    return SimpleNamespace(**locals())
 
 
 async def has_job_table(app):
@@ -347,13 +319,14 @@ async def test_a_queue_of_the_right_type_takes_delayed_and_other_jobs(url, queue
 
 
 @on([("kafka", {})])
-@pytest.mark.parametrize("option", ["delay", "priority"])
-async def test_a_refused_option_says_how_to_emulate_it(url, queue, option):
+async def test_a_refused_priority_says_how_to_emulate_it_and_a_delay_needs_no_option(url, queue):
     shop = shop_on(url, queue)
     async with shop.app.sending():
-        with pytest.raises(oms.OMSUnsupportException, match=f"Add emulate={option} to the URL or .* to App") as refused:
-            await shop.double.using(**{option: 9}).aenqueue(1)
-    assert refused.value.field == option
-    shop = shop_on(with_options(url, {"emulate": option}), f"{queue}-emulated")
+        await shop.double.using(delay=9).aenqueue(1)
+        with pytest.raises(oms.OMSUnsupportException, match=r"Add emulate=priority to the URL or .* to App") as refused:
+            await shop.double.using(priority=9).aenqueue(1)
+    assert refused.value.field == "priority"
+
+    shop = shop_on(with_options(url, {"emulate": "priority"}), f"{queue}-emulated")
     async with shop.app.sending():
-        await shop.double.using(**{option: 9}).aenqueue(1)
+        await shop.double.using(priority=9).aenqueue(1)

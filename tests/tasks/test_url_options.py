@@ -13,7 +13,8 @@ from openmessaging.model.arguments.url_options import with_options
 from openmessaging.tasks.catalog import Catalog
 from openmessaging.tasks.client import JobClient
 from openmessaging.tasks.store.interface import JobFilter, JobQueue
-from tests.tasks.test_systems import ALL, STREAMS, on, shop_on
+from tests.tasks.portable_shop import shop_on
+from tests.tasks.test_systems import ALL, STREAMS, on
 from tests.tasks.test_systems import queue as queue
 from tests.waiting import PATIENCE, until_async
 

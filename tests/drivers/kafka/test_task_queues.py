@@ -18,7 +18,7 @@ from openmessaging.model.spi import GroupConfig, SubscriptionSpec
 from openmessaging.tasks.store.queues import expect_jobs
 from tests.drivers.kafka.conftest import native, opened, send
 from tests.drivers.kafka.test_overflow import committed
-from tests.tasks.test_systems import shop_on
+from tests.tasks.portable_shop import shop_on
 from tests.waiting import ENDLESS, PATIENCE, until_async
 
 

@@ -10,7 +10,7 @@ from pydantic import SecretStr
 from openmessaging.drivers.postgresql.guest import Guest
 from openmessaging.jobs import current_job, group
 from tests.tasks.conftest import disconnect
-from tests.tasks.test_systems import shop_on
+from tests.tasks.portable_shop import shop_on
 from tests.waiting import PATIENCE, calls_of, until_async
 
 

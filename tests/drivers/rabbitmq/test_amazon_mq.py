@@ -14,7 +14,8 @@ from openmessaging.model.errors import Code
 from tests.cli.test_check import run
 from tests.drivers.rabbitmq.amazon_mq import AmazonMq
 from tests.drivers.rabbitmq.test_driver import connected, send, take
-from tests.tasks.test_systems import check_results_retries_failures_unique_jobs_and_steps, shop_on
+from tests.tasks.portable_shop import shop_on
+from tests.tasks.test_systems import check_results_retries_failures_unique_jobs_and_steps
 from tests.waiting import PATIENCE
 
 JOBS = """

@@ -13,7 +13,8 @@ from openmessaging.model.driver.checking import Use
 from tests.drivers.redis.services import Enterprise, Service
 from tests.drivers.redis.test_driver import driver_of
 from tests.drivers.redis.test_plain import account, problems
-from tests.tasks.test_systems import has_job_table, shop_on
+from tests.tasks.portable_shop import shop_on
+from tests.tasks.test_systems import has_job_table
 from tests.waiting import PATIENCE
 
 pytestmark = pytest.mark.usefixtures("client")

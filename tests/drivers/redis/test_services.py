@@ -12,8 +12,9 @@ from openmessaging.jobs import Debounce, Limit
 from openmessaging.testing.servers.oms import child_environment
 from tests.drivers.redis.services import ElastiCache, ElastiCacheServerless, Enterprise, enterprise_slot
 from tests.tasks import test_job_table, test_systems
+from tests.tasks.portable_shop import shop_on
 from tests.tasks.test_job_table import catalog_of, counts_of
-from tests.tasks.test_systems import has_job_table, shop_on
+from tests.tasks.test_systems import has_job_table
 from tests.waiting import PATIENCE, until_async
 
 pytestmark = pytest.mark.slow

@@ -9,7 +9,7 @@ import openmessaging as oms
 from openmessaging.drivers.sqs import catalog
 from openmessaging.tasks.catalog import Catalog
 from tests.drivers.sqs.conftest import connected, on_moto, send_all, take
-from tests.tasks.test_systems import shop_on
+from tests.tasks.portable_shop import shop_on
 from tests.waiting import PATIENCE, until_async
 
 pytestmark = on_moto

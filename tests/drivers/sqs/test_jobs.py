@@ -12,7 +12,8 @@ from openmessaging.runtime.aio.access_point import AccessPoint
 from openmessaging.runtime.intervals import Intervals
 from openmessaging.tasks.catalog import Catalog
 from openmessaging.tasks.store.external.sweeper import Sweeper
-from tests.tasks.test_systems import notes_of, shop_on
+from tests.tasks.portable_shop import shop_on
+from tests.tasks.test_systems import notes_of
 from tests.waiting import PATIENCE, until_async
 
 pytestmark = pytest.mark.parametrize("aws", [pytest.param("sqs", marks=pytest.mark.system("sqs"))], indirect=True)

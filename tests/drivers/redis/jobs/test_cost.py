@@ -11,8 +11,8 @@ from openmessaging.drivers.redis.node import Node
 from openmessaging.tasks.worker.upkeep import Upkeep
 from tests.drivers.redis.jobs.tables import commands_since_reset
 from tests.drivers.redis.test_plain import ALL_FEATURES
+from tests.tasks.portable_shop import shop_on
 from tests.tasks.test_job_table import catalog_of, reaches
-from tests.tasks.test_systems import shop_on
 from tests.tasks.test_workflows import Press
 from tests.waiting import ENDLESS, PATIENCE, until_async
 

@@ -12,8 +12,9 @@ from openmessaging.drivers.redis.node import ConnectionLost, Node
 from openmessaging.jobs import group
 from tests.drivers.redis.jobs.tables import kinds_of_keys
 from tests.drivers.redis.test_plain import ALL_FEATURES
+from tests.tasks.portable_shop import shop_on
 from tests.tasks.test_job_table import catalog_of, counts_of, reaches
-from tests.tasks.test_systems import has_job_table, shop_on
+from tests.tasks.test_systems import has_job_table
 from tests.waiting import ENDLESS, PATIENCE, until_async
 
 DOUBLE = {"task.name": "double"}

@@ -8,7 +8,8 @@ from openmessaging.testing.servers.plugin import serve
 from tests.drivers.redis.test_plain import ALL_FEATURES
 from tests.drivers.redis.test_topology import move_slot
 from tests.tasks import test_job_table
-from tests.tasks.test_systems import has_job_table, shop_on
+from tests.tasks.portable_shop import shop_on
+from tests.tasks.test_systems import has_job_table
 from tests.waiting import PATIENCE, until_async
 
 pytestmark = [pytest.mark.soak, pytest.mark.system("redis")]
