@@ -114,7 +114,10 @@ class Feed:
         return found
 
     def _take_polled(self, maximum: int) -> tuple[list[Received], bool]:
-        """Handle up to `maximum` of the client's messages and events. Returns the messages, and whether events came."""
+        """Read up to `maximum` items from the Kafka client, each a message, the end of a partition or an error.
+
+        Returns the messages to deliver, and whether any item was not a message.
+        """
         messages, self._polled = self._polled, []
         if len(messages) < maximum:
             messages += self._consumer.consume(min(maximum - len(messages), _CHUNK), 0.0)

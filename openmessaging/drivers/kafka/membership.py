@@ -43,7 +43,7 @@ _STRATEGIES = ("cooperative-sticky", "range,roundrobin")
 _SESSION = (6.0, 45.0)
 """The range of the session timeout in seconds; brokers allow 6 to 1800."""
 _REBALANCE = (60.0, 300.0)
-"""The range of `max.poll.interval.ms` in seconds, which is also how long a rebalance waits for a member.
+"""The limits of the default `max.poll.interval.ms`, in seconds. A rebalance waits that long for a member to rejoin.
 
 The session timeout does not always end that wait. A member whose thread hangs still sends heartbeats. And Kafka 4.3 can
 serve a group that it is still loading after a restart, and then never expires the members that it loads afterwards.
@@ -145,7 +145,7 @@ class Membership:
         """The seconds that joining may take."""
         self.joined = False
         self.is_rejoining = False
-        """Whether it has given up partitions, and waits for its next assignment."""
+        """Whether partitions were revoked from this member, and it is still waiting for its next assignment."""
         self.failure: OMSRuntimeException | None = None
         """The error that stopped the thread, if any."""
         self._committing = threading.Lock()

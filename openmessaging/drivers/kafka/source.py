@@ -49,7 +49,7 @@ _RESERVE_AGAIN = 0.1
 _SHORTEST_STORED_DELAY = 1.0
 """A shorter delay of a retry is not committed, since it is over before another member could begin."""
 _LOG_STANDBY_AFTER = 15.0
-"""Seconds without a partition after which a worker logs that. Partitions that move have arrived by then."""
+"""A worker logs a warning after this many seconds without a partition. A hand-over of partitions takes less time."""
 
 
 class Group(msgspec.Struct, frozen=True):

@@ -236,7 +236,9 @@ class Topics:
                 self._former, self.admin = self.admin, fresh
 
     async def _configuration_if_shown(self, native: str) -> dict[str, str]:
-        """Return a topic's configs, or none if they are not shown. The weakest durability is then assumed.
+        """Return a topic's configs, or an empty dict if the brokers do not let this client read them.
+
+        A topic without configs is assumed to have the weakest durability.
 
         Raises OMSRuntimeException if brokers that have shown configs before do not answer, because that is an outage.
         """
