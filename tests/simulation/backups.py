@@ -15,6 +15,7 @@ from typing import ClassVar
 from openmessaging.broker.engine import Engine
 from openmessaging.broker.maintenance.backups import BackupAdmin
 from openmessaging.broker.maintenance.restore import digest_of
+from openmessaging.broker.queue import Partition
 from openmessaging.broker.store import StoreOptions, load_state
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.simulation.seeds import main
@@ -147,17 +148,28 @@ class BackupRun(BrokerRun):
 
 
 def contents_of(storage: Storage, engine: Engine, indexes: PartitionIndexes) -> str:
-    """A digest of every message that a store has."""
+    """A digest of every message that a store has. Only settled messages that were thinned out may be missing."""
     found = hashlib.sha256()
     for number, partition in sorted(engine.partitions.items()):
         offset = partition.start
         while offset < partition.end:
             entry = indexes.find(number, offset)
-            assert entry is not None, f"partition {number}: offset {offset} of {partition.end} cannot be found"
+            if entry is None:
+                was_thinned = offset < partition.compacted and _is_settled(engine, partition, offset)
+                assert was_thinned, f"partition {number}: offset {offset} of {partition.end} cannot be found"
+                offset += 1
+                continue
+
             found.update(f"{number} {entry.base_offset} {entry.count}".encode())
             found.update(storage.read(entry.position, entry.size))
             offset = entry.base_offset + entry.count
     return found.hexdigest()
+
+
+def _is_settled(engine: Engine, partition: Partition, offset: int) -> bool:
+    """Whether every group of a partition has settled an offset."""
+    cursors = [cursor for group in engine.groups.values() for cursor in group.cursors if cursor.partition is partition]
+    return all(offset < cursor.next and offset not in cursor.pending for cursor in cursors)
 
 
 if __name__ == "__main__":

@@ -20,6 +20,12 @@ def test_a_few_seeds() -> None:
     assert sum(run.restored for run in runs(range(2, 4)))
 
 
+def test_a_store_that_has_thinned_out_settled_messages_is_restored() -> None:
+    (run,) = runs(range(270109123, 270109124))
+
+    assert run.restored
+
+
 @pytest.mark.slow
 def test_every_moment_comes_back() -> None:
     done = runs(range(40))
