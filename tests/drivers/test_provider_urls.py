@@ -7,7 +7,6 @@ import pytest
 
 import openmessaging as oms
 from openmessaging import blocking
-from openmessaging.drivers.nats import factory as nats_factory
 from openmessaging.runtime.drivers import split_password
 from openmessaging.testing.servers.nats import Nats
 from tests.drivers.secured import LOGIN, MARK, PASSWORD, SETUPS, issue_certificates, secured
@@ -137,13 +136,28 @@ def test_what_can_only_be_a_nats_token_is_not_sent_as_a_user():
         assert isinstance(refusal(f"nats://{host}", {"ACCOUNT_KEY": "shop"}), oms.OMSSecurityException)
 
 
-def test_nats_without_tls_is_not_taken_for_encrypted(nats_server, caplog, monkeypatch):
-    url = f"tls://{LOGIN}@127.0.0.1:{nats_server.port}"
-    with blocking.connect(url):
-        assert "not encrypted" in caplog.text
+def test_tls_to_a_nats_server_without_it_is_refused(nats_server):
+    refused = refusal(f"tls://{LOGIN}@127.0.0.1:{nats_server.port}")
 
-    monkeypatch.setattr(nats_factory, "allows_cleartext", lambda *_: False)  # as for a public host
-    assert "without TLS" in refusal(url).reason
+    assert "does not offer TLS" in refused.reason
+    assert "Turn on TLS" in refused.next_step
+
+
+@pytest.mark.system("nats")
+def test_tls_is_used_on_a_nats_server_that_only_offers_it(tmp_path):
+    issue_certificates(tmp_path)
+    pem = tmp_path / "server.pem"
+
+    class WithOptionalTls(Nats):
+        def configuration(self):
+            return f'{super().configuration()}tls {{ cert_file: "{pem}", key_file: "{pem}" }}\nallow_non_tls: true\n'
+
+    with WithOptionalTls() as server:
+        url = f"tls://127.0.0.1:{server.port}"
+        assert "?TLS_AUTHORITY=FILE" in refusal(url).next_step
+
+        with blocking.connect(f"{url}?TLS_AUTHORITY={tmp_path}/ca.pem") as connection:
+            exchange(connection)
 
 
 @pytest.mark.slow

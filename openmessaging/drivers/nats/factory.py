@@ -17,7 +17,6 @@ The account's name and key, and TLS: `openmessaging/transport/credentials.py`.
 from __future__ import annotations
 
 import asyncio
-import logging
 import re
 from collections.abc import Callable
 from functools import partial
@@ -37,7 +36,7 @@ from openmessaging.model.arguments.url_options import typed
 from openmessaging.model.errors import Code, OMSRuntimeException, OMSSecurityException, bad_argument, error
 from openmessaging.model.headers import shown
 from openmessaging.model.spi import FactoryDefaults
-from openmessaging.transport.credentials import allows_cleartext, key_of
+from openmessaging.transport.credentials import key_of
 from openmessaging.transport.failures import next_step
 
 CONNECT_TIMEOUT = 5.0
@@ -47,7 +46,6 @@ _PING = 10
 """Seconds between pings; two without an answer, and the connection counts as broken."""
 _MAX_REPLICAS = 5
 _DISABLED = (10039, 10076)
-_logger = logging.getLogger("openmessaging.driver")
 _SEED = re.compile(r"\bSU[A-Z2-7]{56}\b")
 
 
@@ -146,7 +144,7 @@ async def connected(client: Any, access_point: AccessPoint, attributes: dict[str
     tls = servers.tls
     addresses = access_point.addresses
     domain, inbox_prefix = _subject(attributes, "domain", False), _subject(attributes, "inbox_prefix", True)
-    account = _account(access_point, attributes, partial(_key_for_client, client, servers, attributes))
+    account = _account(access_point, attributes, partial(_key_for_client, servers))
     failures: list[Exception] = []
     given_up = asyncio.Event()
     holder: list[Connection] = []
@@ -197,10 +195,6 @@ async def connected(client: Any, access_point: AccessPoint, attributes: dict[str
     await asyncio.wait({connecting, waiting}, timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
     waiting.cancel()
     if connecting.done() and connecting.exception() is None:
-        if tls and not _is_encrypted(client):
-            _logger.warning(
-                "%s: the connection is not encrypted, since the server does not require TLS", access_point.url
-            )
         holder.append(Connection(client, domain, operation_timeout(attributes)))
         return holder[0]
     if connecting.done():
@@ -223,25 +217,12 @@ def _account(access_point: AccessPoint, attributes: dict[str, Any], key: Callabl
     return {"token": key} if key_of(attributes)() else {}
 
 
-def _key_for_client(client: Any, servers: Servers, attributes: dict[str, Any]) -> str:
+def _key_for_client(servers: Servers) -> str:
     """Return the key to nats-py, which stops reconnecting for good after anything but a connection error."""
     try:
-        if servers.tls and not _is_encrypted(client):
-            _check_without_tls(client._current_server.uri.hostname, attributes)
         return servers.key()
     except OMSRuntimeException as failure:
         raise ConnectionError(failure.reason) from failure
-
-
-def _is_encrypted(client: Any) -> bool:
-    """Return whether nats-py has started TLS. Whatever it is told, it does so only if the server requires TLS."""
-    return bool(client._server_info.get("tls_required"))
-
-
-def _check_without_tls(host: str, attributes: dict[str, Any]) -> None:
-    if not allows_cleartext(host, attributes):
-        step = "Make the server require TLS; or set ALLOW_CLEARTEXT=true, to accept the risk"
-        raise bad_argument(f"the account's key would go to {host} without TLS", next_step=step, field="TLS")
 
 
 def _seed_in(name: str, given: str) -> str:
@@ -266,6 +247,8 @@ def _is_refused(failure: Exception) -> bool:
 
 
 def _not_connected(url: str, failures: list[Exception]) -> OMSRuntimeException:
+    from nats.errors import SecureConnWantedError
+
     for failure in failures:
         if isinstance(failure.__cause__, OMSRuntimeException):  # See `_key_for_client`.
             return failure.__cause__
@@ -275,6 +258,10 @@ def _not_connected(url: str, failures: list[Exception]) -> OMSRuntimeException:
                 "Write a user without a password as nats://USER:@HOST"
             )
             return error(Code.UNAUTHORIZED, f"{url}: {failure}", next_step=step)
+        if isinstance(failure, SecureConnWantedError):
+            step = "Turn on TLS in the server's configuration; or use nats:// without TLS options, which is unencrypted"
+            return error(Code.CANNOT_BUILD_AN_ACCESS_POINT, f"{url}: the server does not offer TLS", next_step=step)
+
     cause = failures[-1] if failures else ConnectionError("no answer")
     step = next_step(cause, "Start it: nats-server -js")
     return error(Code.CANNOT_BUILD_AN_ACCESS_POINT, f"{url}: {cause}", next_step=step)
