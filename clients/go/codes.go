@@ -92,6 +92,10 @@ const (
 	// ErrQuotaExceeded: The user has exceeded a quota for rate, storage or connections.
 	ErrQuotaExceeded Kind = "quota_exceeded"
 
+	// ErrQueueFull: The queue or its namespace has reached a limit on its backlog. Nothing was stored. Try again
+	// once it drains.
+	ErrQueueFull Kind = "queue_full"
+
 	// ErrBusy: The system is overloaded, or the producer's buffer is full. Try again later.
 	ErrBusy Kind = "busy"
 
@@ -135,7 +139,7 @@ const (
 // known reports whether this version has the kind.
 func (k Kind) known() bool {
 	switch k {
-	case ErrBadArgument, ErrBadMessage, ErrTooLarge, ErrUnsupported, ErrUnauthorized, ErrForbidden, ErrNotFound, ErrAlreadyExists, ErrNoMessage, ErrOutOfRange, ErrLeaseExpired, ErrRebalanced, ErrSnapshotExpired, ErrFenced, ErrTransactionState, ErrLimitReached, ErrQuotaExceeded, ErrBusy, ErrTimeout, ErrNotLeader, ErrNoService, ErrClosed, ErrLocked, ErrUnavailable, ErrCannotConnect, ErrBadURL, ErrDiskFull, ErrDamaged, ErrStorageFailed, ErrInternal:
+	case ErrBadArgument, ErrBadMessage, ErrTooLarge, ErrUnsupported, ErrUnauthorized, ErrForbidden, ErrNotFound, ErrAlreadyExists, ErrNoMessage, ErrOutOfRange, ErrLeaseExpired, ErrRebalanced, ErrSnapshotExpired, ErrFenced, ErrTransactionState, ErrLimitReached, ErrQuotaExceeded, ErrQueueFull, ErrBusy, ErrTimeout, ErrNotLeader, ErrNoService, ErrClosed, ErrLocked, ErrUnavailable, ErrCannotConnect, ErrBadURL, ErrDiskFull, ErrDamaged, ErrStorageFailed, ErrInternal:
 		return true
 	}
 	return false

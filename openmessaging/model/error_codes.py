@@ -95,6 +95,8 @@ class ErrorKind(StrEnum):
     """The maximum number of queues, namespaces or connections has been reached."""
     QUOTA_EXCEEDED = "quota_exceeded"
     """The user has exceeded a quota for rate, storage or connections."""
+    QUEUE_FULL = "queue_full"
+    """The queue or its namespace has reached a limit on its backlog. Nothing was stored. Try again once it drains."""
     BUSY = "busy"
     """The system is overloaded, or the producer's buffer is full. Try again later."""
     TIMEOUT = "timeout"

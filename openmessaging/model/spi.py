@@ -27,6 +27,9 @@ import msgspec
 
 from openmessaging.model.access_point import AccessPoint
 from openmessaging.model.batch import Batch
+from openmessaging.model.driver.accounting import Backlog as Backlog
+from openmessaging.model.driver.accounting import MessageCounts as MessageCounts
+from openmessaging.model.driver.accounting import NamespaceInfo as NamespaceInfo
 from openmessaging.model.driver.backup import BackupPlan
 from openmessaging.model.driver.checking import NotChecked, Problem, Use
 from openmessaging.model.driver.in_flight import InFlightTracker
@@ -36,6 +39,7 @@ from openmessaging.model.driver.routing import Explanation, Route, RouteInfo
 from openmessaging.model.driver.schedule import ScheduleInfo, ScheduleSpec
 from openmessaging.model.driver.settings import Backoff as Backoff
 from openmessaging.model.driver.settings import GroupConfig as GroupConfig
+from openmessaging.model.driver.settings import NamespaceConfig as NamespaceConfig
 from openmessaging.model.driver.settings import QueueConfig as QueueConfig
 from openmessaging.model.driver.traits import Traits as Traits
 from openmessaging.model.errors import Code, OMSUnsupportException, bad_argument, unsupported
@@ -234,6 +238,10 @@ class QueueInfo(msgspec.Struct, frozen=True):
     """Pairs of a partition and its number of messages that cannot be read until a Kafka producer ends its transaction.
     This applies only to this library's own store.
     """
+    counts: MessageCounts | None = None
+    """Where the queue's messages are, and where they went. This applies only to this library's own store."""
+    backlog: Backlog | None = None
+    """The work that counts against the queue's limits, or None if the system does not report it."""
 
     @property
     def priority_partitions(self) -> list[tuple[int, int]]:
@@ -268,6 +276,8 @@ class GroupInfo(msgspec.Struct, frozen=True):
     """Whether deliveries are stopped until the group is resumed."""
     rate_limit: float | None = None
     """The messages per second that all its consumers may receive together, or None for no limit."""
+    counts: MessageCounts | None = None
+    """Where the group's messages are, and where they went. This applies only to this library's own store."""
 
     @property
     def committed_offsets(self) -> list[int]:

@@ -59,6 +59,7 @@ inline constexpr std::string_view kind_names[] = {
     "transaction_state",
     "limit_reached",
     "quota_exceeded",
+    "queue_full",
     "busy",
     "timeout",
     "not_leader",

@@ -78,8 +78,34 @@ void get(Reader& in, GroupConfig& value) {
     }
 }
 
+void put(Writer& out, const MessageCounts& value) {
+    out.map(6);
+    out.text("accepted"); put(out, value.accepted);
+    out.text("waiting"); put(out, value.waiting);
+    out.text("in_flight"); put(out, value.in_flight);
+    out.text("settled"); put(out, value.settled);
+    out.text("dead"); put(out, value.dead);
+    out.text("dropped"); put(out, value.dropped);
+}
+
+void get(Reader& in, MessageCounts& value) {
+    static constexpr std::string_view names[] = {"accepted", "waiting", "in_flight", "settled", "dead", "dropped"};
+    MapFields fields(in, names, 0b111111);
+    while (fields.next()) {
+        switch (fields.place()) {
+            case 0: get(in, value.accepted); break;
+            case 1: get(in, value.waiting); break;
+            case 2: get(in, value.in_flight); break;
+            case 3: get(in, value.settled); break;
+            case 4: get(in, value.dead); break;
+            case 5: get(in, value.dropped); break;
+            default: in.skip();
+        }
+    }
+}
+
 void put(Writer& out, const GroupInfo& value) {
-    out.map(12);
+    out.map(13);
     out.text("name"); put(out, value.name);
     out.text("queue"); put(out, value.queue);
     out.text("lag"); put(out, value.lag);
@@ -92,10 +118,11 @@ void put(Writer& out, const GroupInfo& value) {
     out.text("expired"); put(out, value.expired);
     out.text("paused"); put(out, value.paused);
     out.text("rate_limit"); put(out, value.rate_limit);
+    out.text("counts"); put(out, value.counts);
 }
 
 void get(Reader& in, GroupInfo& value) {
-    static constexpr std::string_view names[] = {"name", "queue", "lag", "in_flight", "retrying", "floors", "dead_letter_queue", "oldest_ms", "config", "expired", "paused", "rate_limit"};
+    static constexpr std::string_view names[] = {"name", "queue", "lag", "in_flight", "retrying", "floors", "dead_letter_queue", "oldest_ms", "config", "expired", "paused", "rate_limit", "counts"};
     MapFields fields(in, names, 0b111111111);
     while (fields.next()) {
         switch (fields.place()) {
@@ -111,13 +138,34 @@ void get(Reader& in, GroupInfo& value) {
             case 9: get(in, value.expired); break;
             case 10: get(in, value.paused); break;
             case 11: get(in, value.rate_limit); break;
+            case 12: get(in, value.counts); break;
+            default: in.skip();
+        }
+    }
+}
+
+void put(Writer& out, const Backlog& value) {
+    out.map(3);
+    out.text("messages"); put(out, value.messages);
+    out.text("bytes"); put(out, value.bytes);
+    out.text("refused"); put(out, value.refused);
+}
+
+void get(Reader& in, Backlog& value) {
+    static constexpr std::string_view names[] = {"messages", "bytes", "refused"};
+    MapFields fields(in, names, 0b11);
+    while (fields.next()) {
+        switch (fields.place()) {
+            case 0: get(in, value.messages); break;
+            case 1: get(in, value.bytes); break;
+            case 2: get(in, value.refused); break;
             default: in.skip();
         }
     }
 }
 
 void put(Writer& out, const QueueInfo& value) {
-    out.map(10);
+    out.map(12);
     out.text("name"); put(out, value.name);
     out.text("partitions"); put(out, value.partitions);
     out.text("messages"); put(out, value.messages);
@@ -128,10 +176,12 @@ void put(Writer& out, const QueueInfo& value) {
     out.text("delayed"); put(out, value.delayed);
     out.text("expired"); put(out, value.expired);
     out.text("held_back"); put(out, value.held_back);
+    out.text("counts"); put(out, value.counts);
+    out.text("backlog"); put(out, value.backlog);
 }
 
 void get(Reader& in, QueueInfo& value) {
-    static constexpr std::string_view names[] = {"name", "partitions", "messages", "offsets", "groups", "config", "lanes", "delayed", "expired", "held_back"};
+    static constexpr std::string_view names[] = {"name", "partitions", "messages", "offsets", "groups", "config", "lanes", "delayed", "expired", "held_back", "counts", "backlog"};
     MapFields fields(in, names, 0b111111);
     while (fields.next()) {
         switch (fields.place()) {
@@ -145,6 +195,8 @@ void get(Reader& in, QueueInfo& value) {
             case 7: get(in, value.delayed); break;
             case 8: get(in, value.expired); break;
             case 9: get(in, value.held_back); break;
+            case 10: get(in, value.counts); break;
+            case 11: get(in, value.backlog); break;
             default: in.skip();
         }
     }

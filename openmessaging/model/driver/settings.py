@@ -1,4 +1,4 @@
-"""Settings that are stored with queues and groups; part of the driver SPI (`spi.py`)."""
+"""Settings that are stored with namespaces, queues and groups; part of the driver SPI (`spi.py`)."""
 
 from __future__ import annotations
 
@@ -112,6 +112,19 @@ class QueueConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A queue that gets a copy of each message that expires before a group has received it."""
     filter: str | None = None
     """An SQL condition that messages must match to be delivered to any group. A group's own filter applies as well."""
+    max_backlog: int | None = None
+    """The queue refuses new messages while it has this many that are waiting, delayed or in flight."""
+    max_backlog_bytes: int | None = None
+    """The queue refuses new messages while those that are waiting, delayed or in flight take this many bytes."""
+
+
+class NamespaceConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The settings of a namespace, which are stored with the namespace."""
+
+    max_backlog: int | None = None
+    """Its queues refuse new messages while together they have this many that are waiting, delayed or in flight."""
+    max_backlog_bytes: int | None = None
+    """Its queues refuse new messages while those that are waiting, delayed or in flight take this many bytes."""
 
 
 NATIVE_SETTINGS = frozenset(("kafka", "nats", "pulsar", "rabbitmq", "redis", "rocketmq"))

@@ -78,6 +78,8 @@ enum class Kind {
     limit_reached,
     /// The user has exceeded a quota for rate, storage or connections.
     quota_exceeded,
+    /// The queue or its namespace has reached a limit on its backlog. Nothing was stored. Try again once it drains.
+    queue_full,
     /// The system is overloaded, or the producer's buffer is full. Try again later.
     busy,
     /// No answer arrived in time. The call may still have taken effect.

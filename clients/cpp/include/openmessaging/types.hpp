@@ -81,6 +81,8 @@ struct GroupInfo {
     bool paused{};
     /// The messages per second that all its consumers may receive together, or none for no limit.
     std::optional<double> rate_limit{};
+    /// Where the group's messages are, and where they went. This applies only to this library's own store.
+    std::optional<MessageCounts> counts{};
 };
 
 /// The state of a queue, as `describe_queue` returns it.
@@ -106,6 +108,10 @@ struct QueueInfo {
     /// Pairs of a partition and its number of messages that cannot be read until a Kafka producer ends its
     /// transaction. This applies only to this library's own store.
     std::vector<std::tuple<std::int64_t, std::int64_t>> held_back{};
+    /// Where the queue's messages are, and where they went. This applies only to this library's own store.
+    std::optional<MessageCounts> counts{};
+    /// The work that counts against the queue's limits, or none if the system does not report it.
+    std::optional<Backlog> backlog{};
 };
 
 /// A delayed message that is not due yet, as `list_delayed` returns it.

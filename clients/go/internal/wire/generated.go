@@ -113,6 +113,45 @@ func (v *Assign) Decode(r *Reader) {
 	r.require(seen, 1, "Assign")
 }
 
+// Backlog: The work in a queue or a namespace that counts against max_backlog and max_backlog_bytes.
+type Backlog struct {
+	Messages int64
+	Bytes    int64
+	Refused  int64
+}
+
+// Encode writes v.
+func (v Backlog) Encode(w *Writer) {
+	w.Map(3)
+	w.Text("messages")
+	w.Int(v.Messages)
+	w.Text("bytes")
+	w.Int(v.Bytes)
+	w.Text("refused")
+	w.Int(v.Refused)
+}
+
+// Decode reads v.
+func (v *Backlog) Decode(r *Reader) {
+	*v = Backlog{}
+	var seen uint64
+	for range r.Map() {
+		switch string(r.TextBytes()) {
+		case "messages":
+			v.Messages = r.Int()
+			seen |= 1 << 0
+		case "bytes":
+			v.Bytes = r.Int()
+			seen |= 1 << 1
+		case "refused":
+			v.Refused = r.Int()
+		default:
+			r.Skip(1)
+		}
+	}
+	r.require(seen, 2, "Backlog")
+}
+
 // Backoff: A retry policy with exponential back-off.
 type Backoff struct {
 	Initial     float64
@@ -815,11 +854,12 @@ type GroupInfo struct {
 	Expired         int64
 	Paused          bool
 	RateLimit       *float64
+	Counts          *MessageCounts
 }
 
 // Encode writes v.
 func (v GroupInfo) Encode(w *Writer) {
-	w.Map(12)
+	w.Map(13)
 	w.Text("name")
 	w.Text(v.Name)
 	w.Text("queue")
@@ -844,6 +884,8 @@ func (v GroupInfo) Encode(w *Writer) {
 	w.Bool(v.Paused)
 	w.Text("rate_limit")
 	writePointer((*Writer).Float)(w, v.RateLimit)
+	w.Text("counts")
+	writePointer(writeStruct[MessageCounts])(w, v.Counts)
 }
 
 // Decode reads v.
@@ -885,6 +927,8 @@ func (v *GroupInfo) Decode(r *Reader) {
 			v.Paused = r.Bool()
 		case "rate_limit":
 			v.RateLimit = readPointer((*Reader).Float)(r)
+		case "counts":
+			v.Counts = readPointer(readStruct[MessageCounts])(r)
 		default:
 			r.Skip(1)
 		}
@@ -1109,6 +1153,64 @@ func (v *LeaseOf) Decode(r *Reader) {
 			r.Skip(1)
 		}
 	}
+}
+
+// MessageCounts: Where the messages of a queue or a group are. accepted equals the sum of all other counts.
+type MessageCounts struct {
+	Accepted int64
+	Waiting  int64
+	InFlight int64
+	Settled  int64
+	Dead     int64
+	Dropped  map[string]int64
+}
+
+// Encode writes v.
+func (v MessageCounts) Encode(w *Writer) {
+	w.Map(6)
+	w.Text("accepted")
+	w.Int(v.Accepted)
+	w.Text("waiting")
+	w.Int(v.Waiting)
+	w.Text("in_flight")
+	w.Int(v.InFlight)
+	w.Text("settled")
+	w.Int(v.Settled)
+	w.Text("dead")
+	w.Int(v.Dead)
+	w.Text("dropped")
+	writeMap((*Writer).Text, (*Writer).Int)(w, v.Dropped)
+}
+
+// Decode reads v.
+func (v *MessageCounts) Decode(r *Reader) {
+	*v = MessageCounts{}
+	var seen uint64
+	for range r.Map() {
+		switch string(r.TextBytes()) {
+		case "accepted":
+			v.Accepted = r.Int()
+			seen |= 1 << 0
+		case "waiting":
+			v.Waiting = r.Int()
+			seen |= 1 << 1
+		case "in_flight":
+			v.InFlight = r.Int()
+			seen |= 1 << 2
+		case "settled":
+			v.Settled = r.Int()
+			seen |= 1 << 3
+		case "dead":
+			v.Dead = r.Int()
+			seen |= 1 << 4
+		case "dropped":
+			v.Dropped = readMap((*Reader).Text, (*Reader).Int)(r)
+			seen |= 1 << 5
+		default:
+			r.Skip(1)
+		}
+	}
+	r.require(seen, 6, "MessageCounts")
 }
 
 // NewTaskJob: The call of a task. An option that is not given is as the task declares it.
@@ -1455,11 +1557,13 @@ type QueueInfo struct {
 	Delayed    int64
 	Expired    int64
 	HeldBack   []Pair[int64, int64]
+	Counts     *MessageCounts
+	Backlog    *Backlog
 }
 
 // Encode writes v.
 func (v QueueInfo) Encode(w *Writer) {
-	w.Map(10)
+	w.Map(12)
 	w.Text("name")
 	w.Text(v.Name)
 	w.Text("partitions")
@@ -1480,6 +1584,10 @@ func (v QueueInfo) Encode(w *Writer) {
 	w.Int(v.Expired)
 	w.Text("held_back")
 	writeList(writePair((*Writer).Int, (*Writer).Int))(w, v.HeldBack)
+	w.Text("counts")
+	writePointer(writeStruct[MessageCounts])(w, v.Counts)
+	w.Text("backlog")
+	writePointer(writeStruct[Backlog])(w, v.Backlog)
 }
 
 // Decode reads v.
@@ -1514,6 +1622,10 @@ func (v *QueueInfo) Decode(r *Reader) {
 			v.Expired = r.Int()
 		case "held_back":
 			v.HeldBack = readList(readPair((*Reader).Int, (*Reader).Int))(r)
+		case "counts":
+			v.Counts = readPointer(readStruct[MessageCounts])(r)
+		case "backlog":
+			v.Backlog = readPointer(readStruct[Backlog])(r)
 		default:
 			r.Skip(1)
 		}
