@@ -13,6 +13,7 @@ from openmessaging.model.destination import check_name
 from openmessaging.model.driver.settings import GroupConfig
 from openmessaging.model.errors import bad_argument
 from openmessaging.model.spi import GroupInfo, SubscriptionSpec
+from openmessaging.server.http.api.counts import CountsView, counts_view
 from openmessaging.server.http.api.messages import BodyForm, MessageView, to_view
 from openmessaging.server.http.api.names import InNamespace, queue_of, resources_of
 from openmessaging.server.http.protocol.request import Request
@@ -48,6 +49,8 @@ class GroupView(msgspec.Struct, rename="camel"):
     """Whether deliveries are stopped until it is resumed."""
     rate_limit: float | None
     """Messages per second that its consumers get together; null without a limit."""
+    counts: CountsView | None = None
+    """Where its messages are, and where they went. It is null on other messaging systems."""
 
 
 class GroupList(msgspec.Struct):
@@ -94,7 +97,7 @@ def view_of(info: GroupInfo) -> GroupView:
     """Convert a group to its API representation."""
     return GroupView(
         info.name, info.queue, info.lag, info.in_flight, info.retrying, info.expired, info.oldest_ms, info.floors,
-        info.dead_letter_queue, info.config, info.paused, info.rate_limit,
+        info.dead_letter_queue, info.config, info.paused, info.rate_limit, counts_view(info.counts),
     )  # fmt: skip
 
 

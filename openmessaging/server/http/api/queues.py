@@ -13,7 +13,8 @@ from openmessaging.broker.queue import check_config
 from openmessaging.model.destination import check_namespace, full_name
 from openmessaging.model.driver.settings import NATIVE_SETTINGS, QueueConfig
 from openmessaging.model.errors import Code
-from openmessaging.model.spi import QueueInfo
+from openmessaging.model.spi import Backlog, QueueInfo
+from openmessaging.server.http.api.counts import CountsView, counts_view
 from openmessaging.server.http.api.names import InNamespace, queue_of, resources_of
 from openmessaging.server.http.problem import HttpError
 from openmessaging.server.http.protocol.request import Request, Response, respond
@@ -79,6 +80,10 @@ class QueueView(msgspec.Struct, rename="camel"):
     """First and next offset of each partition, followed by the priority partitions."""
     config: dict[str, Any]
     """Its settings by name: those of `QueueConfig`, and any that are particular to its messaging system."""
+    counts: CountsView | None = None
+    """Where its messages are, and where they went. It is null on other messaging systems."""
+    backlog: Backlog | None = None
+    """The work that counts against its limits, or null if the messaging system does not report it."""
 
 
 class PurgeResult(msgspec.Struct):
@@ -101,8 +106,9 @@ def view_of(info: QueueInfo) -> QueueView:
     for place, (partition, priority) in enumerate(info.priority_partitions, info.partitions):
         offsets[place] = msgspec.structs.replace(offsets[place], lane_of=partition, priority=priority)
     return QueueView(
-        info.name, info.partitions, info.messages, info.delayed, info.expired, info.groups, offsets, info.config
-    )
+        info.name, info.partitions, info.messages, info.delayed, info.expired, info.groups, offsets, info.config,
+        counts_view(info.counts), info.backlog,
+    )  # fmt: skip
 
 
 def etag(info: QueueInfo) -> str:
