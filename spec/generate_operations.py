@@ -28,6 +28,7 @@ MESSAGE_ID = message_id(BORN, 7, 0)
 BACKOFF = {"initial": 0.5, "factor": 2.0, "maximum": 60.0, "jitter": 0.1, "max_delivery": 5}
 CONFIG = {"start": "earliest", "order": "key", "invisible_time": 20.0, "backoff": BACKOFF}
 CONFIG |= {"broadcast": False, "filter": None}
+NAMESPACE = {"name": "sales", "config": {"max_backlog": 1000}, "backlog": {"messages": 0, "bytes": 0, "refused": 0}}
 QUEUE = {"name": ORDERS, "partitions": 2, "messages": 1, "offsets": [[0, 1], [0, 0]], "groups": ["kitchen"]}
 QUEUE |= {"config": {"retention": "keep"}, "lanes": [], "delayed": 0, "expired": 0}
 GROUP = {"name": "kitchen", "queue": ORDERS, "lag": 1, "in_flight": 0, "retrying": 0, "floors": [0, 0]}
@@ -85,6 +86,8 @@ NO_QUEUE = [1404, "OMSDestinationException", "there is no such queue", "Create i
 CALLS: list[tuple[str, list[Any], Any]] = [
     ("create_namespace", ["sales"], None),
     ("list_namespaces", [], ["default", "sales"]),
+    ("update_namespace", ["sales", {"max_backlog": 1000}], None),
+    ("describe_namespace", ["sales"], NAMESPACE),
     ("delete_namespace", ["sales"], None),
     ("create_queue", [ORDERS, 2, {"retention": "keep"}], None),
     ("update_queue", [ORDERS, {"retention_age": 3600.0}], None),

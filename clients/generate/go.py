@@ -17,6 +17,7 @@ CALLED = """
     peek begin_copy advance_copy end_copy open_view renew_view close_view create_route delete_route pause_route
     list_routes create_schedule list_schedules pause_schedule delete_schedule post services subscribe unsubscribe flush
     move open_mailbox close_mailbox read_page find_job cancel_job route_task enqueue_task resume_leases poll_checks
+    update_namespace describe_namespace
 """
 """The operations that the client calls."""
 USED = [OPERATIONS[name] for name in CALLED.split()]

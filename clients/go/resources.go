@@ -28,6 +28,34 @@ func (r *ResourceManager) CreateNamespace(ctx context.Context, name string) erro
 	return r.point.call(ctx, &wire.CreateNamespaceCall{Name: name}, checkName("namespace", name))
 }
 
+// Backlog is the work in a queue or a namespace that counts against "max_backlog" and "max_backlog_bytes".
+type Backlog struct {
+	Messages, Bytes int64 // of those that are waiting, delayed or in flight
+	Refused         int64 // messages, since the server started or became leader
+}
+
+// NamespaceInfo is the state of a namespace.
+type NamespaceInfo struct {
+	Name     string
+	Settings QueueSettings // those that were given
+	Backlog  Backlog
+}
+
+// UpdateNamespace changes the limits "max_backlog" and "max_backlog_bytes" of a namespace. A send that meets one
+// fails with [ErrQueueFull]. Only an admin of the server may change them.
+func (r *ResourceManager) UpdateNamespace(ctx context.Context, name string, settings QueueSettings) error {
+	config, invalid := settings.wire()
+	return r.point.call(ctx, &wire.UpdateNamespaceCall{Name: name, Config: config}, checkName("namespace", name), invalid)
+}
+
+// DescribeNamespace returns the limits and the backlog of a namespace.
+func (r *ResourceManager) DescribeNamespace(ctx context.Context, name string) (NamespaceInfo, error) {
+	call := &wire.DescribeNamespaceCall{Name: name}
+	err := r.point.call(ctx, call, checkName("namespace", name))
+	info := call.Result
+	return NamespaceInfo{info.Name, info.Config, Backlog(wire.Value(info.Backlog))}, err
+}
+
 // DeleteNamespace deletes an empty namespace.
 func (r *ResourceManager) DeleteNamespace(ctx context.Context, name string) error {
 	return r.point.call(ctx, &wire.DeleteNamespaceCall{Name: name}, checkName("namespace", name))
@@ -80,6 +108,13 @@ type OffsetRange struct{ First, Next int64 }
 
 func rangeOf(p wire.Pair[int64, int64]) OffsetRange { return OffsetRange{p.First, p.Second} }
 
+// MessageCounts says where the messages of a queue or a group are. Accepted equals the sum of all other counts. A
+// server up to release 0.5 reports none.
+type MessageCounts struct {
+	Accepted, Waiting, InFlight, Settled, Dead int64
+	Dropped                                    map[string]int64 // by reason, such as "expired" or "retention"
+}
+
 // QueueInfo is the state of a queue.
 type QueueInfo struct {
 	Name                       string
@@ -89,6 +124,8 @@ type QueueInfo struct {
 	Offsets  []OffsetRange
 	Groups   []string
 	Settings QueueSettings // those that were given
+	Counts   MessageCounts
+	Backlog  Backlog
 }
 
 // CreateQueue creates a queue with 1 to 1,024 partitions. settings may be nil.
@@ -134,7 +171,10 @@ func (r *ResourceManager) DescribeQueue(ctx context.Context, queue string) (Queu
 		return QueueInfo{}, err
 	}
 	q := call.Result
-	return QueueInfo{q.Name, int(q.Partitions), q.Messages, q.Delayed, q.Expired, mapList(q.Offsets, rangeOf), q.Groups, q.Config}, nil
+	return QueueInfo{
+		q.Name, int(q.Partitions), q.Messages, q.Delayed, q.Expired, mapList(q.Offsets, rangeOf), q.Groups, q.Config,
+		MessageCounts(wire.Value(q.Counts)), Backlog(wire.Value(q.Backlog)),
+	}, nil
 }
 
 // Filter lets all groups of a queue get only messages that meet an SQL condition. "" removes the filter.
@@ -165,6 +205,8 @@ type GroupInfo struct {
 	InvisibleTime time.Duration
 	Backoff       Backoff
 	Filter        string
+
+	Counts MessageCounts
 }
 
 func groupOf(g wire.GroupInfo) GroupInfo {
@@ -172,6 +214,7 @@ func groupOf(g wire.GroupInfo) GroupInfo {
 		g.Name, g.Queue, g.DeadLetterQueue, g.Lag, g.InFlight, g.Retrying, g.Expired,
 		timeOf(wire.Value(g.OldestMS)), g.Paused, wire.Value(g.RateLimit),
 		g.Config.Order == "key", durationOf(g.Config.InvisibleTime), backoffOf(g.Config.Backoff), wire.Value(g.Config.Filter),
+		MessageCounts(wire.Value(g.Counts)),
 	}
 }
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import click
 
+from openmessaging.cli.backlog import count_fields
 from openmessaging.cli.options import confirm, connected, position, store_options, yes_option
 from openmessaging.cli.output import as_time, counted, print_fields, print_json, print_result, print_table
 from openmessaging.model.arguments.rate import per_second, rate_text
@@ -39,7 +40,7 @@ def list_groups(queue: str | None, url: str | None, as_json: bool) -> None:
 @click.argument("group")
 @store_options
 def describe(queue: str, group: str, url: str | None, as_json: bool) -> None:
-    """Show the lag and the settings of GROUP of QUEUE."""
+    """Show the lag and the settings of GROUP of QUEUE, and where its messages went."""
     with connected(url) as access_point:
         info = access_point.resource_manager().describe_group(queue, group)
     if as_json:
@@ -63,7 +64,7 @@ def describe(queue: str, group: str, url: str | None, as_json: bool) -> None:
         "invisible time": f"{config.invisible_time:g} s",
         "deliveries": f"{backoff.max_delivery}, {backoff.initial:g} s apart and then {backoff.factor:g} times as long",
     }
-    print_fields(fields)
+    print_fields(fields | count_fields(info.counts))
 
 
 @command.command("pause")

@@ -155,6 +155,17 @@ def duration(text: str) -> float:
     return sum(float(number) * _SECONDS[unit] for number, unit in parts)
 
 
+def byte_count(text: str) -> int | None:
+    """Parse a number of bytes, which may have a unit as in 500MB or 2GiB. Returns None for other text."""
+    found = _SIZE.fullmatch(text.lower())
+    if found is None:
+        return None
+
+    number, prefix, is_binary = found.groups()
+    power = " kmgt".index(prefix or " ")
+    return int(float(number) * (1024 if is_binary else 1000) ** power)
+
+
 def moment(text: str) -> datetime:
     """Parse an ISO 8601 time, in the local zone unless it has an offset."""
     try:
@@ -187,6 +198,7 @@ _SLASHES = re.compile(r"^(\d{4})/(\d\d)/(\d\d)", re.ASCII)
 _POSITION = re.compile(r"earliest|latest|(offset|ts):\d+|(last-)?key:.*", re.ASCII | re.DOTALL)
 _NUMBER = re.compile(r"\d+(?:\.\d+)?", re.ASCII)
 _PART = re.compile(r"(\d+(?:\.\d+)?)(ms|s|m|h|d)", re.ASCII)
+_SIZE = re.compile(r"(\d{1,15}(?:\.\d+)?) ?(?:([kmgt])(i?))?b?", re.ASCII)
 _SECONDS = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3_600.0, "d": 86_400.0}
 
 

@@ -77,6 +77,14 @@ def as_time(ms: int | None) -> str:
     return moment.isoformat(" ", "seconds").replace("+00:00", "Z")
 
 
+def as_size(size: int) -> str:
+    """Format a number of bytes with a unit, such as `1.5 MiB`."""
+    for unit, name in ((1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")):
+        if size >= unit:
+            return f"{size / unit:,.1f} {name}"
+    return counted(size, "byte")
+
+
 def counted(count: int, noun: str, plural: str = "") -> str:
     """A count with its noun: `1 row`, `2,000 rows`. Give `plural` if adding an s does not form it."""
     return f"1 {noun}" if count == 1 else f"{count:,} {plural or noun + 's'}"

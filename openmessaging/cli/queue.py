@@ -11,6 +11,13 @@ from typing import Any
 import click
 
 from openmessaging import blocking as oms
+from openmessaging.cli.backlog import (
+    backlog_fields,
+    count_fields,
+    given_limits,
+    max_backlog_bytes_option,
+    max_backlog_option,
+)
 from openmessaging.cli.failure import NOTHING
 from openmessaging.cli.line import to_line
 from openmessaging.cli.options import confirm, connected, position, quoted, store_options, yes_option
@@ -38,6 +45,8 @@ def command() -> None:
 def settings_options(command: Callable[..., None]) -> Callable[..., None]:
     """Add the options for a queue's settings, in the order of this list; those not given are None."""
     options = [
+        max_backlog_option,
+        max_backlog_bytes_option,
         click.option(
             "--retention",
             type=click.Choice(["consumed", "keep"]),
@@ -49,7 +58,7 @@ def settings_options(command: Callable[..., None]) -> Callable[..., None]:
         click.option(
             "--retention-bytes",
             type=click.IntRange(min=0),
-            help="Bytes per partition beyond which the oldest messages may be deleted.",
+            help="Bytes per partition beyond which the oldest messages may be deleted, even if they were not consumed.",
         ),
         click.option(
             "--compact/--no-compact",
@@ -79,8 +88,11 @@ def settings_options(command: Callable[..., None]) -> Callable[..., None]:
     return command
 
 
-def _given(url: str | None, native: tuple[str, ...], **settings: Any) -> dict[str, Any]:
+def _given(
+    url: str | None, native: tuple[str, ...], max_backlog: str | None, max_backlog_bytes: str | None, **settings: Any
+) -> dict[str, Any]:
     given = {name: value for name, value in settings.items() if value is not None}
+    given |= given_limits(max_backlog, max_backlog_bytes)
     if native:
         system = _settings_key(url)
         if system not in NATIVE_SETTINGS:
@@ -169,7 +181,7 @@ def list_queues(url: str | None, as_json: bool) -> None:
 @click.argument("queue")
 @store_options
 def describe(queue: str, url: str | None, as_json: bool) -> None:
-    """Show partitions, offsets, groups and settings of QUEUE."""
+    """Show the partitions, groups and settings of QUEUE, the use of its limits, and where its messages went."""
     with connected(url) as access_point:
         info = access_point.resource_manager().describe_queue(queue)
     if as_json:
@@ -188,7 +200,7 @@ def describe(queue: str, url: str | None, as_json: bool) -> None:
             fields[f"partition {at}"] = f"offsets {first} to {end}, priority {priority} of partition {base}"
     for at, count in info.held_back:
         fields[f"partition {at}"] = f"{fields[f'partition {at}']}, and {count:,} held back by an open transaction"
-    print_fields(fields)
+    print_fields(fields | backlog_fields(info.backlog, info.config) | count_fields(info.counts))
 
 
 @command.command("filter")

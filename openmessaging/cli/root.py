@@ -49,6 +49,7 @@ _SECTIONS = {
     },
     "Servers and stores": {
         "status": "Show a server's message rates, lagging groups, connections and storage.",
+        "namespace": "Create, inspect, limit and delete namespaces.",
         "user": "Manage the users of a server, and their tokens, roles and permissions.",
         "cluster": "Show the nodes of a cluster, add and remove them, and move the leadership.",
         "backup": "Back up a store into a directory, while it is in use.",

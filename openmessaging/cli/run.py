@@ -8,7 +8,6 @@ import io
 import json
 import logging
 import os
-import re
 import signal
 import subprocess
 import sys
@@ -24,7 +23,7 @@ from typing import NamedTuple
 import click
 
 from openmessaging.cli.failure import report
-from openmessaging.cli.options import address, app_url_option, duration, load_app
+from openmessaging.cli.options import address, app_url_option, byte_count, duration, load_app
 from openmessaging.system.console_log import FORMAT, ConsoleHandler
 from openmessaging.system.logs import escape_for_terminal
 from openmessaging.system.supervisor import detach_thread
@@ -51,11 +50,10 @@ def _size(_: click.Context, __: click.Parameter, text: str | None) -> int | None
     """Bytes, or a number with a unit."""
     if text is None:
         return None
-    found = re.fullmatch(r"(\d{1,15}(?:\.\d+)?) ?(?:([kmgt])(i?))?b?", text.lower(), re.ASCII)
-    size = 0 if found is None else float(found[1]) * (1024 if found[3] else 1000) ** " kmgt".index(found[2] or " ")
+    size = byte_count(text) or 0
     if size < 1_000_000:  # no process is that small, so a unit is missing
         raise click.BadParameter(f"{text!r} is not the size of a process; write it as 500MB, 2GiB or in bytes.")
-    return int(size)
+    return size
 
 
 def _grace(_: click.Context, __: click.Parameter, text: str | None) -> float | None:

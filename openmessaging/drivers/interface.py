@@ -38,6 +38,17 @@ _EARLIER_SWITCHES: dict[tuple[str, bool], dict[str, Any]] = {
     ("deduplicates", True): {"deduplicates": True},
 }
 """The attributes and values with which a driver described itself up to 0.4, and the traits that they mean."""
+_ADDED_METHODS = (
+    "describe_namespace",
+    "describe_queues",
+    "find_delayed",
+    "limit_group",
+    "pause_group",
+    "poll_checks",
+    "read_page",
+    "update_namespace",
+)
+"""The methods that the interface has gained since 0.1. A driver that lacks one refuses its calls."""
 
 
 def _members(protocol: type) -> frozenset[str]:
@@ -67,7 +78,7 @@ def complete_driver[T](driver: T) -> T:
         _add(driver, "in_process", lambda old: old.hand_over is not None)
     if not hasattr(driver, "deliver_direct"):
         _add(driver, "deliver_direct", lambda _: None)
-    for method in ("describe_queues", "find_delayed", "pause_group", "limit_group", "read_page", "poll_checks"):
+    for method in _ADDED_METHODS:
         if not _implements(driver, method):
             _add(driver, method, partial(_refusing, method))
     if getattr(type(driver), "redrives_by_sending", False):

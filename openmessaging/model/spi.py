@@ -510,6 +510,18 @@ class Administration(Protocol):
     async def create_namespace(self, name: str) -> None:
         """Create a namespace. Raises `Code.NAMESPACE_ALREADY_EXISTS` if it exists."""
 
+    async def update_namespace(self, name: str, config: dict[str, Any]) -> None:
+        """Change a namespace's settings, of which None removes one. Raises `Code.NAMESPACE_NOT_FOUND`.
+
+        Optional even with ADMIN.
+        """
+
+    async def describe_namespace(self, name: str) -> NamespaceInfo:
+        """Return a namespace's settings and backlog. Raises `Code.NAMESPACE_NOT_FOUND` if it is missing.
+
+        Optional even with ADMIN: after OMSUnsupportException the runtime reports a namespace without settings.
+        """
+
     async def delete_namespace(self, name: str) -> None:
         """Delete a namespace.
 

@@ -56,6 +56,8 @@ OPERATIONS = {
     "create_namespace": Operation(
         writes=True, blocks=True, done_before=(Code.NAMESPACE_ALREADY_EXISTS, None), errors=(1407, 1417)
     ),
+    "update_namespace": Operation(writes=True, blocks=True, idempotent=True, errors=(1405,)),
+    "describe_namespace": Operation(errors=(1405,)),
     "delete_namespace": Operation(
         writes=True, blocks=True, done_before=(Code.NAMESPACE_NOT_FOUND, None), errors=(1405,)
     ),

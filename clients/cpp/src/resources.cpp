@@ -156,6 +156,14 @@ void ResourceManager::create_namespace(std::string_view name) const {
     perform(client(), op::CreateNamespace{checked_name(name, "namespace")});
 }
 
+void ResourceManager::update_namespace(std::string_view name, const KeyValue& config) const {
+    perform(client(), op::UpdateNamespace{checked_name(name, "namespace"), config});
+}
+
+NamespaceInfo ResourceManager::describe_namespace(std::string_view name) const {
+    return perform(client(), op::DescribeNamespace{checked_name(name, "namespace")});
+}
+
 void ResourceManager::delete_namespace(std::string_view name) const {
     perform(client(), op::DeleteNamespace{checked_name(name, "namespace")});
 }

@@ -43,6 +43,8 @@ void put(Writer& out, const ScheduleInfo& value);
 void get(Reader& in, ScheduleInfo& value);
 void put(Writer& out, const ServiceInfo& value);
 void get(Reader& in, ServiceInfo& value);
+void put(Writer& out, const NamespaceInfo& value);
+void get(Reader& in, NamespaceInfo& value);
 void put(Writer& out, const Hello& value);
 void get(Reader& in, Hello& value);
 void put(Writer& out, const ClusterView& value);

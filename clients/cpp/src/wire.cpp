@@ -461,6 +461,26 @@ void get(Reader& in, ServiceInfo& value) {
     }
 }
 
+void put(Writer& out, const NamespaceInfo& value) {
+    out.map(3);
+    out.text("name"); put(out, value.name);
+    out.text("config"); put(out, value.config);
+    out.text("backlog"); put(out, value.backlog);
+}
+
+void get(Reader& in, NamespaceInfo& value) {
+    static constexpr std::string_view names[] = {"name", "config", "backlog"};
+    MapFields fields(in, names, 0b1);
+    while (fields.next()) {
+        switch (fields.place()) {
+            case 0: get(in, value.name); break;
+            case 1: get(in, value.config); break;
+            case 2: get(in, value.backlog); break;
+            default: in.skip();
+        }
+    }
+}
+
 void put(Writer& out, const Hello& value) {
     out.array(10);
     put(out, value.magic);
@@ -1499,6 +1519,25 @@ Bytes op::CreateNamespace::arguments() const {
 }
 
 op::CreateNamespace::Result op::CreateNamespace::read(const Blob& value) { return decode<Result>(value); }
+
+Bytes op::UpdateNamespace::arguments() const {
+    Writer out;
+    out.array(2);
+    put(out, name);
+    put(out, config);
+    return out.take();
+}
+
+op::UpdateNamespace::Result op::UpdateNamespace::read(const Blob& value) { return decode<Result>(value); }
+
+Bytes op::DescribeNamespace::arguments() const {
+    Writer out;
+    out.array(1);
+    put(out, name);
+    return out.take();
+}
+
+op::DescribeNamespace::Result op::DescribeNamespace::read(const Blob& value) { return decode<Result>(value); }
 
 Bytes op::DeleteNamespace::arguments() const {
     Writer out;

@@ -52,32 +52,6 @@ inline constexpr std::int64_t credit = 5;
 inline constexpr std::int64_t ping = 6;
 }  // namespace rpc_kind
 
-/// Where the messages of a queue or a group are. `accepted` equals the sum of all other counts.
-struct MessageCounts {
-    /// The number of messages that were stored. A message counts again when its group is moved back to it.
-    std::int64_t accepted{};
-    /// The number of messages that wait for their first or next delivery. For a queue, that includes delayed ones.
-    std::int64_t waiting{};
-    /// The number of messages that consumers have received but not settled yet.
-    std::int64_t in_flight{};
-    /// The number of messages that were acknowledged.
-    std::int64_t settled{};
-    /// The number of messages that were moved to a dead-letter queue.
-    std::int64_t dead{};
-    /// The number of messages that left in any other way, by their `DropReason`. Reasons without any are left out.
-    std::map<std::string, std::int64_t, std::less<>> dropped{};
-};
-
-/// The work in a queue or a namespace that counts against `max_backlog` and `max_backlog_bytes`.
-struct Backlog {
-    /// The number of messages that are waiting, delayed or in flight.
-    std::int64_t messages{};
-    /// The stored size of those messages. It is an estimate where they lie between settled ones.
-    std::int64_t bytes{};
-    /// The number of messages that its limits have refused since the store was opened, or this node became leader.
-    std::int64_t refused{};
-};
-
 /// The client's first frame.
 struct Hello {
     std::string magic{};
@@ -588,6 +562,25 @@ struct CreateNamespace {
     std::string name{};
     using Result = std::monostate;
     static constexpr Declared declared{"create_namespace", true, 1407, ""};
+    [[nodiscard]] Bytes arguments() const;
+    static Result read(const Blob& value);
+};
+
+/// Change a namespace's settings, of which none removes one. Raises `Code.NAMESPACE_NOT_FOUND`.
+struct UpdateNamespace {
+    std::string name{};
+    KeyValue config{};
+    using Result = std::monostate;
+    static constexpr Declared declared{"update_namespace", true, 0, ""};
+    [[nodiscard]] Bytes arguments() const;
+    static Result read(const Blob& value);
+};
+
+/// Return a namespace's settings and backlog. Raises `Code.NAMESPACE_NOT_FOUND` if it is missing.
+struct DescribeNamespace {
+    std::string name{};
+    using Result = NamespaceInfo;
+    static constexpr Declared declared{"describe_namespace", true, 0, ""};
     [[nodiscard]] Bytes arguments() const;
     static Result read(const Blob& value);
 };

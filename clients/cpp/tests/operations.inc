@@ -2,6 +2,8 @@
 // clang-format off
 OPERATION(PartitionCount, call.destination)
 OPERATION(CreateNamespace, call.name)
+OPERATION(UpdateNamespace, call.name, call.config)
+OPERATION(DescribeNamespace, call.name)
 OPERATION(DeleteNamespace, call.name)
 OPERATION(ListNamespaces)
 OPERATION(CreateQueue, call.name, call.partitions, call.config)

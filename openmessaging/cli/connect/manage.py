@@ -16,7 +16,15 @@ import msgspec
 from openmessaging.cli.connect.common import Command, files_argument, note, skipped, system_options, systems
 from openmessaging.cli.failure import FAILED, NOTHING
 from openmessaging.cli.options import confirm, yes_option
-from openmessaging.cli.output import counted, escape_controls, print_fields, print_json, print_result, print_table
+from openmessaging.cli.output import (
+    as_size,
+    counted,
+    escape_controls,
+    print_fields,
+    print_json,
+    print_result,
+    print_table,
+)
 from openmessaging.connectors.lint import checked
 from openmessaging.connectors.pipeline import NAME, Pipeline
 from openmessaging.connectors.pipeline.copies import CDC
@@ -171,12 +179,12 @@ async def _add_backlog(control: Connect, given: str | Pipeline, found: PipelineS
 def _print_status(found: PipelineStatus) -> None:
     behind_ms = max((task.behind_ms for task in found.tasks if task.behind_ms is not None), default=None)
     behind = [] if behind_ms is None else [f"{behind_ms / 1000:,.1f} s"]
-    behind += [] if found.behind_bytes is None else [f"{_size(found.behind_bytes)} of log"]
+    behind += [] if found.behind_bytes is None else [f"{as_size(found.behind_bytes)} of log"]
     fields = {
         "pipeline": found.name,
         "state": found.state,
         "source behind": ", ".join(behind) or None,
-        "log kept for it": None if found.retained_bytes is None else _size(found.retained_bytes),
+        "log kept for it": None if found.retained_bytes is None else as_size(found.retained_bytes),
         "skipped": ", ".join(skipped(found.tasks)) or None,
         **{f"lag of {sink}": count for sink, count in found.lag.items()},
     }
@@ -194,13 +202,6 @@ def _print_status(found: PipelineStatus) -> None:
             print(f"\n{task.id}: {escape_controls(task.error)}")
     if found.state == State.FAILED:
         print(f"Remove the cause, then run `oms connect restart {found.name} --only-failed`.")
-
-
-def _size(size: int) -> str:
-    for unit, name in ((1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")):
-        if size >= unit:
-            return f"{size / unit:,.1f} {name}"
-    return counted(size, "byte")
 
 
 @click.command("pause", cls=Command)

@@ -163,6 +163,16 @@ class Guard(DriverDefaults):
     async def _filtered_later(self, items: Any, rule: Rule) -> list[Any]:
         return self._filtered(await items, rule)
 
+    async def delete_namespace(self, name: str) -> None:
+        """Delete a namespace. One with limits takes an admin, since it could be created again without them."""
+        self.need("delete_namespace", Action.MANAGE, f"{name}://", audited=True)
+
+        info = await self._driver.describe_namespace(name)
+        if any(value is not None for value in info.config.values()):
+            self.need("delete_namespace", Action.ADMIN, "")
+
+        await self._driver.delete_namespace(name)
+
     # ---- sending -----------------------------------------------------------------------------------------------------
 
     def _admit(self, operation: str, batches: Sequence[OutgoingBatch]) -> None:

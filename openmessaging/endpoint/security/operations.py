@@ -155,7 +155,10 @@ TABLE: dict[str, Rule] = {
     "close_view": _on_named(BROWSE, "view", "view_id"),
     # namespaces, queues, groups
     "create_namespace": _on_namespace(MANAGE, "name", audited=True),
-    "delete_namespace": _on_namespace(MANAGE, "name", audited=True),
+    # Its limits protect other teams from the one that manages it, which therefore must not change them.
+    "update_namespace": Rule(_server, audited=True),
+    "describe_namespace": _on_namespace(LOOK, "name"),
+    "delete_namespace": _on_namespace(MANAGE, "name", audited=True),  # the guard asks for more if it has limits
     "list_namespaces": Rule(_free, keep=(LOOK, lambda each: f"{each}://")),
     "create_queue": Rule(_settings, audited=True),
     "update_queue": Rule(_settings, audited=True),

@@ -113,6 +113,11 @@ class QueueSettings(TypedDict, total=False):
     """A queue that gets a copy of each message that expires before a group has received it. Default: none."""
     filter: str | None
     """An SQL condition that messages must match to be delivered to any group. Default: no filter."""
+    max_backlog: int | None
+    """Refuse new messages while the queue has this many that are waiting, delayed or in flight. Default: no limit."""
+    max_backlog_bytes: int | None
+    """Refuse new messages while those that are waiting, delayed or in flight take this many bytes. Default: no limit.
+    """
     kafka: Mapping[str, Any]
     """Kafka's own settings for the queue. Other systems ignore them. Default: none."""
     nats: Mapping[str, Any]
@@ -125,6 +130,19 @@ class QueueSettings(TypedDict, total=False):
     """Redis's own settings for the queue. Other systems ignore them. Default: none."""
     rocketmq: Mapping[str, Any]
     """RocketMQ's own settings for the queue. Other systems ignore them. Default: none."""
+
+
+class NamespaceSettings(TypedDict, total=False):
+    """The settings of a namespace, as keyword arguments. `NamespaceConfig` is their stored form."""
+
+    max_backlog: int | None
+    """Refuse new messages while its queues together have this many that are waiting, delayed or in flight. Default: no
+    limit.
+    """
+    max_backlog_bytes: int | None
+    """Refuse new messages while those that are waiting, delayed or in flight in its queues take this many bytes.
+    Default: no limit.
+    """
 
 
 class ReceiveOptions(TypedDict, total=False):

@@ -46,6 +46,8 @@ EXAMPLES: dict[str, tuple[dict[str, Any], list[str]]] = {
     "renew_view": ({"view_id": 7}, ["browse sales://seen"]),
     "close_view": ({"view_id": 7}, ["browse sales://seen"]),
     "create_namespace": ({"name": "sales"}, ["manage sales://*"]),
+    "update_namespace": ({"name": "sales", "config": {"max_backlog": 9}}, ["admin *"]),
+    "describe_namespace": ({"name": "sales"}, [f"look {Q}"]),
     "delete_namespace": ({"name": "sales"}, ["manage sales://*"]),
     "create_queue": (
         {"name": Q, "partitions": 1, "config": {"expired_queue": "late"}},
@@ -107,9 +109,10 @@ FREE = {"soon": "of this process alone", "close": "nothing is closed", "close_ma
 
 
 class Result:
-    """A view, or a subscription."""
+    """A view, a subscription, or a namespace without limits."""
 
     id = 1
+    config: dict[str, Any] = {}  # noqa: RUF012 - never changed
     ack = nack = reject = release = abandon = lease_holders = extend = flush = close = print
     forget = has_woken_consumer = has_single_attempt = print
 

@@ -43,6 +43,9 @@ public:
     explicit ResourceManager(AccessPoint& access_point);
 
     void create_namespace(std::string_view name) const;
+    /// Changes the limits `max_backlog` and `max_backlog_bytes`. Only an admin of the server may.
+    void update_namespace(std::string_view name, const KeyValue& config) const;
+    [[nodiscard]] NamespaceInfo describe_namespace(std::string_view name) const;
     void delete_namespace(std::string_view name) const;
     /// Sets the namespace of bare names for the whole access point.
     void switch_namespace(std::string_view name) const;

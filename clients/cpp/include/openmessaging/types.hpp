@@ -55,6 +55,22 @@ struct GroupConfig {
     std::optional<std::string> filter{};
 };
 
+/// Where the messages of a queue or a group are. `accepted` equals the sum of all other counts.
+struct MessageCounts {
+    /// The number of messages that were stored. A message counts again when its group is moved back to it.
+    std::int64_t accepted{};
+    /// The number of messages that wait for their first or next delivery. For a queue, that includes delayed ones.
+    std::int64_t waiting{};
+    /// The number of messages that consumers have received but not settled yet.
+    std::int64_t in_flight{};
+    /// The number of messages that were acknowledged.
+    std::int64_t settled{};
+    /// The number of messages that were moved to a dead-letter queue.
+    std::int64_t dead{};
+    /// The number of messages that left in any other way, by their `DropReason`. Reasons without any are left out.
+    std::map<std::string, std::int64_t, std::less<>> dropped{};
+};
+
 /// The state of a consumer group, as `describe_group` returns it.
 struct GroupInfo {
     /// The name of the group.
@@ -83,6 +99,16 @@ struct GroupInfo {
     std::optional<double> rate_limit{};
     /// Where the group's messages are, and where they went. This applies only to this library's own store.
     std::optional<MessageCounts> counts{};
+};
+
+/// The work in a queue or a namespace that counts against `max_backlog` and `max_backlog_bytes`.
+struct Backlog {
+    /// The number of messages that are waiting, delayed or in flight.
+    std::int64_t messages{};
+    /// The stored size of those messages. It is an estimate where they lie between settled ones.
+    std::int64_t bytes{};
+    /// The number of messages that its limits have refused since the store was opened, or this node became leader.
+    std::int64_t refused{};
 };
 
 /// The state of a queue, as `describe_queue` returns it.
@@ -259,6 +285,16 @@ struct ServiceInfo {
     std::string group{};
     /// The address at which it receives cancellations, flow-control credit and pings.
     std::string mailbox{};
+};
+
+/// The state of a namespace, as `describe_namespace` returns it.
+struct NamespaceInfo {
+    /// The name of the namespace.
+    std::string name{};
+    /// The settings of the namespace, by name.
+    KeyValue config{};
+    /// The backlog of its queues, without their dead letters. This applies only to this library's own store.
+    std::optional<Backlog> backlog{};
 };
 
 }  // namespace oms

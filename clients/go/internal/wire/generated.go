@@ -1213,6 +1213,44 @@ func (v *MessageCounts) Decode(r *Reader) {
 	r.require(seen, 6, "MessageCounts")
 }
 
+// NamespaceInfo: The state of a namespace, as describe_namespace returns it.
+type NamespaceInfo struct {
+	Name    string
+	Config  map[string]any
+	Backlog *Backlog
+}
+
+// Encode writes v.
+func (v NamespaceInfo) Encode(w *Writer) {
+	w.Map(3)
+	w.Text("name")
+	w.Text(v.Name)
+	w.Text("config")
+	writeMap((*Writer).Text, (*Writer).Any)(w, v.Config)
+	w.Text("backlog")
+	writePointer(writeStruct[Backlog])(w, v.Backlog)
+}
+
+// Decode reads v.
+func (v *NamespaceInfo) Decode(r *Reader) {
+	*v = NamespaceInfo{}
+	var seen uint64
+	for range r.Map() {
+		switch string(r.TextBytes()) {
+		case "name":
+			v.Name = r.Text()
+			seen |= 1 << 0
+		case "config":
+			v.Config = readMap((*Reader).Text, (*Reader).Any)(r)
+		case "backlog":
+			v.Backlog = readPointer(readStruct[Backlog])(r)
+		default:
+			r.Skip(1)
+		}
+	}
+	r.require(seen, 1, "NamespaceInfo")
+}
+
 // NewTaskJob: The call of a task. An option that is not given is as the task declares it.
 type NewTaskJob struct {
 	Task       string
@@ -4234,4 +4272,51 @@ func (v *PollChecksCall) Encode(w *Writer) {
 // DecodeResult reads the result.
 func (v *PollChecksCall) DecodeResult(r *Reader) {
 	v.Result = readList(readStruct[InDoubt])(r)
+}
+
+// UpdateNamespaceCall: Change a namespace's settings, of which nil removes one. Raises Code.NAMESPACE_NOT_FOUND.
+type UpdateNamespaceCall struct {
+	Name   string
+	Config map[string]any
+	Result any
+}
+
+// Traits describes the operation.
+func (*UpdateNamespaceCall) Traits() Traits {
+	return Traits{"update_namespace", true, 0, ""}
+}
+
+// Encode writes the arguments.
+func (v *UpdateNamespaceCall) Encode(w *Writer) {
+	w.Array(2)
+	w.Text(v.Name)
+	writeMap((*Writer).Text, (*Writer).Any)(w, v.Config)
+}
+
+// DecodeResult reads the result.
+func (v *UpdateNamespaceCall) DecodeResult(r *Reader) {
+	v.Result = r.Any()
+}
+
+// DescribeNamespaceCall: Return a namespace's settings and backlog. Raises Code.NAMESPACE_NOT_FOUND if it is
+// missing.
+type DescribeNamespaceCall struct {
+	Name   string
+	Result NamespaceInfo
+}
+
+// Traits describes the operation.
+func (*DescribeNamespaceCall) Traits() Traits {
+	return Traits{"describe_namespace", true, 0, ""}
+}
+
+// Encode writes the arguments.
+func (v *DescribeNamespaceCall) Encode(w *Writer) {
+	w.Array(1)
+	w.Text(v.Name)
+}
+
+// DecodeResult reads the result.
+func (v *DescribeNamespaceCall) DecodeResult(r *Reader) {
+	v.Result.Decode(r)
 }

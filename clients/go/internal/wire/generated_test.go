@@ -1171,6 +1171,44 @@ func (v *PollChecksCall) EncodeResult(w *Writer) {
 	writeList(writeStruct[InDoubt])(w, v.Result)
 }
 
+// Decode reads the arguments.
+func (v *UpdateNamespaceCall) Decode(r *Reader) {
+	*v = UpdateNamespaceCall{}
+	for i := range r.fields(2) {
+		switch i {
+		case 0:
+			v.Name = r.Text()
+		case 1:
+			v.Config = readMap((*Reader).Text, (*Reader).Any)(r)
+		default:
+			r.Skip(1)
+		}
+	}
+}
+
+// EncodeResult writes the result.
+func (v *UpdateNamespaceCall) EncodeResult(w *Writer) {
+	w.Any(v.Result)
+}
+
+// Decode reads the arguments.
+func (v *DescribeNamespaceCall) Decode(r *Reader) {
+	*v = DescribeNamespaceCall{}
+	for i := range r.fields(1) {
+		switch i {
+		case 0:
+			v.Name = r.Text()
+		default:
+			r.Skip(1)
+		}
+	}
+}
+
+// EncodeResult writes the result.
+func (v *DescribeNamespaceCall) EncodeResult(w *Writer) {
+	v.Result.Encode(w)
+}
+
 // newCall returns an empty call.
 func newCall(name string) call {
 	switch name {
@@ -1286,6 +1324,10 @@ func newCall(name string) call {
 		return new(ResumeLeasesCall)
 	case "poll_checks":
 		return new(PollChecksCall)
+	case "update_namespace":
+		return new(UpdateNamespaceCall)
+	case "describe_namespace":
+		return new(DescribeNamespaceCall)
 	}
 	return nil
 }

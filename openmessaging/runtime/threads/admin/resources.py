@@ -13,8 +13,14 @@ from contextlib import suppress
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Unpack
 
-from openmessaging.model.arguments.conversion import Key, Limit, converting
-from openmessaging.model.arguments.keywords import Properties, QueueSettings, ScheduleHeaders, settings_for
+from openmessaging.model.arguments.conversion import Key, Limit, convert, converting
+from openmessaging.model.arguments.keywords import (
+    NamespaceSettings,
+    Properties,
+    QueueSettings,
+    ScheduleHeaders,
+    settings_for,
+)
 from openmessaging.model.arguments.rate import per_second
 from openmessaging.model.arguments.signatures import shows_options
 from openmessaging.model.destination import check_namespace, full_name, split_name
@@ -38,6 +44,7 @@ from openmessaging.model.spi import (
     DelayedInfo,
     GroupConfig,
     GroupInfo,
+    NamespaceInfo,
     QueueInfo,
     missing_capability,
 )
@@ -87,15 +94,75 @@ class ResourceManager:
     def __init__(self, access_point: AccessPoint) -> None:
         self._access_point = access_point
 
-    def create_namespace(self, namespace: str) -> None:
+    @shows_options(NamespaceSettings)
+    def create_namespace(self, namespace: str, **config: Unpack[NamespaceSettings]) -> None:
         """Create a namespace.
+
+        Args:
+            namespace: The name of the namespace.
+            **config: Its limits, such as `max_backlog=100_000`. If they cannot be set, no namespace is left behind.
 
         Raises:
             OMSDestinationException: The namespace already exists (`ErrorKind.ALREADY_EXISTS`).
-            OMSRuntimeException: The name is invalid (`ErrorKind.BAD_ARGUMENT`).
+            OMSRuntimeException: The name or a setting is invalid (`ErrorKind.BAD_ARGUMENT`).
+            OMSSecurityException: Limits are given, and the user is not an admin of the server (`ErrorKind.FORBIDDEN`).
+            OMSUnsupportException: The system has no limits on namespaces (`ErrorKind.UNSUPPORTED`).
         """
+        given = convert(config, NamespaceSettings, "config")
+        limits = {name: value for name, value in given.items() if value is not None}
+
         driver = self._access_point.get_driver()
         driver.create_namespace(check_namespace(namespace))
+        if not limits:
+            return
+
+        try:
+            self.update_namespace(namespace, **limits)
+        except OMSRuntimeException:
+            with suppress(OMSRuntimeException):  # The first error is the one that explains.
+                driver.delete_namespace(namespace)
+            raise
+
+    @shows_options(NamespaceSettings)
+    def update_namespace(self, namespace: str, **config: Unpack[NamespaceSettings]) -> None:
+        """Change the limits of a namespace. Those that you leave out keep their values, and None removes one.
+
+        Args:
+            namespace: The name of the namespace.
+            **config: The limits to change, as for `create_namespace`.
+
+        Raises:
+            OMSDestinationException: The namespace does not exist (`ErrorKind.NOT_FOUND`).
+            OMSRuntimeException: A setting is invalid (`ErrorKind.BAD_ARGUMENT`).
+            OMSSecurityException: The user is not an admin of the server (`ErrorKind.FORBIDDEN`).
+            OMSUnsupportException: The system has no limits on namespaces (`ErrorKind.UNSUPPORTED`).
+        """
+        settings = dict(convert(config, NamespaceSettings, "config"))
+        driver = self._access_point.get_driver()
+        try:
+            driver.update_namespace(check_namespace(namespace), settings)
+        except OMSRuntimeException as failure:
+            if not _is_unknown_call(failure):
+                raise
+            step = "Only the embedded store and `oms serve` from release 0.6 on have limits on namespaces"
+            raise unsupported(next(iter(settings), "update_namespace"), next_step=step) from failure
+
+    def describe_namespace(self, namespace: str | None = None) -> NamespaceInfo:
+        """Return the limits and the backlog of a namespace, by default the current one.
+
+        Raises:
+            OMSDestinationException: The namespace does not exist (`ErrorKind.NOT_FOUND`).
+        """
+        name = check_namespace(namespace or self._access_point.namespace)
+        driver = self._access_point.get_driver()
+        try:
+            return driver.describe_namespace(name)
+        except OMSRuntimeException as failure:
+            if not _is_unknown_call(failure):
+                raise
+
+        self._require_namespace(name)
+        return NamespaceInfo(name)
 
     def delete_namespace(self, namespace: str) -> None:
         """Delete an empty namespace.
@@ -113,9 +180,12 @@ class ResourceManager:
         Raises:
             OMSDestinationException: The namespace does not exist (`ErrorKind.NOT_FOUND`).
         """
+        self._require_namespace(namespace)
+        self._access_point.namespace = namespace
+
+    def _require_namespace(self, namespace: str) -> None:
         if namespace not in self.list_namespaces():
             raise error(Code.NAMESPACE_NOT_FOUND, f"there is no namespace {namespace!r}", next_step="Create it first")
-        self._access_point.namespace = namespace
 
     def list_namespaces(self) -> set[str]:
         """Return the names of all namespaces."""
@@ -199,10 +269,9 @@ class ResourceManager:
         name = namespace or self._access_point.namespace
         try:
             return driver.describe_queues(name)
-        except OMSUnsupportException:
-            pass
-        except OMSRuntimeException as failure:  # an older server, or too large a response
-            if failure.field != "operation" and failure.code != Code.MESSAGE_BODY_TOO_LARGE:
+        except OMSRuntimeException as failure:
+            is_answer_too_large = failure.code == Code.MESSAGE_BODY_TOO_LARGE
+            if not _is_unknown_call(failure) and not is_answer_too_large:
                 raise
         found: list[QueueInfo] = []
         for queue in sorted(driver.list_queues(name)):
@@ -863,3 +932,8 @@ class Extension:
             QueueMetaData(info.name, partition, first, following)
             for partition, (first, following) in enumerate(info.offsets)
         ]
+
+
+def _is_unknown_call(failure: OMSRuntimeException) -> bool:
+    """Return whether a call failed because the driver, or a server of an earlier release, does not have it."""
+    return isinstance(failure, OMSUnsupportException) or failure.field == "operation"

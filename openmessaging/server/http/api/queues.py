@@ -11,9 +11,9 @@ from msgspec import Meta
 
 from openmessaging.broker.queue import check_config
 from openmessaging.model.destination import check_namespace, full_name
-from openmessaging.model.driver.settings import NATIVE_SETTINGS, QueueConfig
-from openmessaging.model.errors import Code
-from openmessaging.model.spi import Backlog, QueueInfo
+from openmessaging.model.driver.settings import NATIVE_SETTINGS, NamespaceConfig, QueueConfig
+from openmessaging.model.errors import Code, bad_argument
+from openmessaging.model.spi import Backlog, NamespaceInfo, QueueInfo
 from openmessaging.server.http.api.counts import CountsView, counts_view
 from openmessaging.server.http.api.names import InNamespace, queue_of, resources_of
 from openmessaging.server.http.problem import HttpError
@@ -35,6 +35,8 @@ class NewNamespace(msgspec.Struct, forbid_unknown_fields=True):
 
     name: str
     """The name of the namespace."""
+    config: NamespaceConfig | None = None
+    """Its limits, which only an admin of the server may set."""
 
 
 class NewQueue(msgspec.Struct, forbid_unknown_fields=True):
@@ -125,8 +127,26 @@ async def list_namespaces(request: Request) -> NamespaceList:
 async def create_namespace(request: Request) -> Response:
     """POST /v1/namespaces"""
     name = check_namespace(request.input.name)
-    await request.driver.create_namespace(name)
+    limits = msgspec.structs.asdict(request.input.config or NamespaceConfig())
+    await resources_of(request).create_namespace(name, **limits)
     return Response(201, [("location", f"/v1/namespaces/{quote(name)}")])
+
+
+async def describe_namespace(request: Request) -> NamespaceInfo:
+    """GET /v1/namespaces/{namespace}"""
+    return await resources_of(request).describe_namespace(request.params["namespace"])
+
+
+async def update_namespace(request: Request) -> NamespaceInfo:
+    """PATCH /v1/namespaces/{namespace}"""
+    try:
+        msgspec.convert(request.input, NamespaceConfig)
+    except msgspec.ValidationError as cause:
+        step = f"The settings are {', '.join(NamespaceConfig.__struct_fields__)}"
+        raise bad_argument(f"namespace settings: {cause}", next_step=step) from cause
+
+    await resources_of(request).update_namespace(request.params["namespace"], **request.input)
+    return await describe_namespace(request)
 
 
 async def delete_namespace(request: Request) -> None:
@@ -216,6 +236,17 @@ ROUTES: list[Route] = [
             name="createNamespace", method="POST", path="/v1/namespaces", handler=create_namespace, input=NewNamespace,
             status=201, errors=(1407,), answer_headers={"location": "The namespace's URL."},
             summary="Create a namespace",
+        ),
+        Route(
+            name="getNamespace", method="GET", path="/v1/namespaces/{namespace}", handler=describe_namespace,
+            answer=NamespaceInfo, errors=(1405,),
+            summary="Describe a namespace",
+        ),
+        Route(
+            name="updateNamespace", method="PATCH", path="/v1/namespaces/{namespace}", handler=update_namespace,
+            input=NamespaceConfig, input_as_dict=True, answer=NamespaceInfo, errors=(1405,),
+            summary="Change the limits of a namespace",
+            description="Only an admin of the server may. Limits that are left out stay, and null removes one.",
         ),
         Route(
             name="deleteNamespace", method="DELETE", path="/v1/namespaces/{namespace}", handler=delete_namespace,
