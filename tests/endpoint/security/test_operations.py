@@ -195,7 +195,9 @@ def test_allowed_with_the_grants_it_needs(operation: str) -> None:
     arguments, grants = EXAMPLES[operation]
     driver = Anything(Result())
     do(guarded(driver, grants), operation, arguments)
-    assert driver.called == [operation]
+
+    looks_first = ["describe_namespace"] if operation == "delete_namespace" else []
+    assert driver.called == [*looks_first, operation]
 
 
 def test_a_worker_may_limit_its_own_group_only() -> None:
