@@ -21,11 +21,11 @@ from openmessaging.model.jobs.call import (
 )
 from openmessaging.model.jobs.records import waiting_key
 from openmessaging.model.jobs.types import JobRow
+from openmessaging.model.jobs.workflow_record import is_failure_handler
 from openmessaging.tasks.client import JobClient
 from openmessaging.tasks.job import Job, JobState
 from openmessaging.tasks.owner import TaskOwner
 from openmessaging.tasks.store.interface import LIST_STEP, JobFilter, JobQueue
-from openmessaging.tasks.workflows.record import is_failure_handler
 
 _SCAN = 10 * LIST_STEP
 """How many records a store without an index searches for the newest jobs of a task."""

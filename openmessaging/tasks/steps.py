@@ -13,6 +13,7 @@ from openmessaging.model.arguments.other_words import explains_attributes
 from openmessaging.model.errors import bad_argument
 from openmessaging.model.jobs.call import GroupStep, OutcomesStep, Steps, TaskCall, TaskStep
 from openmessaging.model.jobs.types import JobState
+from openmessaging.model.jobs.workflow_record import jobs_in
 from openmessaging.runtime.clock import now_ms
 from openmessaging.tasks.handle import JobHandle, new_handle
 from openmessaging.tasks.options import Options
@@ -21,7 +22,6 @@ from openmessaging.tasks.restriction import forbidden_step
 from openmessaging.tasks.submission import Submission
 from openmessaging.tasks.workflows.numbering import with_record
 from openmessaging.tasks.workflows.outcome import Outcome
-from openmessaging.tasks.workflows.record import jobs_in
 
 if TYPE_CHECKING:
     from openmessaging.tasks.task import Task

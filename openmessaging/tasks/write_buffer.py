@@ -7,8 +7,8 @@ from typing import Any
 import msgspec
 
 from openmessaging.model.jobs.call import TaskStep
+from openmessaging.model.jobs.workflow_record import jobs_in
 from openmessaging.tasks.submission import Submission
-from openmessaging.tasks.workflows.record import jobs_in
 
 MAX_JOBS = 1_000
 """The most jobs in one write. Redis serves nobody else during a write, and our own broker holds its lock."""

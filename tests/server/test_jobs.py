@@ -9,8 +9,8 @@ import pytest
 
 import openmessaging as oms
 from openmessaging.jobs import group
+from openmessaging.model.jobs.workflow_record import WATCHED, parse_watch
 from openmessaging.tasks.worker.upkeep import Upkeep
-from openmessaging.tasks.workflows.record import WATCHED, parse_watch
 from tests.endpoint.security.helpers import add_user
 from tests.servers import memory, serving
 from tests.tasks.shop import Shop

@@ -6,11 +6,11 @@ import pytest
 
 import openmessaging as oms
 from openmessaging.jobs import Limit, group
+from openmessaging.model.jobs.workflow_record import WATCHED, Tally, parse_entry, subject_of_moves, subject_of_tally
 from openmessaging.tasks.worker.finisher import Finisher
 from openmessaging.tasks.worker.upkeep import Upkeep
 from openmessaging.tasks.workflows.access import JobAccess
 from openmessaging.tasks.workflows.ending import Ending
-from openmessaging.tasks.workflows.record import WATCHED, Tally, parse_entry, subject_of_moves, subject_of_tally
 from tests.tasks.test_workflow_purges import HOUR
 from tests.tasks.test_workflow_purges import prompt_reviews as prompt_reviews
 from tests.tasks.test_workflows import counted, counts, state_of

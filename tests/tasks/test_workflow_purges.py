@@ -10,11 +10,11 @@ from hypothesis import strategies as st
 import openmessaging as oms
 from openmessaging.jobs import group
 from openmessaging.model.jobs.call import WorkflowPlace
+from openmessaging.model.jobs.workflow_record import WATCHED, Concern, Watch, parse_watch
 from openmessaging.runtime.clock import now_ms
 from openmessaging.tasks.worker.upkeep import Upkeep
 from openmessaging.tasks.workflows import sparing
 from openmessaging.tasks.workflows.purge_notes import PURGED, Purge, count_purged, subject_of_purges
-from openmessaging.tasks.workflows.record import WATCHED, Concern, Watch, parse_watch
 from tests.tasks.test_workflows import Press, counted, counts, state_of
 from tests.tasks.test_workflows import press as press
 from tests.waiting import PATIENCE, until_async
@@ -274,7 +274,7 @@ async def test_an_app_that_has_only_the_purged_queue_remembers_the_purge(
     new_app, press, prompt_reviews, monkeypatch, names_all_queues
 ):
     if not names_all_queues:
-        monkeypatch.setattr("openmessaging.tasks.workflows.record._list_queues", lambda _: f"{press.mails},*")
+        monkeypatch.setattr("openmessaging.model.jobs.workflow_record._list_queues", lambda _: f"{press.mails},*")
 
     async with press.app.sending():
         handle = await press.page.step(1).then(press.report).aenqueue()

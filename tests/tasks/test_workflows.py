@@ -8,10 +8,10 @@ import pytest
 
 import openmessaging as oms
 from openmessaging.jobs import Limit, Outcome, WorkflowProgress, group
+from openmessaging.model.jobs.workflow_record import WATCHED, Tally, subject_of_tally
 from openmessaging.tasks.worker.joining import Joining
 from openmessaging.tasks.worker.upkeep import Upkeep
 from openmessaging.tasks.workflows import retrying
-from openmessaging.tasks.workflows.record import WATCHED, Tally, subject_of_tally
 from openmessaging.tasks.workflows.repairs import log_subject
 from openmessaging.tasks.workflows.review import Review
 from openmessaging.testing import TestApp

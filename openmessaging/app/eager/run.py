@@ -17,6 +17,7 @@ from openmessaging.app.eager.history import EagerJob, JobHistory
 from openmessaging.model.errors import bad_argument
 from openmessaging.model.jobs.call import GROUP, JOIN, TaskStep
 from openmessaging.model.jobs.types import TAGGED, AttemptRecord, EncodedValue, JobRecord, JobState
+from openmessaging.model.jobs.workflow_record import jobs_in
 from openmessaging.runtime.clock import now_ms
 from openmessaging.runtime.last_attempt import is_last_attempt
 from openmessaging.runtime.listener import Retry, cause_of
@@ -27,7 +28,6 @@ from openmessaging.tasks.direct import LocalLink
 from openmessaging.tasks.request import EnqueueRequest
 from openmessaging.tasks.store.changes import Changes, CompletedGroup, GroupEntry, GroupPlan, NewJob, StepOutcome
 from openmessaging.tasks.worker.policy import failed_outcome
-from openmessaging.tasks.workflows.record import jobs_in
 
 MAX_NESTING = 25
 """How deep jobs may enqueue each other, which leaves their own code room below Python's recursion limit."""

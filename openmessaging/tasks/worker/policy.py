@@ -27,6 +27,7 @@ from openmessaging.model.jobs.call import (
 )
 from openmessaging.model.jobs.ownership import Owner
 from openmessaging.model.jobs.types import JobOutcome, JobState
+from openmessaging.model.jobs.workflow_record import is_failure_handler
 from openmessaging.model.message import Message
 from openmessaging.runtime.failures import class_and_traceback, storable
 from openmessaging.runtime.last_attempt import is_last_attempt
@@ -35,7 +36,6 @@ from openmessaging.runtime.sending import is_pending
 from openmessaging.tasks.definition import TaskDefinition
 from openmessaging.tasks.store.interface import LEASE_SECONDS
 from openmessaging.tasks.worker.claimed import ClaimedJob
-from openmessaging.tasks.workflows.record import is_failure_handler
 
 UNKNOWN_SECONDS = 86_400.0
 """How long a job waits for a worker that can run it, before it becomes a dead letter."""

@@ -9,11 +9,11 @@ import msgspec
 from openmessaging.model.errors import OMSSecurityException
 from openmessaging.model.jobs.call import JOIN
 from openmessaging.model.jobs.types import ENDED, JobOutcome, JobState
+from openmessaging.model.jobs.workflow_record import spans_queues
 from openmessaging.tasks.store.changes import Changes, StepOutcome
 from openmessaging.tasks.worker.claimed import ClaimedJob
 from openmessaging.tasks.worker.services import WorkerServices
 from openmessaging.tasks.workflows import retrying
-from openmessaging.tasks.workflows.record import spans_queues
 
 
 def changes_after(services: WorkerServices, job: ClaimedJob, outcome: JobOutcome, *, has_called_task: bool) -> Changes:

@@ -22,6 +22,7 @@ from openmessaging.model.jobs.call import (
     read_call,
 )
 from openmessaging.model.jobs.types import EXPIRED, JobOutcome, JobState
+from openmessaging.model.jobs.workflow_record import spans_queues
 from openmessaging.model.spi import Backoff
 from openmessaging.runtime.clock import now_ms
 from openmessaging.runtime.listener import Refusal, reason_of
@@ -37,7 +38,6 @@ from openmessaging.tasks.worker.joining import Joining
 from openmessaging.tasks.worker.services import WorkerServices
 from openmessaging.tasks.worker.steps import announce_move, revive
 from openmessaging.tasks.workflows.purges import Fate, fate_of
-from openmessaging.tasks.workflows.record import spans_queues
 
 logger = logging.getLogger("openmessaging.app")
 

@@ -9,8 +9,8 @@ from contextlib import contextmanager
 from random import SystemRandom
 
 from openmessaging.model.errors import OMSRuntimeException, OMSSecurityException
+from openmessaging.model.jobs.workflow_record import WATCHED, parse_watch
 from openmessaging.tasks.workflows.control import JobControl
-from openmessaging.tasks.workflows.record import WATCHED, parse_watch
 
 logger = logging.getLogger("openmessaging.app")
 

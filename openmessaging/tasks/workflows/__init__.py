@@ -1,5 +1,5 @@
 """Workflows, which are chains and groups of jobs. `docs/design/workflows.md` gives the reasons.
 
-`record.py` names the notes that make up a workflow's record, and `rules.py` decides what follows from the end of a job.
-Neither does I/O. The other files read a record, and act on jobs that no worker has.
+`rules.py` decides what follows from the end of a job, without I/O. The other files act on jobs that no worker has, and
+read a workflow's record, whose notes `model/jobs/workflow_record.py` names.
 """

@@ -15,13 +15,7 @@ from openmessaging.model.jobs.operations import LARGEST_PAGE, JobConditions, Not
 from openmessaging.model.jobs.packing import with_steps
 from openmessaging.model.jobs.records import subject_of
 from openmessaging.model.jobs.types import JobRecord, JobState
-from openmessaging.runtime.clock import now_ms
-from openmessaging.system.batching import Batcher
-from openmessaging.tasks.definition import TaskRegistry
-from openmessaging.tasks.store.changes import Changes
-from openmessaging.tasks.store.interface import JobQueue, JobStore
-from openmessaging.tasks.workflows.purge_notes import PURGED
-from openmessaging.tasks.workflows.record import (
+from openmessaging.model.jobs.workflow_record import (
     OPEN_LISTS,
     Entry,
     Tally,
@@ -33,6 +27,12 @@ from openmessaging.tasks.workflows.record import (
     subject_of_tally,
     target_of_move,
 )
+from openmessaging.runtime.clock import now_ms
+from openmessaging.system.batching import Batcher
+from openmessaging.tasks.definition import TaskRegistry
+from openmessaging.tasks.store.changes import Changes
+from openmessaging.tasks.store.interface import JobQueue, JobStore
+from openmessaging.tasks.workflows.purge_notes import PURGED
 from openmessaging.tasks.workflows.repairs import RepairLogs, log_subject
 from openmessaging.tasks.workflows.rules import Workflow
 

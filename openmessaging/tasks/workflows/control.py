@@ -9,6 +9,7 @@ from functools import lru_cache, partial
 from openmessaging.model.errors import OMSRuntimeException, bad_argument
 from openmessaging.model.jobs.expiry import is_too_late
 from openmessaging.model.jobs.types import JobRecord, JobState
+from openmessaging.model.jobs.workflow_record import in_namespace_of
 from openmessaging.runtime.aio.access_point import AccessPoint
 from openmessaging.runtime.clock import now_ms
 from openmessaging.tasks.definition import TaskRegistry
@@ -19,7 +20,6 @@ from openmessaging.tasks.workflows.access import FoundJob, JobAccess
 from openmessaging.tasks.workflows.ending import Ending
 from openmessaging.tasks.workflows.outcome import WorkflowProgress
 from openmessaging.tasks.workflows.progress import members_of, progress_of
-from openmessaging.tasks.workflows.record import in_namespace_of
 from openmessaging.tasks.workflows.retrying import retry_job, retry_workflow
 from openmessaging.tasks.workflows.review import Review
 

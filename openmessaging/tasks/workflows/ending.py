@@ -13,12 +13,12 @@ from openmessaging.model.errors import ErrorKind, OMSRuntimeException, OMSSecuri
 from openmessaging.model.jobs.call import GROUP, Routing, TaskCall, WorkflowPlace
 from openmessaging.model.jobs.records import subject_of, waiting_key
 from openmessaging.model.jobs.types import ENDED, EXPIRED, JobState, WithdrawalStatus
+from openmessaging.model.jobs.workflow_record import Concern, Entry, Tally, Watch, stop_key
 from openmessaging.tasks.restriction import forbidden_step, leaves_queue
 from openmessaging.tasks.store.changes import Changes, StepOutcome, Withdrawal
 from openmessaging.tasks.store.interface import LIST_STEP, JobQueue
 from openmessaging.tasks.store.peers import Peers
 from openmessaging.tasks.workflows.access import FoundJob, JobAccess
-from openmessaging.tasks.workflows.record import Concern, Entry, Tally, Watch, stop_key
 from openmessaging.tasks.workflows.sparing import spare_steps
 
 

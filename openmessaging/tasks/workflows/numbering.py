@@ -9,7 +9,7 @@ import msgspec
 from msgspec.structs import replace
 
 from openmessaging.model.jobs.call import WORKFLOWS_VERSION, GroupStep, OutcomesStep, Steps, TaskStep, WorkflowPlace
-from openmessaging.tasks.workflows.record import Concern, Entry, Tally, Watch, jobs_in, new_key, numbered_id
+from openmessaging.model.jobs.workflow_record import Concern, Entry, Tally, Watch, jobs_in, new_key, numbered_id
 
 _LARGE_BYTES = 1 << 20
 """A workflow whose steps are longer than this may be stored in several sends."""

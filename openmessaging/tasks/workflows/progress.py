@@ -7,12 +7,12 @@ from typing import NamedTuple
 from openmessaging.model.jobs.call import GROUP, WorkflowPlace
 from openmessaging.model.jobs.records import subject_of
 from openmessaging.model.jobs.types import JobState
+from openmessaging.model.jobs.workflow_record import Entry, Tally, stop_key, subject_of_tally
 from openmessaging.tasks.store.interface import LIST_STEP, JobFilter, JobQueue
 from openmessaging.tasks.workflows.access import LOOKUPS_AT_ONCE, FoundJob, JobAccess
 from openmessaging.tasks.workflows.outcome import WorkflowProgress
 from openmessaging.tasks.workflows.purge_notes import count_purged
 from openmessaging.tasks.workflows.purges import has_lost_record, has_purge, purges_of
-from openmessaging.tasks.workflows.record import Entry, Tally, stop_key, subject_of_tally
 
 
 class _Part(NamedTuple):

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from openmessaging.model.jobs.operations import NotePage
-from openmessaging.tasks.workflows.record import PREFIX
+from openmessaging.model.jobs.workflow_record import PREFIX
 
 PURGED = f"{PREFIX}purged"
 """The subject under which a queue lists the workflows that have lost jobs in a purge."""

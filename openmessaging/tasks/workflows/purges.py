@@ -21,6 +21,7 @@ from openmessaging.model.errors import OMSSecurityException
 from openmessaging.model.jobs.call import Routing, TaskCall
 from openmessaging.model.jobs.records import waiting_job_of, waiting_key
 from openmessaging.model.jobs.types import JobState
+from openmessaging.model.jobs.workflow_record import Entry, Tally, entry_of, parse_entry, spans_queues, subject_of_tally
 from openmessaging.runtime.clock import now_ms
 from openmessaging.tasks.store.changes import Changes, GroupEntry, GroupPlan
 from openmessaging.tasks.store.interface import JobQueue
@@ -33,7 +34,6 @@ from openmessaging.tasks.workflows.purge_notes import (
     parse_purge,
     subject_of_purges,
 )
-from openmessaging.tasks.workflows.record import Entry, Tally, entry_of, parse_entry, spans_queues, subject_of_tally
 
 
 class Fate(Enum):

@@ -14,9 +14,9 @@ from enum import StrEnum
 from openmessaging.model.errors import Code, error
 from openmessaging.model.jobs.operations import LARGEST_PAGE
 from openmessaging.model.jobs.records import subject_of
+from openmessaging.model.jobs.workflow_record import PREFIX
 from openmessaging.system.attempts import Attempts, no_jitter
 from openmessaging.tasks.store.interface import JobQueue, JobStore
-from openmessaging.tasks.workflows.record import PREFIX
 
 _COMPLETE = "complete"
 _REMEMBERED_LOGS = 256

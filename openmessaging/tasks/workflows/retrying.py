@@ -11,12 +11,12 @@ from openmessaging.model.errors import OMSRuntimeException, OMSSecurityException
 from openmessaging.model.jobs.call import GROUP, JoinStep, TaskCall, WorkflowPlace
 from openmessaging.model.jobs.records import subject_of
 from openmessaging.model.jobs.types import EXPIRED, JobRecord, JobState
+from openmessaging.model.jobs.workflow_record import Tally, is_failure_handler
 from openmessaging.tasks.restriction import forbidden_step
 from openmessaging.tasks.store.changes import Changes, StepOutcome
 from openmessaging.tasks.store.interface import JobQueue
 from openmessaging.tasks.workflows.access import LOOKUPS_AT_ONCE, FoundJob, JobAccess
 from openmessaging.tasks.workflows.purges import has_lost_record, keep_purged_count
-from openmessaging.tasks.workflows.record import Tally, is_failure_handler
 from openmessaging.tasks.workflows.repairs import log_subject
 from openmessaging.tasks.workflows.rules import join_of
 from openmessaging.tasks.workflows.sparing import spare_steps

@@ -9,6 +9,7 @@ from openmessaging.model.errors import OMSSecurityException
 from openmessaging.model.jobs.call import GROUP, WorkflowPlace
 from openmessaging.model.jobs.operations import LARGEST_PAGE
 from openmessaging.model.jobs.types import ENDED, JobState
+from openmessaging.model.jobs.workflow_record import Concern, Entry, Tally, Watch, made_ms, subject_of_moves
 from openmessaging.runtime.clock import now_ms
 from openmessaging.tasks.store.changes import Changes
 from openmessaging.tasks.store.interface import JobQueue
@@ -16,7 +17,6 @@ from openmessaging.tasks.workflows.access import FoundJob, JobAccess
 from openmessaging.tasks.workflows.ending import Ending
 from openmessaging.tasks.workflows.purge_notes import PURGED, subject_of_purges
 from openmessaging.tasks.workflows.purges import has_lost_record, has_purge
-from openmessaging.tasks.workflows.record import Concern, Entry, Tally, Watch, made_ms, subject_of_moves
 
 _YOUNG_MS = 60_000
 """A worker leaves a workflow alone for so long, since its sender may store it in several steps."""

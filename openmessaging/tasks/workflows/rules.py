@@ -36,6 +36,19 @@ from openmessaging.model.jobs.call import (
 )
 from openmessaging.model.jobs.records import unique_lock_key, waiting_key
 from openmessaging.model.jobs.types import JobState
+from openmessaging.model.jobs.workflow_record import (
+    PREFIX,
+    Concern,
+    Tally,
+    Watch,
+    entry_of,
+    in_namespace_of,
+    is_failure_handler,
+    jobs_in,
+    move_key,
+    numbered_id,
+    spans_queues,
+)
 from openmessaging.tasks.arguments import values
 from openmessaging.tasks.arguments.masking import limited
 from openmessaging.tasks.definition import TaskRegistry
@@ -50,19 +63,6 @@ from openmessaging.tasks.store.changes import (
     StepOutcome,
 )
 from openmessaging.tasks.store.groups import is_packed
-from openmessaging.tasks.workflows.record import (
-    PREFIX,
-    Concern,
-    Tally,
-    Watch,
-    entry_of,
-    in_namespace_of,
-    is_failure_handler,
-    jobs_in,
-    move_key,
-    numbered_id,
-    spans_queues,
-)
 from openmessaging.tasks.workflows.repairs import Repair, repair_key
 
 _BEGINNING = StepOutcome(JobState.DONE)

@@ -10,10 +10,10 @@ from msgspec.structs import replace
 
 from openmessaging.model.errors import OMSSecurityException
 from openmessaging.model.jobs.types import JobState
+from openmessaging.model.jobs.workflow_record import Tally, entry_of, parse_entry, subject_of_tally
 from openmessaging.tasks.store.changes import Changes, EndedJob, NewJob, PendingJob, StepOutcome
 from openmessaging.tasks.workflows.access import JobAccess
 from openmessaging.tasks.workflows.purges import without_purged_steps
-from openmessaging.tasks.workflows.record import Tally, entry_of, parse_entry, subject_of_tally
 
 
 async def spare_steps(access: JobAccess, changes: Changes) -> Changes:

@@ -14,8 +14,8 @@ from pathlib import Path
 import openmessaging as oms
 from openmessaging.jobs import WorkflowProgress, group
 from openmessaging.model.jobs.call import job_id_of
+from openmessaging.model.jobs.workflow_record import WATCHED, Tally, subject_of_tally
 from openmessaging.tasks.catalog import Catalog
-from openmessaging.tasks.workflows.record import WATCHED, Tally, subject_of_tally
 from openmessaging.tasks.workflows.repairs import log_subject
 from openmessaging.testing.servers.oms import child_environment
 from tests.tasks.model.draws import QUEUES

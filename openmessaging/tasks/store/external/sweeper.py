@@ -17,6 +17,7 @@ from openmessaging.model.formats.stored import JOB_STATES
 from openmessaging.model.jobs.call import GROUP, MAX_AFTER, TaskCall, read_call, stored_ms, task_name_of
 from openmessaging.model.jobs.records import CANCELLATIONS, NOTES, STATES, waiting_job_of
 from openmessaging.model.jobs.types import ENDED, JobState
+from openmessaging.model.jobs.workflow_record import Tally, Watch, entry_of
 from openmessaging.model.message import Message
 from openmessaging.model.spi import Driver
 from openmessaging.runtime.aio.admin.replay import between
@@ -27,7 +28,6 @@ from openmessaging.tasks.store.emulated.listing import Scan
 from openmessaging.tasks.store.external.lookup import ExternalLookup
 from openmessaging.tasks.store.interface import JobFilter, JobQueue
 from openmessaging.tasks.store.queues import outline, stem_of
-from openmessaging.tasks.workflows.record import Tally, Watch, entry_of
 
 logger = logging.getLogger("openmessaging.app")
 
