@@ -26,6 +26,7 @@ for name; do
         program cc gcc
         file "$(python3 -c 'import sysconfig; print(sysconfig.get_path("include"))' 2>/dev/null)/Python.h" python3-dev ;;
     chromium | curl | kcat | mosquitto | strace) program "$name" ;;
+    prometheus) program promtool prometheus ;;
     redis | rabbitmq) program "$name-server" ;;
     java | artemis | kafka | pulsar | rocketmq | sqs | dledger | spark) toolchain javac "Java 25"; toolchain mvn "Maven 3.10" ;;
     go | nats | h2spec) toolchain go "Go 1.27" ;;

@@ -19,6 +19,7 @@ import threading
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import suppress
 from math import inf
+from weakref import WeakKeyDictionary
 
 from msgspec.structs import replace
 
@@ -122,6 +123,8 @@ class Runner:
         """Held while segments are deleted, so that no backup starts meanwhile. Acquired before `lock`."""
         self.counters: GroupCounters | None = None
         """Delivery metrics per group, if enabled."""
+        self.consumers: WeakKeyDictionary[object, int] = WeakKeyDictionary()
+        """The id of the group of each open subscription, for metrics."""
 
         self.commit_at = inf
         """Monotonic time at which maintenance syncs the staged entries that no caller waits for."""

@@ -100,6 +100,7 @@ def _row(span: Restorable) -> tuple[str, str, str]:
 
 
 def _back_up(disk: Disk, target: str, driver: Any, show: Progress) -> Written:
+    from openmessaging.broker.maintenance.last_backup import report_completed
     from openmessaging.storage.backup_series import write_cluster_backup, write_store_backup
 
     for attempt in range(1, _ATTEMPTS + 1):
@@ -122,6 +123,7 @@ def _back_up(disk: Disk, target: str, driver: Any, show: Progress) -> Written:
                     with suppress(OMSRuntimeException):
                         driver.end_backup(plan.id)
                 raise
+            report_completed(read)
             driver.end_backup(plan.id)
             if anew and cluster is not None:
                 click.echo("oms backup: a full copy, since this leader's log continues no earlier one", err=True)

@@ -70,6 +70,26 @@ def background_failures(counts: Mapping[str, int]) -> Family:
     return family
 
 
+class Gauge:
+    """A gauge that merges samples with equal labels: by their sum, or with `is_maximum` by the greatest."""
+
+    def __init__(self, name: str, help: str, *, is_maximum: bool = False) -> None:
+        self._name = name
+        self._help = help
+        self._is_maximum = is_maximum
+        self._values: dict[str, float] = {}
+
+    def add(self, label_set: str, value: float) -> None:
+        """Add a sample, with labels as formatted by `labels`."""
+        before = self._values.get(label_set, 0)
+        self._values[label_set] = max(before, value) if self._is_maximum else before + value
+
+    def family(self) -> Family:
+        """Export the gauge as a metric family."""
+        samples = [("", label_set, value) for label_set, value in self._values.items()]
+        return Family(self._name, "gauge", self._help, samples)
+
+
 class Histogram:
     """A histogram. `observe` allows one thread at a time; readers may run concurrently."""
 

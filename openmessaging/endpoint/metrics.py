@@ -14,10 +14,14 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from typing import Literal
 
+from openmessaging.broker.maintenance import last_backup
 from openmessaging.broker.maintenance.figures import GroupCounts, StoreFigures
-from openmessaging.endpoint.exposition import OTHERS, Counters, Family, Histogram, labels, single, text
+from openmessaging.endpoint.exposition import OTHERS, Counters, Family, Gauge, Histogram, labels, single, text
 from openmessaging.endpoint.stored_windows import stored_windows
 from openmessaging.endpoint.window_metrics import families as window_families
+from openmessaging.endpoint.work_metrics import WorkMetrics
+from openmessaging.model.jobs.types import JobCount
+from openmessaging.system import SystemDisk
 from openmessaging.system.machine import files_in_use, resident_bytes
 from openmessaging.system.threads import in_thread
 from openmessaging.wire import software
@@ -46,6 +50,8 @@ class Metrics:
         """Requests refused, by code."""
         self.gauges: list[Callable[[], Iterable[Family]]] = []
         """Additional collectors, called on each scrape."""
+        self.kafka_members: Callable[[], Iterable[tuple[str, str]]] = tuple
+        """Returns the queue and the group of each consumer that has joined through Kafka's protocol."""
         self._figures: StoreFigures | None = None
         self._lock = threading.Lock()
         """Guards the groups' counters and labels: any thread may delete a group. Taken after the store's lock."""
@@ -64,22 +70,31 @@ class Metrics:
 
     async def text(self) -> str:
         """Render a scrape, in short slices so that clients are not blocked."""
-        parts: list[str] = []
-        began = time.perf_counter()
-        for family in self._gathered():
-            if family is not None:
-                parts.append(text(family))
-            if time.perf_counter() - began > _SLICE:
-                await asyncio.sleep(0)
-                began = time.perf_counter()
+        parts = await _in_slices(self._gathered())
         if (figures := self._figures) is not None:
+            parts += await _in_slices(self._work(figures, await in_thread(figures.jobs.read)))
             windows = await stored_windows(figures, figures.queue_ids())
             parts += map(text, window_families(windows, self._max_series))
             parts.append(text(await in_thread(lambda: self._live_bytes(figures))))
         return "".join(parts)
 
+    def _work(
+        self, figures: StoreFigures, jobs: dict[tuple[str, str | None], list[JobCount]]
+    ) -> Iterator[Family | None]:
+        work = WorkMetrics(self._max_series)
+        for (queue, group), counts in jobs.items():
+            work.add_jobs(queue, group, counts)
+
+        kafka_members = Counter(self.kafka_members())
+        for each in figures.services({queue for queue, _ in jobs}):
+            group = BROADCAST if each.broadcast else each.group
+            work.add_ready_age(each.queue, group, each.ready_age)
+            work.add_consumers(each.queue, group, each.consumers + kafka_members[each.queue, each.group or ""])
+            yield None
+        yield from work.families()
+
     def _live_bytes(self, figures: StoreFigures) -> Family:
-        live = _Sums("oms_store_live_bytes", "Bytes of the messages that are still needed, and why")
+        live = Gauge("oms_store_live_bytes", "Bytes of the messages that are still needed, and why")
         for number, each in enumerate(figures.holders()):
             queue = each.queue if number < self._max_series else OTHERS
             live.add(labels({"queue": queue, "reason": each.reason}), each.live_bytes)
@@ -95,6 +110,7 @@ class Metrics:
         if self._path:
             free = shutil.disk_usage(self._path).free
             yield single("oms_store_disk_free_bytes", "gauge", "Bytes that are free on the disk of the store", free)
+            yield from _last_backup(self._path)
         if (figures := self._figures) is not None:
             yield self.syncs.family("oms_sync_seconds", "Time that a write of the log with its sync took")
             yield from _store(figures)
@@ -109,8 +125,8 @@ class Metrics:
 
     def _queues(self, figures: StoreFigures) -> Iterator[Family | None]:
         queues = figures.queue_ids()
-        readable = _Sums("oms_queue_messages", "Messages that can be read")
-        delayed = _Sums("oms_queue_delayed_messages", "Messages that are not due yet")
+        readable = Gauge("oms_queue_messages", "Messages that can be read")
+        delayed = Gauge("oms_queue_delayed_messages", "Messages that are not due yet")
         counters = self._queue_counters
         counters.only(set(queues.values()))
         for number, name in enumerate(queues):
@@ -131,7 +147,7 @@ class Metrics:
         with self._lock:
             for name in self._broadcast.keys() - queues.keys():
                 counters.drop(self._broadcast.pop(name))
-        rows = [_Sums(*each, worst=each[0].endswith("seconds")) for each in _GROUP]
+        rows = [Gauge(*each, is_maximum=each[0].endswith("seconds")) for each in _GROUP]
         counted = 0
 
         def record(group: GroupCounts) -> str:
@@ -167,6 +183,26 @@ class Metrics:
             counters.end(group.id)
 
 
+async def _in_slices(families: Iterable[Family | None]) -> list[str]:
+    """Format families, and let the event loop run in between. None only marks a place at which it may."""
+    parts = []
+    began = time.perf_counter()
+    for family in families:
+        if family is not None:
+            parts.append(text(family))
+        if time.perf_counter() - began > _SLICE:
+            await asyncio.sleep(0)
+            began = time.perf_counter()
+    return parts
+
+
+def _last_backup(path: str) -> Iterable[Family]:
+    time_ms = last_backup.time_ms(SystemDisk(), path)
+    if time_ms is not None:
+        help = "When the last backup of this node was completed"
+        yield single("oms_last_backup_timestamp_seconds", "gauge", help, time_ms / 1000)
+
+
 def _store(figures: StoreFigures) -> Iterable[Family]:
     store = figures.totals()
     yield single("oms_queues", "gauge", "Queues", store.queues)
@@ -181,23 +217,6 @@ def _store(figures: StoreFigures) -> Iterable[Family]:
     yield single("oms_store_failed", "gauge", "1 when the log no longer accepts writes", int(store.failed))
 
 
-class _Sums:
-    """A gauge that merges samples with equal labels: by sum, or by maximum with `worst`."""
-
-    def __init__(self, name: str, help: str, *, worst: bool = False) -> None:
-        self._family = Family(name, "gauge", help)
-        self._worst = worst
-        self._values: dict[str, float] = {}
-
-    def add(self, label_set: str, value: float) -> None:
-        before = self._values.get(label_set, 0)
-        self._values[label_set] = max(before, value) if self._worst else before + value
-
-    def family(self) -> Family:
-        self._family.samples = [("", label_set, value) for label_set, value in self._values.items()]
-        return self._family
-
-
 _GROUP = (
     ("oms_group_lag_messages", "Messages not settled, those in flight included"),
     ("oms_group_in_flight_messages", "Messages delivered and not yet settled"),
@@ -206,7 +225,7 @@ _GROUP = (
     ("oms_group_paused", "1 while the group is paused"),
     ("oms_group_rate_limit", "Messages per second that the group may receive; 0 without a limit"),
 )
-"""In the order of `Backlog`."""
+"""In the order of `Unsettled`."""
 _GROUP_COUNTERS: tuple[tuple[str, Literal["counter"], str], ...] = (
     ("oms_group_expired_messages_total", "counter", "Messages that expired undelivered"),
     ("oms_group_received_messages_total", "counter", "Deliveries"),

@@ -27,6 +27,7 @@ from openmessaging.server.http.api import (
 from openmessaging.server.http.app import Application
 from openmessaging.server.http.protocol.request import Request
 from openmessaging.server.http.protocol.router import Route
+from openmessaging.server.job_metrics import JobExporter
 from openmessaging.server.node import Node
 from openmessaging.tasks.catalog import Catalog
 from openmessaging.tasks.store.queues import require_support
@@ -49,6 +50,8 @@ class ClientApplication(Application):
         node.check()
         node.driver = cast(Driver, driver)
         node.jobs.borrowed = catalog, producer
+
+        self._metrics = JobExporter(catalog, node.config.metrics.max_series)
 
         # A search counts on offsets without gaps, and a send on the partitions of our own brokers.
         has_messages = access_point.is_own and not self.is_mounted
@@ -83,7 +86,7 @@ class ClientApplication(Application):
         if has_messages:
             modules += [search, sends]
 
-        routes = [_ROOT, *(route for module in modules for route in module.ROUTES)]
+        routes = [_ROOT, self._metrics.route, *(route for module in modules for route in module.ROUTES)]
         if self.is_mounted:  # A site's staff must not be able to call any task with any arguments.
             return [route for route in routes if route.handler not in (job_enqueuing.enqueue, timers.put_schedule)]
         return routes

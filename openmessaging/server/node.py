@@ -90,6 +90,7 @@ class Node:
 
         self.metrics = Metrics(config.metrics.max_series)
         self.metrics.gauges.append(self._gauges)
+        self.metrics.kafka_members = self._kafka_members
         self.notifier = Notifier(os.environ)
         self.lag_monitor = LagMonitor(self._beat)
         self._expiring: set[str] = set()
@@ -144,6 +145,9 @@ class Node:
         if self.kafka:
             found = found + [each.info() for each in self.kafka.open]
         return sorted(found, key=lambda each: each.since_ms)
+
+    def _kafka_members(self) -> list[tuple[str, str]]:
+        return [group for each in self.kafka.open for group in each.info().groups] if self.kafka else []
 
     @property
     def jobs(self) -> Jobs:

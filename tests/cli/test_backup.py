@@ -2,8 +2,10 @@
 
 import json
 import os
+import re
 import shutil
 import stat
+import time
 import uuid
 from pathlib import Path
 
@@ -16,7 +18,7 @@ from tests.cli.conftest import Oms, Terminal
 from tests.platforms import (
     WINDOWS,
 )
-from tests.servers import serving
+from tests.servers import Serving, serving
 
 
 @pytest.fixture
@@ -46,6 +48,28 @@ def test_a_store_that_a_server_has(oms_cli: Oms, tmp_path: Path) -> None:
             oms_cli("restore", str(tmp_path / "backup"), "--store", where)
             (queue,) = oms_cli.json("queue", "list", "--url", f"oms:embedded://{where}")
             assert queue["messages"] == number + 1
+
+
+def test_the_time_of_the_last_complete_backup_survives_a_restart(filled: Oms, tmp_path: Path) -> None:
+    def last_backup(server: Serving) -> list[float]:
+        scrape = server.run(server.node.metrics.text())
+        return list(map(float, re.findall(r"^oms_last_backup_timestamp_seconds (.+)", scrape, re.MULTILINE)))
+
+    foreign = str(tmp_path / "foreign")
+    filled("backup", foreign)
+
+    with serving(f"oms:embedded://{tmp_path}/served") as server:
+        filled("send", "orders", "x", "--url", server.url)
+        filled.error("backup", foreign, "--url", server.url)
+        assert last_backup(server) == []
+
+        began = int(time.time())
+        filled("backup", str(tmp_path / "backup"), "--url", server.url)
+        [completed] = last_backup(server)
+        assert began <= completed <= time.time()
+
+    with serving(f"oms:embedded://{tmp_path}/served") as server:
+        assert last_backup(server) == [completed]
 
 
 def free_segments(directory: Path) -> None:

@@ -10,7 +10,7 @@ import openmessaging as oms
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.server.node import Node
 from tests.servers import config_of, memory
-from tests.waiting import PATIENCE
+from tests.waiting import PATIENCE, until_async
 
 Values = dict[tuple[str, ...], float]
 
@@ -77,6 +77,18 @@ def test_sends_and_receives_are_counted(tmp_path: Path) -> None:
         assert values["process_resident_memory_bytes",] > 1 << 20
 
     run(str(tmp_path / "store"), work)
+
+
+def test_consumers_are_counted_while_they_are_connected() -> None:
+    async def work(node: Node, access_point: oms.AccessPoint) -> None:
+        async with access_point.create_pull_consumer("orders", group="g") as consumer:
+            await consumer.receive(timeout=0)
+            async with oms.connect(node.url) as other, other.create_pull_consumer("orders", group="g") as second:
+                await second.receive(timeout=0)
+                assert group(await read(node), "consumers") == 2
+            await until_async(lambda: read(node), lambda values: group(values, "consumers") == 1)
+
+    run(memory(), work)
 
 
 def test_errors_are_counted_by_code() -> None:

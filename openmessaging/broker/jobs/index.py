@@ -191,9 +191,10 @@ class JobIndex:
     def waiting_jobs(self) -> int:
         """Count the unfinished jobs whose results will need disk space."""
         with self._engine_lock():
-            return sum(_unfinished(JobQueues(self._state, *name)) for name in self._groups_with_jobs())
+            return sum(_unfinished(JobQueues(self._state, *name)) for name in self.groups_with_jobs())
 
-    def _groups_with_jobs(self) -> list[tuple[str, str]]:
+    def groups_with_jobs(self) -> list[tuple[str, str]]:
+        """Return the queue and the name of each group that has jobs. The caller holds the runner's lock."""
         names = groups_with_results(self._state)
         covered = {queue for queue, _ in names}
         for queue in self._state.queues.values():
@@ -202,7 +203,7 @@ class JobIndex:
         return names
 
     def _wanted_groups(self, now_ms: int) -> list[tuple[str, str]]:
-        names = self._groups_with_jobs() + key_indexes(self._state)
+        names = self.groups_with_jobs() + key_indexes(self._state)
         names += [name for name, group in self._groups.items() if now_ms - group.asked_ms < _UNASKED_MS]
         return list(dict.fromkeys(names))
 

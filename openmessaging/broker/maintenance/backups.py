@@ -10,6 +10,7 @@ import hashlib
 import os.path
 
 from openmessaging.broker import snapshot
+from openmessaging.broker.maintenance import last_backup
 from openmessaging.broker.runner import Runner
 from openmessaging.model.driver.backup import STATE, BackupPlan, BackupSegment
 from openmessaging.model.errors import Code, OMSUnsupportException, bad_argument
@@ -82,6 +83,9 @@ class BackupAdmin:
         if base_position == STATE:
             return state[at : at + size]
         assert isinstance(runner.local_log, Log)
+        if base_position == last_backup.COMPLETED:
+            last_backup.record(runner.local_log.disk, runner.local_log.root, runner.clock.now_ms())
+            return b""
         if base_position == IDENTITY:
             with runner.reclaiming:
                 return _identity(runner.local_log)[at : at + size]

@@ -3,16 +3,22 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Iterator
+from collections import Counter
+from collections.abc import Callable, Container, Iterator
 from typing import NamedTuple
 
 from openmessaging.broker.admin import describe_group, lag_of, read_holes
 from openmessaging.broker.group import Cursor, Group
+from openmessaging.broker.jobs.queues import REDRIVE_GROUP
+from openmessaging.broker.maintenance import ready
 from openmessaging.broker.maintenance.counters import Count, GroupCounters
+from openmessaging.broker.maintenance.job_counts import JobCounts
 from openmessaging.broker.maintenance.live import Holder
+from openmessaging.broker.maintenance.statistics import awaits_first_group
 from openmessaging.broker.replay.browser import Browser
 from openmessaging.broker.runner import Runner
 from openmessaging.broker.state import Contents
+from openmessaging.model.destination import DEAD_LETTER_SUFFIX
 from openmessaging.model.errors import OMSRuntimeException
 from openmessaging.model.spi import Delivery
 
@@ -50,7 +56,7 @@ class GroupCounts(NamedTuple):
     """Messages expired, received, redelivered, acknowledged and dead-lettered."""
 
 
-class Backlog(NamedTuple):
+class Unsettled(NamedTuple):
     """The messages that a group has not settled, and what holds them back."""
 
     lag: int
@@ -63,12 +69,26 @@ class Backlog(NamedTuple):
     """Messages per second; 0 without a limit."""
 
 
+class Service(NamedTuple):
+    """Whether a group's work gets done."""
+
+    queue: str
+    group: str | None
+    """None for a queue that waits for its first group."""
+    broadcast: bool
+    ready_age: float
+    """Seconds for which a consumer could have had a message."""
+    consumers: int
+    """Its open subscriptions. Kafka's consumers have none."""
+
+
 class StoreFigures:
     """Reads the figures of a store. Thread-safe."""
 
     def __init__(self, runner: Runner) -> None:
         self._runner = runner
         self._counters = GroupCounters()
+        self.jobs = JobCounts(runner)
 
     def observe(self, synced: Callable[[float], None], deleting: Callable[[GroupCounts], object]) -> None:
         """Begin to count deliveries. `synced` gets the seconds of each write with its sync, and `deleting` the final
@@ -140,7 +160,7 @@ class StoreFigures:
         """Return the seconds since a store time."""
         return max(self._runner.clock.now_ms() - store_ms, 0) / 1000
 
-    def groups[T](self, record: Callable[[GroupCounts], T], others: T) -> Iterator[tuple[T, Backlog]]:
+    def groups[T](self, record: Callable[[GroupCounts], T], others: T) -> Iterator[tuple[T, Unsettled]]:
         """Yield for each group, oldest first, what `record` returns for its counts, and its backlog.
 
         `record` runs under the store's lock, so it never sees a group after `deleting` has. The groups for which it
@@ -161,8 +181,47 @@ class StoreFigures:
                 else:
                     info = describe_group(group, runner.contents)
                     age = 0.0 if info.oldest_ms is None else max(now_ms - info.oldest_ms, 0) / 1000
-                    backlog = Backlog(info.lag, info.in_flight, info.retrying, age, info.paused, info.rate_limit or 0.0)
+                    backlog = Unsettled(
+                        info.lag, info.in_flight, info.retrying, age, info.paused, info.rate_limit or 0.0
+                    )
             yield recorded, backlog
+
+    def services(self, with_jobs: Container[str]) -> Iterator[Service]:
+        """Yield how each group is served, oldest first, and then each queue that waits for its first group.
+
+        `with_jobs` are the queues with jobs, which need a group whatever their settings.
+        """
+        runner = self._runner
+        consumers = Counter(runner.consumers.values())
+        with runner.lock:
+            groups = [group for group in runner.engine.groups.values() if not _only_tracks_redrives(group)]
+            unjoined = [queue for queue in runner.engine.queues.values() if not queue.groups]
+
+        for group in groups:
+            with runner.lock:
+                if runner.engine.groups.get(group.id) is not group:
+                    continue
+                since_ms = ready.ready_since_ms(runner.engine, group, runner.contents, runner.clock.now_ms())
+
+            count = 1 if group.is_route else consumers[group.id]
+            yield Service(group.queue.name, group.name, group.config.broadcast, self._waited(since_ms), count)
+
+        for queue in unjoined:
+            with runner.lock:
+                needs_group = queue.name in with_jobs or awaits_first_group(queue)
+                if runner.engine.queues.get(queue.name) is not queue or not needs_group:
+                    continue
+                since_ms = ready.first_stored_ms(queue, runner.contents)
+
+            yield Service(queue.name, None, False, self._waited(since_ms), 0)
+
+    def _waited(self, since_ms: int | None) -> float:
+        return 0.0 if since_ms is None else self.age(since_ms)
+
+
+def _only_tracks_redrives(group: Group) -> bool:
+    """Return whether a group only records which dead letters were sent back. The others do not wait for it."""
+    return group.name == REDRIVE_GROUP and group.queue.name.endswith(DEAD_LETTER_SUFFIX)
 
 
 class _Resting:
@@ -173,7 +232,7 @@ class _Resting:
         self._lowest: dict[int, int] = {}
         self._lags: dict[tuple[int, int], int] = {}
 
-    def backlog(self, group: Group, now_ms: int) -> Backlog:
+    def backlog(self, group: Group, now_ms: int) -> Unsettled:
         """A group's lag, and its age where it is behind all groups before it."""
         total = age_ms = 0
         for cursor in group.cursors:
@@ -188,7 +247,7 @@ class _Resting:
                 if offset < self._lowest.get(partition.id, sys.maxsize):
                     self._lowest[partition.id] = offset
                     age_ms = max(age_ms, now_ms - self._contents.store_ms(partition.id, offset))
-        return Backlog(total, 0, 0, age_ms / 1000, False, 0.0)
+        return Unsettled(total, 0, 0, age_ms / 1000, False, 0.0)
 
     def _without_holes(self, group: Group, cursor: Cursor) -> int:
         if (key := (cursor.partition.id, cursor.next)) not in self._lags:

@@ -7,6 +7,7 @@ from collections.abc import Iterable
 import msgspec
 
 from openmessaging.broker.queue import Queue
+from openmessaging.model.destination import DEAD_LETTER_SUFFIX
 
 
 class QueueTotals(msgspec.Struct, frozen=True, gc=False):
@@ -23,7 +24,8 @@ class QueueTotals(msgspec.Struct, frozen=True, gc=False):
     settled: int
     """Of them, those that its groups have settled, once for each group."""
     lag: int
-    """Messages that its groups have not settled, once for each group, those in flight included."""
+    """Messages that its groups have not settled, once for each group, those in flight included. Messages that wait for
+    the queue's first group count once."""
     in_flight: int
     """Messages leased to consumers."""
 
@@ -31,6 +33,13 @@ class QueueTotals(msgspec.Struct, frozen=True, gc=False):
 def totals(queues: Iterable[Queue]) -> list[QueueTotals]:
     """Totals per queue. The cost grows with groups and partitions, not with messages."""
     return list(map(_totals, queues))
+
+
+def awaits_first_group(queue: Queue) -> bool:
+    """Return whether a queue has no group, and keeps its messages for one. Logs, tables and dead letters need none."""
+    if queue.groups or queue.compact or queue.config.get("retention") == "keep":
+        return False
+    return not queue.name.endswith(DEAD_LETTER_SUFFIX)
 
 
 def _totals(queue: Queue) -> QueueTotals:
@@ -48,6 +57,8 @@ def _totals(queue: Queue) -> QueueTotals:
                 in_flight += pending - cursor.waiting.size
         settled += stored - behind
         lag += behind
+    if awaits_first_group(queue):
+        lag = stored - gone
     delayed = (
         sum(partition.pending for partition in queue.delayed_partitions.values()) if queue.delayed_partitions else 0
     )

@@ -230,6 +230,7 @@ class BlockingSubscription(SubscriptionDefaults):
         self._broadcast = spec.broadcast
         self.in_flight_tracker = None if spec.outside else driver.in_flight_tracker()
         """Records which messages the consumer has started to process."""
+        self.runner.consumers[self] = group.id
 
     def fetch(self, max_messages: int, max_bytes: int, wait: float) -> list[Delivery]:
         """Return messages as soon as there are any, or an empty list after `wait` seconds."""
@@ -336,6 +337,7 @@ class BlockingSubscription(SubscriptionDefaults):
 
     def close(self) -> None:
         """Leave the group, deleting it if it is a broadcast group."""
+        self.runner.consumers.pop(self, None)
         if self._broadcast:
             self._broadcast = False
             with contextlib.suppress(OMSDestinationException):  # It was already deleted with its queue.

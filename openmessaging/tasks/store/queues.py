@@ -7,7 +7,7 @@ from collections.abc import Collection
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from openmessaging.model.destination import split_name
+from openmessaging.model.destination import DEAD_LETTER_SUFFIX, split_name
 from openmessaging.model.errors import (
     Code,
     OMSDestinationException,
@@ -40,6 +40,7 @@ _ABILITIES = {
 NEEDED = frozenset(_ABILITIES)
 _FOR_SIDE_QUEUES = frozenset((Capability.ADMIN, Capability.KEEP, Capability.EXTEND_LEASE))
 """The capabilities with which `driver_for_jobs` emulates delays in side queues."""
+_WITHOUT_JOBS = (DEAD_LETTER_SUFFIX, STATES, NOTES, CANCELLATIONS)
 
 
 def stem_of(queue: JobQueue) -> str:
@@ -292,11 +293,28 @@ async def find_queues(
         found = [queue for queue in found if queue.name in candidates]
     else:
         candidates = {name for name in names if name.rpartition("://")[2] == DEFAULT_QUEUE}
+        candidates |= {queue.name for queue in with_rows}
+        if not job_id:  # The search for one job must stay cheap.
+            candidates |= await _queues_without_group(driver, names - served)
 
     for name in sorted(candidates - served):
         if JobQueue(name, None) in with_rows or await _holds_tasks(driver, name, is_named=name == wanted):
             found.append(JobQueue(name, None))
     return found
+
+
+async def _queues_without_group(driver: Driver, names: set[str]) -> set[str]:
+    """Select the queues of our own broker whose messages no group has come for."""
+    if not hasattr(driver, "finish_jobs"):  # Other brokers would need several requests for each queue.
+        return set()
+
+    names = {name for name in names if not name.endswith(_WITHOUT_JOBS)}
+    found = set()
+    for namespace in {split_name(name)[0] for name in names}:
+        with suppress(OMSDestinationException, OMSSecurityException):
+            described = await driver.describe_queues(namespace)
+            found |= {each.name for each in described if each.messages and not each.groups}
+    return found & names
 
 
 async def _queue_names(driver: Driver, wanted: str | None) -> set[str]:

@@ -51,7 +51,7 @@ def test_stored_settled_and_waiting_over_partitions_and_groups():
     broker.do(broker.engine.decide_create_queue(0, QUEUE, 2, {}))
     broker.send("0", "1", partition=0)
     broker.send("2", partition=1)
-    assert totals(broker.engine.queues.values()) == [QueueTotals(QUEUE, 3, 3, 0, 0, 0, 0)]
+    assert totals(broker.engine.queues.values()) == [QueueTotals(QUEUE, 3, 3, 0, 0, 3, 0)]
     group = broker.join()
     for lease in broker.receive(group):
         if lease.partition_id == 2:

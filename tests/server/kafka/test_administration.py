@@ -181,6 +181,7 @@ def test_operators_see_the_client_and_its_group():
         assert set(http.get("/metrics").text.splitlines()) > {
             'oms_connections{protocol="kafka"} 1',
             "oms_kafka_open_transactions 1",
+            'oms_group_consumers{queue="default://t",group="g"} 1',
             'oms_group_lag_messages{queue="default://t",group="g"} 1',
             'oms_group_acknowledged_messages_total{queue="default://t",group="g"} 2',
         }

@@ -22,7 +22,7 @@ from openmessaging.drivers.redis.jobs.changes import Change, FailedJob, Withdraw
 from openmessaging.drivers.redis.jobs.commands import QueueCommands
 from openmessaging.drivers.redis.jobs.endings import Endings
 from openmessaging.drivers.redis.jobs.importer import LOOK_AGAIN, Importer
-from openmessaging.drivers.redis.jobs.layout import Feed, can_exist
+from openmessaging.drivers.redis.jobs.layout import Feed, can_exist, group_in_redis
 from openmessaging.drivers.redis.jobs.routing import Router
 from openmessaging.drivers.redis.jobs.runner import Call, Runner
 from openmessaging.drivers.redis.jobs.signals import POLL_INTERVAL, wait_for_event
@@ -288,6 +288,11 @@ class RedisJobTable:
         for task, state, count in await self._importer.ask(scripts.COUNT, queue):
             counts[_text(task), state.decode()] += count
         return [JobCount(task or None, JobState(state), count) for (task, state), count in sorted((+counts).items())]
+
+    async def ready_age_ms(self, queue: str, group: str) -> int:
+        """See `JobTable.ready_age_ms`."""
+        name = await group_in_redis(self._runner.catalog, await self._runner.layout(queue), group)
+        return int(await self._runner.run(Call(scripts.READY_AGE, [queue], {"group": name})))
 
     async def limit_usage(self, queue: str, task: str, key: str) -> LimitUsage | None:
         """See `JobTable.limit_usage`."""

@@ -40,7 +40,7 @@ class Overview(msgspec.Struct, rename="camel"):
     delayed: int
     """Messages that are not due yet."""
     lag: int
-    """Messages not settled, over all groups."""
+    """Messages not settled, over all groups, and those that wait for the first group of their queue."""
     in_flight: int
     """Messages delivered and not yet settled."""
     dead_letters: int
